@@ -158,12 +158,11 @@ pub async fn apply_reset(
         topic: topic.to_owned(),
         topic_id,
         partition,
-        // The leader epoch of the record before this offset is not known. Without one, consumers don't check here
-        // whether the log was truncated.
         position: Position { offset, leader_epoch: LeaderEpoch::NONE },
         metadata: String::new(),
     };
-    let offsets: Vec<OffsetToCommit> = offsets.into_iter().map(offset).collect();
+    let mut offsets: Vec<OffsetToCommit> = offsets.into_iter().map(offset).collect();
+    admin.find_leader_epochs(&mut offsets).await?;
     admin.alter_group_offsets(group, &offsets).await
 }
 

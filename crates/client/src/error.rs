@@ -191,9 +191,12 @@ pub enum ConsumeError {
     /// unclean election then makes a replica the leader whose log ends at offset 50. The consumer's next fetch fails
     /// with `diverged_at` 50 and `leader_epoch` 5: the records 50 to 99 that it has seen are gone, and other records
     /// will take their offsets.
+    ///
+    /// If `leader_epoch` is below that of the last record read, the logs differ from the first record of a later epoch that
+    /// the consumer has read. That may be before `diverged_at`.
     #[error(
         "{topic}-{partition}: the log was truncated below the position {position}: it agrees with what was read only \
-         up to offset {diverged_at} (leader epoch {leader_epoch}); continue there"
+         up to offset {diverged_at} at most (leader epoch {leader_epoch}); continue there or earlier"
     )]
     LogTruncated {
         /// The topic that was read.
@@ -534,6 +537,7 @@ pub(crate) fn is_access_denial(code: ErrorCode) -> bool {
 fn partition_name(topic: &str, partition: Option<PartitionId>) -> String {
     match partition {
         Some(partition) => format!("{topic}-{partition}"),
+        None if topic.is_empty() => "the producer".to_owned(),
         None => format!("topic {topic:?}"),
     }
 }

@@ -40,6 +40,7 @@ mod connector;
 mod consumer;
 mod coordinator;
 mod deadline;
+mod epochs;
 mod error;
 mod metadata;
 mod missing_topics;

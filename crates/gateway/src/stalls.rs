@@ -15,7 +15,7 @@ pub(crate) struct StallReporter {
     reported: BTreeSet<(TopicName, PartitionId)>,
     /// Since when the group could not assign partitions.
     failing_since: Option<Instant>,
-    is_failure_reported: bool,
+    reported_error: Option<v1::Error>,
 }
 
 impl StallReporter {
@@ -30,7 +30,7 @@ impl StallReporter {
         let error =
             assignment_error.filter(|_| self.failing_since.is_some_and(|since| since.elapsed() >= STALL_REPORT_TIME));
         let error = error.map(|error| wire_error(error.code, error.to_string()));
-        let was_failure_reported = std::mem::replace(&mut self.is_failure_reported, error.is_some());
+        let error_before = std::mem::replace(&mut self.reported_error, error.clone());
         let key = |stall: &StalledPartition| (stall.topic.clone(), stall.partition);
         stalls.retain(|stall| stall.since.elapsed() >= STALL_REPORT_TIME || self.reported.contains(&key(stall)));
         stalls.sort_by_key(key);
@@ -41,7 +41,7 @@ impl StallReporter {
             partition: stall.partition.get(),
             error: Some(wire_error(stall.code, stall.message)),
         };
-        (before != self.reported || was_failure_reported != self.is_failure_reported)
+        (before != self.reported || error_before != error)
             .then(|| v1::StallReport { partitions: stalls.into_iter().map(to_wire).collect(), error })
     }
 }

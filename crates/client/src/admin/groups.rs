@@ -222,6 +222,16 @@ impl Admin {
         Ok(new.into_iter().map(|offset| (offset.partition, offset.position.offset)).collect())
     }
 
+    /// Sets the leader epoch of each offset to that of the record before it. Consumers that begin there then notice if the log
+    /// is truncated below the offset (KIP-320). Needs the leaders of these partitions.
+    pub async fn find_leader_epochs(&self, offsets: &mut [OffsetToCommit]) -> Result<(), AdminError> {
+        for offset in offsets {
+            offset.position.leader_epoch =
+                crate::epochs::epoch_before(&self.client, &offset.topic, offset.id(), offset.position.offset).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes the committed offsets of a group for these partitions. Fails while a member is subscribed to their
     /// topics.
     pub async fn delete_group_offsets(

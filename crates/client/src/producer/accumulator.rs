@@ -19,16 +19,17 @@ use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Outcome, PartitionId, To
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::ProduceError;
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::producer::batch::Batch;
 use crate::producer::delivery::Delivery;
 use crate::producer::failure::{AttemptFailure, expired_error};
+use crate::producer::failures::Failures;
 use crate::producer::queue::LingerRules;
 use crate::producer::sequences::{ProducerMode, ProducerSession};
 use crate::producer::sessions::ends_session;
 use crate::producer::topic::TopicQueues;
 use crate::producer::{ProducerConfig, ProducerRecord};
-use crate::{FlushError, ProduceError};
 
 /// The place of a partition's queue in the accumulator. It is never given to another partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,7 +87,7 @@ pub(crate) struct Accumulator {
     no_linger_below: u64,
     pub closed: bool,
     /// The records that failed since the last flush.
-    failures_since_flush: Option<FlushError>,
+    pub failures: Failures,
     pub(super) mode: ProducerMode,
     /// The session (producer id and epoch) in which partitions start to number their batches.
     pub(super) session: Option<ProducerSession>,
@@ -111,7 +112,7 @@ impl Accumulator {
             unsettled: BTreeSet::new(),
             no_linger_below: 0,
             closed: false,
-            failures_since_flush: None,
+            failures: Failures::default(),
         }
     }
 
@@ -303,14 +304,7 @@ impl Accumulator {
     /// Notes the failure of so many records, for the next flush. A transaction can then only be aborted.
     pub fn note_failure(&mut self, records: u32, error: &ProduceError) {
         self.note_abort_reason(error);
-        match &mut self.failures_since_flush {
-            Some(failed) => failed.failed += u64::from(records),
-            None => self.failures_since_flush = Some(FlushError { failed: records.into(), first: error.clone() }),
-        }
-    }
-
-    pub fn take_failure(&mut self) -> Option<FlushError> {
-        self.failures_since_flush.take()
+        self.failures.add(records, error);
     }
 
     /// Sends all accepted records without lingering. Returns the batch id below which everything has to be settled for
@@ -411,6 +405,12 @@ impl Accumulator {
         for (batch, _) in &settled {
             let partition = batch.completion.partition.get() as usize;
             self.on_batch_failed(QueueIndex { topic: index, partition }, batch);
+        }
+        // A transaction that has written to the topic would commit without those records.
+        if self.topics[index].queues.iter().any(|queue| queue.sequences != Default::default()) {
+            let name = self.topics[index].topic.name.clone();
+            self.note_abort_reason(&ProduceError::new(name.as_str(), ErrorCode::UnknownTopic, TOPIC_DELETED));
+            settled.extend(self.take_queued_if_abort_only());
         }
         settled
     }

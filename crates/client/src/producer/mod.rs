@@ -12,6 +12,7 @@ mod batch;
 mod config;
 mod delivery;
 mod failure;
+mod failures;
 mod outbox;
 mod partitioner;
 mod queue;
@@ -33,6 +34,7 @@ pub(crate) use transaction::is_fencing;
 pub use transaction::{Transaction, TransactionalConfig, TransactionalProducer};
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use highwater_protocol::MESSAGE_SIZE_MAX;
@@ -60,9 +62,16 @@ use crate::{FlushError, InvalidSetting, ProduceError};
 /// All methods are cancel safe. A cancelled [`send`](Self::send) has not accepted its record. After a cancelled
 /// [`flush`](Self::flush) or [`close`](Self::close), the records are still sent, and the next call reports their
 /// failures.
-#[derive(Clone)]
 pub struct Producer {
     handle: Arc<ProducerHandle>,
+    /// The number of failed records that this clone need not report any more.
+    known_failures: AtomicU64,
+}
+
+impl Clone for Producer {
+    fn clone(&self) -> Self {
+        Self { handle: Arc::clone(&self.handle), known_failures: self.shared().lock().failures.reported().into() }
+    }
 }
 
 /// Closes the producer when the last clone of it is dropped.
@@ -93,7 +102,7 @@ impl Producer {
     fn start(shared: ProducerShared) -> Self {
         let shared = Arc::new(shared);
         tokio::spawn(tasks::supervise::supervise(Arc::clone(&shared)));
-        Self { handle: Arc::new(ProducerHandle { shared }) }
+        Self { handle: Arc::new(ProducerHandle { shared }), known_failures: AtomicU64::new(0) }
     }
 
     fn shared(&self) -> &ProducerShared {
@@ -151,10 +160,14 @@ impl Producer {
     }
 
     /// Waits until every record accepted before this call is settled. Their batches are sent without lingering. Fails
-    /// if any record accepted since the last flush was not acknowledged.
+    /// if a record of any clone has failed since the last flush of this one. So each task that flushes needs its own clone.
     pub async fn flush(&self) -> Result<(), FlushError> {
+        let known = self.known_failures.load(Ordering::Relaxed);
         self.wait_until_settled().await;
-        self.shared().lock().take_failure().map_or(Ok(()), Err)
+        let failures = &mut self.shared().lock().failures;
+        let result = failures.report_since(known);
+        self.known_failures.store(failures.reported(), Ordering::Relaxed);
+        result
     }
 
     async fn wait_until_settled(&self) {

@@ -48,7 +48,7 @@ pub(crate) struct BatchSequence {
 }
 
 /// Assigns the sequence numbers of one partition.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SequenceNumbers {
     /// The session, and the next sequence number in it. `None` until the partition has a session.
     current: Option<(ProducerSession, i32)>,

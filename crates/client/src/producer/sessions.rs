@@ -25,8 +25,6 @@ impl Accumulator {
     /// Allows for the next transaction, after one that could only be aborted has ended.
     pub fn clear_abort_reason(&mut self) {
         self.abort_reason = None;
-        // The failures were reported when the transaction ended.
-        let _ = self.take_failure();
     }
 
     /// Returns why the transaction can only be aborted. `None` if it can be committed.

@@ -32,7 +32,7 @@ use crate::producer::sequences::ProducerSession;
 use crate::producer::shared::ProducerShared;
 use crate::producer::{Acks, Delivery, Producer, ProducerConfig, ProducerRecord};
 use crate::setters::setters;
-use crate::{AdminError, CommitError, FlushError, InvalidSetting, ProduceError, TransactionError};
+use crate::{AdminError, CommitError, InvalidSetting, ProduceError, TransactionError};
 
 /// Settings of a transactional producer.
 #[derive(Debug, Clone)]
@@ -309,8 +309,8 @@ impl TransactionCore {
 
     /// Waits until all records are settled. Returns the first failure, if any.
     async fn flush(&self) -> Result<(), ProduceError> {
-        let flushed = self.producer.flush().await.map_err(|FlushError { first, .. }| first);
-        self.producer.shared().lock().abort_reason().map_or(flushed, Err)
+        self.producer.wait_until_settled().await;
+        self.producer.shared().lock().abort_reason().map_or(Ok(()), Err)
     }
 
     /// Waits for all records, and commits the transaction. Aborts it if a record or an offset has failed.

@@ -64,6 +64,14 @@ struct State {
     has_ended: bool,
 }
 
+impl State {
+    /// Returns whether a record has waited for half of its lock. Further fetches would acquire it again each time that the
+    /// lock expires, until it has used up its deliveries.
+    fn is_application_behind(&self) -> bool {
+        self.records.front().is_some_and(|Acquired { lock, .. }| lock.requested_at.elapsed() >= lock.duration / 2)
+    }
+}
+
 pub(super) struct Exchange {
     state: Mutex<State>,
     bytes_max: usize,
@@ -103,7 +111,7 @@ impl Exchange {
             self.arrived.notify_one();
             return Err(failure.clone());
         }
-        let was_full = state.bytes >= self.bytes_max;
+        let was_full = state.bytes >= self.bytes_max || state.is_application_behind();
         let mut taken = None;
         while taken.is_none()
             && let Some(acquired) = state.records.pop_front()
@@ -160,7 +168,10 @@ impl Exchange {
     /// Returns whether the application can use more records.
     pub fn wants_records(&self) -> bool {
         let state = self.state.lock();
-        state.failure.is_none() && !state.has_stopped_fetching && state.bytes < self.bytes_max
+        state.failure.is_none()
+            && !state.has_stopped_fetching
+            && state.bytes < self.bytes_max
+            && !state.is_application_behind()
     }
 
     /// Removes the waiting records at these offsets of a partition, and returns their number.

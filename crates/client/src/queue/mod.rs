@@ -152,6 +152,9 @@ impl QueueWorker {
     /// Waits for the results of all acknowledgements, releases the worker's other records, and leaves the group.
     /// Other workers get the released records at once, so finish or stop the work on all deliveries first.
     ///
+    /// A prefetched record has used one of its deliveries, even if `recv` has not returned it. A worker that ends after a few
+    /// records should therefore limit itself with [`QueueConfig::credit`].
+    ///
     /// Takes at most 20 s if brokers do not respond. The [`Confirmation`] of each acknowledgement has its result.
     ///
     /// # Cancel safety

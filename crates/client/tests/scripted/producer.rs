@@ -522,3 +522,17 @@ async fn round_robin_uses_all_partitions_and_invalid_settings_are_rejected() {
     let error = client.producer(quick().batch_bytes(0)).err().unwrap();
     assert_eq!(error.setting, "batch_bytes");
 }
+
+#[tokio::test]
+async fn the_flush_of_one_clone_does_not_hide_a_failure_from_another() {
+    let fake = Fake::start(1).await;
+    fake.create_topic("t", &[1]);
+    fake.on_produce([OnProduce::Reject(error(ErrorCode::TopicNotAuthorized))]);
+    let one = fake.client().await.producer(quick()).unwrap();
+    let other = one.clone();
+    drop(soon(one.send(record("a"))).await.unwrap());
+    assert!(soon(other.flush()).await.is_err());
+    assert_eq!(soon(one.clone().flush()).await, Ok(()));
+    assert_eq!(soon(one.flush()).await.unwrap_err().failed, 1);
+    assert_eq!(soon(one.flush()).await, Ok(()));
+}

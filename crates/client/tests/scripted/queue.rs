@@ -207,3 +207,22 @@ async fn a_worker_that_is_dropped_sends_nothing_more() {
     until("the stream ends", || fake.lock().queue.sessions.is_empty()).await;
     assert!(fake.lock().queue.requests.is_empty() && !fake.has_left_queue());
 }
+
+#[tokio::test]
+async fn nothing_is_fetched_while_a_waiting_record_loses_its_lock() {
+    let (fake, worker) = start(&[1], 4).await;
+    let [long_job] = receive(&fake, &worker).await;
+    let mut call = fake.share_call().await;
+    call.lock_ms = 0;
+    call.deliver(&[1], 1);
+    // The second renewal certainly follows the arrival of the record.
+    for _ in 0..2 {
+        let renewed = long_job.renew();
+        let call = fake.share_call().await;
+        assert!(call.request.fetch.is_none());
+        call.confirm([None]);
+        assert_eq!(result(renewed).await, Ok(()));
+    }
+    assert!(worker.try_recv().unwrap().is_none());
+    assert!(fake.share_call().await.request.fetch.is_some());
+}

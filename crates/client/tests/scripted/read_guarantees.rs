@@ -8,8 +8,6 @@ use highwater_client::{
     Consumer, ConsumerConfig, ErrorCode, GroupConsumer, LeaderEpoch, OffsetAt, OffsetReset, OffsetToCommit, Position,
     StartAt, TimestampMs, TransactionalConfig,
 };
-use highwater_env::Env;
-use highwater_record::{BatchBuilder, Compression};
 
 use crate::fake::{Fake, OnCall, OnFetch, error, soon, until};
 use crate::group::{append, cluster, committed, config, member, members, poll};
@@ -232,9 +230,10 @@ async fn a_start_at_the_end_skips_nothing_that_is_written_when_the_leader_return
     fake.change_leader("t", 0, None);
     let mut one = member_from_latest(&fake).await;
     poll_until(&mut one, |one| !one.stalled().is_empty()).await;
-    let mut batch = BatchBuilder::new(Compression::None, None);
-    batch.append(TimestampMs::new(Env::real().clock.now_ms()), None, None, &[]).unwrap();
-    fake.with_log("t", 0, |log| log.append(&batch.build().unwrap()));
+    fake.with_log("t", 0, |log| {
+        log.epoch = 7;
+        log.append_values(&["waiting"]);
+    });
     fake.change_leader("t", 0, Some(1));
     assert_eq!(poll(&mut one).await[0].offset.get(), 100);
 }
@@ -256,8 +255,11 @@ async fn a_committed_start_keeps_its_leader_epoch_and_a_late_commit_does_not_und
         log.start = 120;
     });
     poll_until(&mut one, |one| one.position("t", 0).is_some_and(|at| at.offset.get() == 130)).await;
-    soon(one.commit_sync(&[late])).await.unwrap();
-    assert_eq!(committed_position(&fake), (130, 5));
+    for (asked, stored) in [(110, 130), (125, 125)] {
+        let position = Position { offset: highwater_client::Offset::new(asked), ..late.position };
+        soon(one.commit_sync(&[OffsetToCommit { position, ..late.clone() }])).await.unwrap();
+        assert_eq!(committed_position(&fake), (stored, 5));
+    }
 }
 
 #[tokio::test]
@@ -284,9 +286,14 @@ async fn partitions_keep_their_turns_in_polls_and_fetches_when_they_are_paused_a
         (0..3).for_each(|partition| consumer.pause("t", partition).unwrap());
         (0..3).for_each(|partition| consumer.resume("t", partition).unwrap());
     }
-    let is_rotated =
-        || fake.lock().fetched.last().unwrap().1.partitions.iter().map(|asked| asked.partition).eq([1, 2, 0]);
-    until("the least recently served partition comes first", is_rotated).await;
+    assert_eq!(first(&mut consumer).await, Ok((1, 10)));
+    assert_eq!(first(&mut consumer).await, Ok((2, 10)));
+    consumer.pause("t", 0).unwrap();
+    assert_eq!(first(&mut consumer).await, Ok((1, 20)));
+    consumer.resume("t", 0).unwrap();
+    let is_reordered =
+        || fake.lock().fetched.last().unwrap().1.partitions.iter().map(|asked| asked.partition).eq([1, 0, 2]);
+    until("the partition with the fewest waiting records comes first", is_reordered).await;
 }
 
 #[tokio::test]
@@ -313,4 +320,29 @@ async fn a_member_joins_again_when_its_permission_is_back() {
     one.subscribe("t");
     assert_eq!(soon(one.next()).await.unwrap_err().code(), ErrorCode::TopicNotAuthorized);
     assert_eq!(soon(one.next()).await.unwrap().offset.get(), 0);
+}
+
+#[tokio::test]
+async fn the_leader_epoch_before_any_offset_is_found() {
+    let fake = cluster(1, 1).await;
+    fake.change_leader("t", 0, Some(1));
+    fake.with_log("t", 0, |log| {
+        log.epoch = 6;
+        log.append_values(&["new"]);
+    });
+    let mut offsets = [0, 1, 100, 101, 102].map(|offset| crate::transaction::offset(&fake, offset));
+    soon(fake.client().await.admin().find_leader_epochs(&mut offsets)).await.unwrap();
+    assert_eq!(offsets.map(|offset| offset.position.leader_epoch.get()), [-1, 5, 5, 6, -1]);
+}
+
+#[tokio::test]
+async fn a_truncation_never_moves_a_reader_forward() {
+    let fake = cluster(1, 1).await;
+    fake.on_fetch([OnFetch::Diverge { leader_epoch: 3, end_offset: 30 }]);
+    let mut consumer = consumer(&fake, ConsumerConfig::default(), highwater_client::Offset::new(15).into()).await;
+    let error = soon(consumer.poll(Duration::MAX)).await.unwrap_err();
+    assert!(
+        matches!(error, highwater_client::ConsumeError::LogTruncated { diverged_at, .. } if diverged_at.get() == 15),
+        "{error}"
+    );
 }

@@ -50,7 +50,7 @@ fn sent(fake: &Fake) -> Vec<(i16, i32)> {
     batches.iter().map(|batch| (batch.header().producer_epoch.get(), batch.header().base_sequence.get())).collect()
 }
 
-fn offset(fake: &Fake, at: i64) -> OffsetToCommit {
+pub fn offset(fake: &Fake, at: i64) -> OffsetToCommit {
     let position = Position { offset: Offset::new(at), leader_epoch: LeaderEpoch::new(5) };
     OffsetToCommit {
         topic: "t".into(),
@@ -333,4 +333,17 @@ async fn invalid_settings_are_rejected() {
     fake.lock().coordination.on("init_producer_id", [OnCall::Reject(timeout)]);
     let rejected = client.transactional_producer(config()).await.err().unwrap();
     assert!(matches!(rejected, TransactionError::Rejected { .. }) && rejected.is_fatal());
+}
+
+#[tokio::test]
+async fn a_transaction_is_aborted_if_its_records_are_deleted_with_their_topic() {
+    let (fake, client) = cluster().await;
+    let mut producer = producer(&client).await;
+    let transaction = producer.begin().await.unwrap();
+    soon(transaction.send(record("debit")).await.unwrap()).await.unwrap();
+    fake.recreate_topic("t");
+    soon(client.metadata_when(|image| image.topic("t").is_some_and(|topic| topic.id == fake.topic_id("t")))).await;
+    tokio::task::yield_now().await;
+    let _credit = transaction.send(record("credit")).await;
+    assert!(matches!(soon(transaction.commit()).await, Err(TransactionError::Aborted { .. })));
 }

@@ -26,6 +26,8 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(1);
 /// The member may take this long to tell its group that it leaves. Without that, the coordinator removes it after the
 /// session timeout.
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
+/// The member waits this long for its last commits before it leaves.
+const COMMITS_WAIT: Duration = Duration::from_secs(2);
 
 /// Sends records until the stream is over, then leaves the group.
 pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStream>, mut consumer: GroupConsumer) {
@@ -38,6 +40,8 @@ pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStr
     };
     stream.responses.end(ended);
     stream.closing.cancel();
+    // The commits would fail once the member has left. After the timeout, the next owner reads their records again.
+    let _ = timeout(COMMITS_WAIT, stream.commits_done.cancelled()).await;
     let left = timeout(LEAVE_WAIT, consumer.close()).await;
     if !matches!(left, Ok(Ok(()))) {
         tracing::debug!(

@@ -42,6 +42,8 @@ pub(crate) struct SubscribedStream {
     released: Notify,
     /// Cancelled when the stream is over. The member then leaves its group, and waits for nobody.
     closing: CancellationToken,
+    /// Cancelled when the stream takes no more commits, and those that it has taken are done.
+    commits_done: CancellationToken,
     /// The error that ended the stream; `None` if the client has ended it.
     failure: Mutex<Option<v1::Error>>,
     responses: Responses<v1::SubscribeResponse>,

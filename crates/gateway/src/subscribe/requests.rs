@@ -74,6 +74,7 @@ async fn join(
         credit_granted: Notify::new(),
         released: Notify::new(),
         closing: CancellationToken::new(),
+        commits_done: Default::default(),
         failure: Mutex::new(None),
         responses: responses.clone(),
         release_wait: release_wait(join.release_wait_ms),
@@ -143,6 +144,7 @@ async fn read_requests(
     let (results, mut to_send) = mpsc::channel(RESULTS_MAX);
     let committing = async {
         commit_in_order(&stream, to_commit, committer, results).await;
+        stream.commits_done.cancel();
         stream.closing.cancel();
     };
     let responding = async {

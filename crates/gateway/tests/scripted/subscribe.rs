@@ -302,7 +302,15 @@ async fn a_broken_stream_leaves_at_once_and_the_other_goes_on_from_the_commit() 
 async fn a_broker_that_shuts_down_tells_its_members_and_they_leave_their_group() {
     let test = TestGateway::new(1).await;
     let mut member = test.join(1).await;
-    member.records(1).await;
+    let (up_to_delivery, _) = member.records(1).await;
+    let loading = OnCall::Reject(error(ErrorCode::CoordinatorLoadInProgress));
+    test.fake.lock().coordination.on("commit_offsets", vec![loading; 2]);
+    member.ask(Request::Commit(v1::SubscribeCommit { up_to_delivery, ..Default::default() })).await;
+    let offsets = vec![v1::SubscribeOffset { topic: "t".to_owned(), offset: 2, ..Default::default() }];
+    member.ask(Request::Commit(v1::SubscribeCommit { offsets, ..Default::default() })).await;
+    // The next record shows that the gateway has read both commits.
+    member.ask(Request::Credit(v1::SubscribeCredit { records: 1 })).await;
+    while !matches!(member.next().await.unwrap(), Response::Delivery(_)) {}
     test.ending.cancel();
     let error = loop {
         if let Err(status) = member.next().await {
@@ -310,7 +318,7 @@ async fn a_broker_that_shuts_down_tells_its_members_and_they_leave_their_group()
         }
     };
     assert_eq!(error.error_code(), ErrorCode::BrokerShuttingDown);
-    assert_eq!(test.members(), 0);
+    assert_eq!((test.members(), test.committed()), (0, BTreeMap::from([(0, 2)])));
 }
 
 #[tokio::test]

@@ -76,7 +76,7 @@ impl Ledger {
             text.push_str(&format!("; not written: {lines}"));
         }
         if let Some(lines) = self.lines_below(u64::MAX, LineStatus::Unknown) {
-            text.push_str(&format!("; perhaps written, as the response was lost: {lines}"));
+            text.push_str(&format!("; perhaps written, as no response came in time: {lines}"));
         }
         text
     }
@@ -124,7 +124,7 @@ mod tests {
             (
                 1,
                 vec![Written, Unknown, Unknown],
-                "1 record(s) are written: line 1; perhaps written, as the response was lost: lines 2 to 3",
+                "1 record(s) are written: line 1; perhaps written, as no response came in time: lines 2 to 3",
                 2,
             ),
             (5, vec![], "0 record(s) are written", 5),

@@ -34,7 +34,7 @@ impl Assignment {
             topic: partition.topic.to_string(),
             partition: partition.id.partition,
             position: partition.next.offset,
-            diverged_at: Offset::new(diverged.end_offset),
+            diverged_at: Offset::new(diverged.end_offset).min(partition.next.offset),
             leader_epoch: LeaderEpoch::new(diverged.leader_epoch),
         });
     }

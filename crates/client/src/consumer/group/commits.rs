@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_types::{LeaderEpoch, Outcome, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, Outcome, TopicPartition};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -30,8 +30,8 @@ pub(crate) struct CommitQueue {
 struct QueueState {
     last_number: u64,
     partitions: BTreeMap<TopicPartition, LastCommit>,
-    /// The positions to which the reset policy has moved partitions. No commit goes below them.
-    resets: BTreeMap<TopicPartition, Position>,
+    /// The offset that was not in the log, and the position to which the reset policy has moved it.
+    resets: BTreeMap<TopicPartition, (Offset, Position)>,
 }
 
 #[derive(Clone, Copy)]
@@ -48,9 +48,9 @@ impl CommitQueue {
     }
 
     /// Notes a reset. Example: the records below 60 are deleted, and the member goes on at 60. If a late commit of 10 were
-    /// stored, the next owner would reset again, and skip the records that were written since.
-    pub fn set_reset(&self, id: TopicPartition, position: Position) {
-        self.state.lock().resets.insert(id, position);
+    /// stored, the next owner would reset again, and skip the records that were written since. So 60 is committed instead.
+    pub fn set_reset(&self, id: TopicPartition, from: Offset, to: Position) {
+        self.state.lock().resets.insert(id, (from, to));
     }
 
     /// Forgets a partition that is gone, or in which the application has chosen another position.
@@ -76,7 +76,8 @@ impl CommitQueue {
         let unconfirmed = Some(state.last_number);
         for offset in offsets {
             let (id, at) = (offset.id(), offset.position);
-            let reset = state.resets.get(&id).filter(|reset| at.offset < reset.offset);
+            let reset =
+                state.resets.get(&id).filter(|(from, to)| at.offset <= *from && *from < to.offset).map(|(_, to)| to);
             // A repeated commit without a leader epoch must not erase the one that shows a truncation.
             let last = state.partitions.get(&id).map(|last| &last.position);
             let repeated = last.filter(|last| at.offset == last.offset && at.leader_epoch == LeaderEpoch::NONE);

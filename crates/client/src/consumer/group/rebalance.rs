@@ -122,12 +122,13 @@ impl GroupConsumer {
         for (start, at) in reset {
             tracing::info!(topic = %start.topic.name, partition = %start.partition, offset = %at.offset,
                 "the position was not in the log; the reset policy has committed this offset");
-            self.group.commits.set_reset(start.id(), at);
-            // An earlier commit may have arrived after that of the reset.
-            self.auto_commit(
-                vec![super::OffsetToCommit::new(start.id(), &start.topic.name, at)],
-                self.group.request_deadline(),
-            );
+            let from = self.inner.position(start.topic.name.as_str(), start.partition).unwrap_or(at);
+            self.group.commits.set_reset(start.id(), from.offset, at);
+            // An earlier commit may have arrived after that of the reset. A member that commits in transactions has none.
+            if self.group.commits.last_number() > 0 {
+                let again = super::OffsetToCommit::new(start.id(), &start.topic.name, at);
+                self.auto_commit(vec![again], self.group.request_deadline());
+            }
             self.inner.restart_at(start.id(), at);
         }
         if starts.is_empty() {

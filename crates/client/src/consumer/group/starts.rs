@@ -5,15 +5,15 @@
 //! begins at the end of a partition, at offset 100, and the partition moves after 50 more records were written. Without
 //! the commit, the next owner would begin at offset 150, and nobody would read these 50.
 //!
-//! If the end of a log can't be looked up, a later attempt searches for the time of the first one. Otherwise the member would
-//! skip the records that waiting producers write as soon as the partition has a leader again.
+//! If an attempt fails, "the end" stays that of the leader epoch in which it was made. Otherwise the member would skip the
+//! records that waiting producers write as soon as the partition has a leader again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_types::{ErrorCode, Offset, TimestampMs, TopicId, TopicPartition};
+use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +22,7 @@ use super::offsets::{self, CommitIdentity, GroupOffsets, OffsetToCommit};
 use super::shared::GroupShared;
 use crate::consumer::start::{self, StartPoint};
 use crate::consumer::{OffsetReset, Position, StalledPartition, StartAt};
+use crate::epochs::end_of_epoch;
 use crate::offsets::Retries;
 use crate::{AdminError, ConsumeError, TopicMetadata};
 
@@ -37,15 +38,14 @@ pub(super) struct StartSearch {
     /// The member epoch in which the attempt began, and its result. Dropping the receiver ends the attempt.
     attempt: Option<(i32, oneshot::Receiver<AttemptResult>)>,
     backoff: Backoff,
-    /// The time of the first attempt that should have begun a partition at its end, and has failed.
-    missed_ends: BTreeMap<TopicPartition, TimestampMs>,
+    /// The leader epoch of each partition at its first failed attempt.
+    first_epochs: BTreeMap<TopicPartition, LeaderEpoch>,
 }
 
 #[derive(Default)]
 struct AttemptResult {
     found: FoundStarts,
     failed: Vec<(Arc<TopicMetadata>, TopicPartition, ConsumeError)>,
-    missed_ends: Vec<(TopicPartition, TimestampMs)>,
 }
 
 impl Default for StartSearch {
@@ -56,7 +56,7 @@ impl Default for StartSearch {
             stalls: BTreeMap::new(),
             attempt: None,
             backoff,
-            missed_ends: BTreeMap::new(),
+            first_epochs: BTreeMap::new(),
         }
     }
 }
@@ -83,7 +83,7 @@ impl StartSearch {
     ) -> Option<(FoundStarts, Option<ConsumeError>)> {
         let (who, wanted) = (group.commit_identity(), new | &self.out_of_range);
         self.stalls.retain(|id, _| wanted.contains(id));
-        self.missed_ends.retain(|id, _| wanted.contains(id));
+        self.first_epochs.retain(|id, _| wanted.contains(id));
         // In a later epoch, somebody else may have committed other offsets.
         self.attempt.take_if(|(epoch, _)| *epoch != who.epoch || wanted.is_empty());
         match self.attempt.as_mut().map(|(_, result)| result.try_recv()) {
@@ -119,7 +119,7 @@ impl StartSearch {
             who,
             topics,
             out_of_range: self.out_of_range.clone(),
-            missed_ends: self.missed_ends.clone(),
+            first_epochs: self.first_epochs.clone(),
         };
         tokio::spawn(async move {
             if let Some(pause) = pause {
@@ -138,9 +138,11 @@ impl StartSearch {
 
     fn on_result(&mut self, group: &GroupShared, result: AttemptResult) -> (FoundStarts, Option<ConsumeError>) {
         let before = std::mem::take(&mut self.stalls);
-        self.missed_ends.extend(result.missed_ends);
         let mut fatal = None;
         for (topic, id, error) in result.failed {
+            if let Some(partition) = topic.partition(id.partition) {
+                self.first_epochs.entry(id).or_insert(partition.leader_epoch);
+            }
             let since = before.get(&id).map_or_else(Instant::now, |stall| stall.since);
             let (topic, partition, code) = (topic.name.clone(), id.partition, error.code());
             let message = match error {
@@ -163,7 +165,7 @@ struct Attempt {
     who: CommitIdentity,
     topics: BTreeMap<TopicId, Arc<TopicMetadata>>,
     out_of_range: Partitions,
-    missed_ends: BTreeMap<TopicPartition, TimestampMs>,
+    first_epochs: BTreeMap<TopicPartition, LeaderEpoch>,
 }
 
 impl Attempt {
@@ -181,21 +183,17 @@ impl Attempt {
                 Err(error) => fail(id, error),
             }
         }
-        let now = start::time_before_now(&group.client, Duration::ZERO);
         let isolation = group.config.consumer.isolation;
         let positions = start::find_each_position(&group.client, isolation, &starts, Retries::ByCaller).await;
         let (mut uncommitted, mut new) = (Vec::new(), Vec::new());
         for (start, position) in starts.into_iter().zip(positions) {
-            match position {
+            match self.limit_to_first_epoch(&start, position).await {
                 Ok(at) if matches!(start.at, StartAt::End | StartAt::Timestamp(_)) => {
                     new.push(OffsetToCommit::new(start.id(), &start.topic.name, at));
                     uncommitted.push((start, at));
                 }
                 Ok(at) => result.found.push((start, at)),
-                Err(error) => {
-                    result.missed_ends.extend((start.at == StartAt::End).then_some((start.id(), now)));
-                    fail(start.id(), error);
-                }
+                Err(error) => fail(start.id(), error),
             }
         }
         if !new.is_empty() {
@@ -211,6 +209,22 @@ impl Attempt {
         result
     }
 
+    /// Moves a start at the end before the records of leaders that were elected since the first attempt.
+    async fn limit_to_first_epoch(
+        &self,
+        start: &StartPoint,
+        found: Result<Position, ConsumeError>,
+    ) -> Result<Position, ConsumeError> {
+        let found = found?;
+        match self.first_epochs.get(&start.id()) {
+            Some(first) if start.at == StartAt::End && found.leader_epoch > *first => {
+                let end = end_of_epoch(&self.group.client, start.topic.name.as_str(), start.id(), *first).await;
+                Ok(end.map_err(|error| self.group_error(error.code, &error.message))?.unwrap_or(found))
+            }
+            _ => Ok(found),
+        }
+    }
+
     /// Returns where to begin: at the group's committed offset, or as the reset policy says.
     fn choose_start(&self, id: TopicPartition, found: &GroupOffsets) -> Result<StartPoint, ConsumeError> {
         if let Some(error) = found.rejected.get(&id) {
@@ -224,7 +238,7 @@ impl Attempt {
             // A member that began at the end would miss the records that were written to a new partition before it
             // was assigned (KIP-1327).
             (None, OffsetReset::Latest) if is_new && found.unread.contains(&id) => StartAt::Beginning,
-            (None, OffsetReset::Latest) => self.missed_ends.get(&id).copied().map_or(StartAt::End, StartAt::Timestamp),
+            (None, OffsetReset::Latest) => StartAt::End,
             (None, OffsetReset::ByDuration(age)) => StartAt::Timestamp(start::time_before_now(&self.group.client, age)),
             (None, OffsetReset::Error) => {
                 let (group, topic) = (self.who.group.clone(), topic.name.to_string());

@@ -464,9 +464,21 @@ impl Data for Broker {
 
     async fn offsets_for_leader_epoch(
         &self,
-        _: Request<v1::OffsetsForLeaderEpochRequest>,
+        request: Request<v1::OffsetsForLeaderEpochRequest>,
     ) -> Result<Response<v1::OffsetsForLeaderEpochResponse>, Status> {
-        Err(Status::unimplemented("not in the fake"))
+        let one = |asked: v1::EpochOfPartition| {
+            let state = self.fake.lock();
+            let mut headers =
+                state.logs[&(asked.topic_id.to_vec(), asked.partition)].batches.iter().map(|batch| batch.header());
+            let last = headers.rfind(|batch| batch.leader_epoch.get() <= asked.leader_epoch);
+            let end = last.map(|last| v1::EpochEndOffset {
+                leader_epoch: last.leader_epoch.get(),
+                end_offset: last.next_offset().get(),
+            });
+            v1::EpochOfPartitionResult { end, ..Default::default() }
+        };
+        let partitions = request.into_inner().partitions.into_iter().map(one).collect();
+        Ok(Response::new(v1::OffsetsForLeaderEpochResponse { partitions }))
     }
 }
 
