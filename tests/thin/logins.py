@@ -10,6 +10,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from cluster import Node, reserve_ports, run_command
+from generated import records_pb2, records_pb2_grpc
 
 PASSWORD = "correct horse"
 ISSUER, AUDIENCE = "https://id.example.org", "highwater"
@@ -38,27 +39,31 @@ class Secured(Node):
 
     def __enter__(self):
         self.start()
-        admin = ["--bootstrap", self.kafka, "--timeout", "30", "--tls-ca", "own/cluster-ca.pem"]
-        admin += ["--tls-certificate", "own/user-admin.pem", "--tls-key", "own/user-admin.key"]
-        self.command("topic", "create", "orders", "forbidden", *admin)
-        self.command("user", "create", "alice", *admin, stdin=PASSWORD)
-        self.command("acl", "create", "--allow", "User:alice", "--operation", "read,write", "--topic", "orders", *admin)
+        self.administer("topic", "create", "orders", "forbidden")
+        self.administer("user", "create", "alice", stdin=PASSWORD)
+        self.administer("acl", "create", "--allow", "User:alice", "--operation", "read,write", "--topic", "orders")
         return self
 
     def __exit__(self, *_):
         self.stop()
 
     def command(self, *arguments, stdin=""):
-        run_command(self.binary, *arguments, stdin=stdin, cwd=self.directory)
+        return run_command(self.binary, *arguments, stdin=stdin, cwd=self.directory)
 
-    def channel(self, header=None, certificate=None, authority="own"):
+    def administer(self, *arguments, stdin=""):
+        """Runs a command as the super user."""
+        admin = ["--bootstrap", self.kafka, "--timeout", "30", "--tls-ca", "own/cluster-ca.pem"]
+        admin += ["--tls-certificate", "own/user-admin.pem", "--tls-key", "own/user-admin.key"]
+        return self.command(*arguments, *admin, stdin=stdin)
+
+    def channel(self, header=None, certificate=None, authority="own", proxy=None):
         """`header` is the value of `authorization`. `certificate` and `authority` name the directories of these files."""
         files = [f"{authority}/cluster-ca.pem"] + ([f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else [])
         credentials = grpc.ssl_channel_credentials(*((self.directory / it).read_bytes() for it in files))
         if header:
             of_call = grpc.metadata_call_credentials(lambda _, response: response([("authorization", header)], None))
             credentials = grpc.composite_channel_credentials(credentials, of_call)
-        return grpc.secure_channel(self.kafka, credentials)
+        return grpc.secure_channel(proxy or self.kafka, credentials)
 
     def connections(self):
         """The number of connections that the broker has accepted."""
@@ -77,8 +82,6 @@ def bearer(**claims):
 
 
 def publish(channel, topic, value=b"", timeout=20):
-    from highwater.v1 import records_pb2, records_pb2_grpc
-
     request = records_pb2.PublishRequest(topic=topic, records=[records_pb2.PublishRecord(partition=0, value=value)])
     return records_pb2_grpc.RecordsStub(channel).Publish(request, timeout=timeout)
 
@@ -94,8 +97,6 @@ def rejection(channel, topic, timeout=20):
 
 def check_right_logins(server):
     """Each way to authenticate makes the caller alice, with her permissions and no others."""
-    from highwater.v1 import records_pb2, records_pb2_grpc
-
     ways = {b"password": {"header": basic("alice", PASSWORD)}, b"certificate": {"certificate": "own"}, b"token": {"header": bearer()}}
     for name, login in ways.items():
         with server.channel(**login) as channel:

@@ -4,10 +4,8 @@ Starts `highwater cluster up`, creates stubs from /proto in a temporary director
 docs/guides/thin-clients.md promises. Usage: run.sh path/to/highwater
 """
 
-import queue
 import sys
 import tempfile
-import threading
 import time
 from pathlib import Path
 
@@ -15,15 +13,19 @@ import grpc
 from google.protobuf import descriptor_pool, message_factory
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from grpc_status import rpc_status
-from grpc_tools import protoc
 
+import failures
+import groups
+import limits
 import logins
+import permissions
+import transactions
 import work
-from cluster import SupervisedCluster
+from calls import Client, Member, connect, create_topic, fails_with, publish_request, retry, values_of
+from cluster import SOON_S, SupervisedCluster
+from generated import admin_pb2, admin_pb2_grpc, common_pb2, data_pb2, records_pb2
 
-PROTO = Path(__file__).resolve().parents[2] / "proto"
-STATES_WITHIN_S = 20
+STARTED = time.monotonic()
 # Keys with their murmur2 hashes, from Kafka's own UtilsTest.
 KNOWN_HASHES = {
     b"21": -973932308,
@@ -32,37 +34,6 @@ KNOWN_HASHES = {
     b"a-little-bit-longer-string": -1486304829,
     b"abc": 479470107,
 }
-
-
-def generate_stubs(directory):
-    files = sorted(str(path) for path in (PROTO / "highwater/v1").glob("*.proto"))
-    code = protoc.main(["protoc", f"-I{PROTO}", f"--python_out={directory}", f"--grpc_python_out={directory}", *files])
-    assert code == 0, "protoc failed"
-    sys.path.insert(0, directory)
-
-
-def fails_with(call, grpc_code, error_code):
-    try:
-        call()
-    except grpc.RpcError as failure:
-        from highwater.v1 import common_pb2
-
-        error = common_pb2.Error()
-        [detail] = rpc_status.from_call(failure).details
-        assert detail.Unpack(error), detail
-        assert failure.code() == grpc_code, failure
-        assert common_pb2.ErrorCode.Name(error.code) == error_code, error
-        return error
-    raise AssertionError(f"no {error_code}")
-
-
-def create_topic(channel, name, partitions, **configs):
-    from highwater.v1 import admin_pb2, admin_pb2_grpc
-
-    admin = admin_pb2_grpc.AdminStub(channel)
-    configs = {key.replace("_", "."): value for key, value in configs.items()}
-    request = admin_pb2.CreateTopicRequest(name=name, partitions=partitions, replication_factor=3, configs=configs)
-    admin.CreateTopic(request, timeout=20)
 
 
 def check_by_reflection(address):
@@ -93,8 +64,6 @@ def check_by_reflection(address):
 
 
 def check_publish(stubs):
-    from highwater.v1 import data_pb2, records_pb2
-
     keys = [*KNOWN_HASHES, None]
     records = [records_pb2.PublishRecord(key=key, value=b"v") for key in keys]
     # A key must go to the same partition through every broker, whichever leads.
@@ -129,8 +98,6 @@ def check_publish(stubs):
 
 def check_rejected_records(stub):
     """An invalid record fails alone. Other records of the same request are stored."""
-    from highwater.v1 import common_pb2, records_pb2
-
     def requests():
         for number in range(100):
             key = None if number % 10 == 3 else b"key"
@@ -145,9 +112,16 @@ def check_rejected_records(stub):
             assert other.error.code == common_pb2.ERROR_CODE_INVALID_RECORD and not other.error.retriable, response
 
 
-def check_publish_stream(stub):
-    from highwater.v1 import common_pb2, records_pb2
+def check_timestamp_out_of_range_fails_alone(client):
+    client.create_topic("timely", message_timestamp_before_max_ms=3_600_000)
+    request = publish_request("timely", b"before", b"ancient", b"after")
+    request.records[1].timestamp_ms = 1
+    [response] = client.PublishStream(iter([request]), timeout=SOON_S)
+    assert [result.HasField("error") for result in response.results] == [False, True, False], response
+    assert values_of(client.read("timely")) == [b"before", b"after"]
 
+
+def check_publish_stream(stub):
     def requests():
         for number in range(200):
             topic = "absent" if number == 100 else "streamed"
@@ -167,8 +141,6 @@ def check_publish_stream(stub):
 
 
 def check_publisher(stubs):
-    from highwater.v1 import data_pb2, records_pb2
-
     def request(sequence, **of):
         record = records_pb2.PublishRecord(key=b"one", value=str(sequence).encode())
         return records_pb2.PublishRequest(
@@ -207,8 +179,6 @@ def check_publisher(stubs):
 
 
 def check_read(stubs):
-    from highwater.v1 import records_pb2
-
     stub = stubs[0]
 
     def read(through=stub, **of):
@@ -268,76 +238,32 @@ def check_read(stubs):
     following.cancel()
 
 
-class Member:
-    """A stream, which is a member of a group. A thread receives its responses."""
+def check_slow_read_ends_where_the_log_ended_at_its_start(client, address):
+    client.create_topic("backlog")
+    values = [bytes([number]) * 200_000 for number in range(40)]
+    client.publish("backlog", *values)
+    # Without probes, the flow control window stays much smaller than the backlog.
+    slow = Client(grpc.insecure_channel(address, options=[("grpc.http2.bdp_probe", 0)]))
+    call = slow.Read(records_pb2.ReadRequest(topic="backlog"), timeout=SOON_S)
+    first = next(call)
+    client.publish("backlog", b"too late")
+    assert [record.value for response in (first, *call) for record in response.records] == values
 
-    def __init__(self, stub, credit, group_id="readers", **join):
-        from highwater.v1 import records_pb2
 
-        self.requests = queue.Queue()
-        self.responses = queue.Queue()
-        self.owned = set()
-        self.ask(
-            join=records_pb2.SubscribeJoin(
-                group_id=group_id, topics=["grouped"], credit=credit, release_wait_ms=5_000, **join
-            )
-        )
-        self.call = stub.Subscribe(iter(self.requests.get, None))
-        threading.Thread(target=self.take, daemon=True).start()
-
-    def ask(self, **request):
-        from highwater.v1 import records_pb2
-
-        self.requests.put(records_pb2.SubscribeRequest(**request))
-
-    def take(self):
-        try:
-            for response in self.call:
-                self.responses.put(response)
-            self.responses.put(None)
-        except grpc.RpcError as failure:
-            self.responses.put(failure)
-
-    def next(self):
-        """Returns the next response. Notes changes of the assignment, and releases revoked partitions."""
-        from highwater.v1 import records_pb2
-
-        response = self.responses.get(timeout=STATES_WITHIN_S)
-        if isinstance(response, grpc.RpcError):
-            raise response
-        if response is not None and response.WhichOneof("response") == "change":
-            partitions = {(it.topic, it.partition) for it in response.change.partitions}
-            if response.change.kind == records_pb2.ASSIGNMENT_CHANGE_KIND_ASSIGNED:
-                self.owned |= partitions
-            else:
-                self.owned -= partitions
-            if response.change.awaits_release:
-                self.ask(release=records_pb2.SubscribeRelease(change_id=response.change.change_id))
-        return response
-
-    def records(self, enough):
-        """Reads until `enough(records)` holds. Returns the records, and the number of the last delivery."""
-        found, last = [], 0
-        while not enough(found):
-            response = self.next()
-            if response.HasField("delivery"):
-                found += response.delivery.records
-                last = response.delivery.delivery_id
-        return found, last
-
-    def commit(self, up_to_delivery):
-        from highwater.v1 import records_pb2
-
-        self.ask(commit=records_pb2.SubscribeCommit(commit_id=1, up_to_delivery=up_to_delivery))
-        while not (response := self.next()).HasField("commit"):
-            pass
-        assert not response.commit.HasField("error"), response
+def check_added_partition_is_read_unless_partitions_are_named(client):
+    client.create_topic("growing")
+    whole, named = client.follow("growing"), client.follow("growing", partitions=[{"partition": 0}])
+    admin_pb2_grpc.AdminStub(client.channel).AlterTopic(admin_pb2.AlterTopicRequest(name="growing", partitions=2), timeout=SOON_S)
+    retry(lambda: client.publish("growing", b"added", partition=1), common_pb2.ERROR_CODE_UNKNOWN_PARTITION)
+    assert next(whole).records[0].value == b"added"
+    client.publish("growing", b"named")
+    assert values_of(next(named).records) == [b"named"]
+    whole.cancel()
+    named.cancel()
 
 
 def check_subscribe(stubs):
     """Two streams share a group. One is cancelled, and the other continues from the committed offsets."""
-    from highwater.v1 import records_pb2
-
     records = [
         records_pb2.PublishRecord(partition=partition, value=f"{partition}-{number}".encode())
         for partition in range(4)
@@ -365,9 +291,7 @@ def check_subscribe(stubs):
     assert set(values) == rest and len(values) == len(rest), values
     assert {record.value for record in uncommitted} <= rest
     two.commit(last)
-    two.requests.put(None)
-    while two.next() is not None:
-        pass
+    two.leave()
     # Everything is committed, so the next member is given only new records.
     three = Member(stubs[2], credit=1000)
     while len(three.owned) < 4:
@@ -381,8 +305,6 @@ def check_subscribe(stubs):
 
 def check_static_member(stubs):
     """A stream waits while another one has its instance id, and then takes over from the committed start."""
-    from highwater.v1 import records_pb2
-
     static = {"credit": 10, "group_id": "static", "instance_id": "a", "offset_reset": records_pb2.OFFSET_RESET_LATEST}
     one = Member(stubs[0], **static)
     while len(one.owned) < 4:
@@ -396,37 +318,57 @@ def check_static_member(stubs):
     two.call.cancel()
 
 
-def main():
-    started = time.monotonic()
-    with tempfile.TemporaryDirectory() as directory:
-        generate_stubs(directory)
-        from highwater.v1 import records_pb2_grpc
+def run(check, *arguments):
+    check(*arguments)
+    name = check.__name__.removeprefix("check_").replace("_", " ")
+    print(f"{time.monotonic() - STARTED:5.1f} s: {name}: passed", flush=True)
 
-        with SupervisedCluster(sys.argv[1], Path(directory, "cluster-data")) as cluster:
-            addresses = cluster.bootstrap.split(",")
-            channels = [grpc.insecure_channel(address) for address in addresses]
-            stubs = [records_pb2_grpc.RecordsStub(channel) for channel in channels]
-            for topic, partitions in (("plain", 1), ("keyed", 6), ("streamed", 3), ("numbered", 1), ("read", 1), ("grouped", 4)):
-                create_topic(channels[0], topic, partitions)
-            create_topic(channels[0], "jobs", 1)
-            create_topic(channels[0], "compacted", 1, cleanup_policy="compact")
-            for name, check in (
-                ("by reflection and health", lambda: check_by_reflection(addresses[0])),
-                ("publish", lambda: check_publish(stubs)),
-                ("rejected records", lambda: check_rejected_records(stubs[0])),
-                ("publish stream", lambda: check_publish_stream(stubs[1])),
-                ("publisher", lambda: check_publisher(stubs)),
-                ("read", lambda: check_read(stubs)),
-                ("subscribe", lambda: check_subscribe(stubs)),
-                ("static member", lambda: check_static_member(stubs)),
-                ("work", lambda: work.check_work(channels[0], stubs)),
-            ):
-                check()
-                print(f"{time.monotonic() - started:5.1f} s: {name}: passed", flush=True)
-        with tempfile.TemporaryDirectory() as data, logins.Secured(sys.argv[1], data) as server:
-            logins.check_right_logins(server)
-            logins.check_wrong_logins(server)
-        print(f"{time.monotonic() - started:5.1f} s: logins: passed", flush=True)
+
+def check_healthy_cluster(binary, directory):
+    with SupervisedCluster(binary, directory, settings=["broker.group_heartbeat_interval_ms=200"]) as cluster:
+        addresses = cluster.bootstrap.split(",")
+        clients = [connect(address) for address in addresses]
+        client = clients[0]
+        for topic, partitions in (("plain", 1), ("keyed", 6), ("streamed", 3), ("numbered", 1), ("read", 1), ("grouped", 4), ("jobs", 1)):
+            create_topic(client.channel, topic, partitions)
+        create_topic(client.channel, "compacted", 1, cleanup_policy="compact")
+        run(check_by_reflection, addresses[0])
+        run(check_publish, clients)
+        run(check_rejected_records, client)
+        run(check_timestamp_out_of_range_fails_alone, client)
+        run(check_publish_stream, clients[1])
+        run(check_publisher, clients)
+        run(check_read, clients)
+        run(check_slow_read_ends_where_the_log_ended_at_its_start, client, addresses[0])
+        run(check_added_partition_is_read_unless_partitions_are_named, client)
+        run(check_subscribe, clients)
+        run(check_static_member, clients)
+        run(work.check_work, client.channel, clients)
+        for check in (*groups.CHECKS, *work.CHECKS):
+            run(check, client)
+        for check in transactions.CHECKS:
+            run(check, client, addresses)
+        run(limits.check_call_waits_on_a_full_connection, client, addresses[0])
+
+
+def check_faulty_cluster(binary, directory):
+    with failures.create_cluster(binary, directory) as cluster:
+        limits.configure(cluster)
+        cluster.start()
+        for check in (*limits.CHECKS, failures.check_graceful_shutdown, failures.check_killed_broker):
+            run(check, cluster)
+
+
+def check_secured_server(binary, directory):
+    with logins.Secured(binary, directory) as server:
+        for check in (logins.check_right_logins, logins.check_wrong_logins, *permissions.CHECKS):
+            run(check, server)
+
+
+def main():
+    for check in check_healthy_cluster, check_faulty_cluster, check_secured_server:
+        with tempfile.TemporaryDirectory() as directory:
+            run(check, sys.argv[1], Path(directory, "data"))
 
 
 if __name__ == "__main__":

@@ -1,25 +1,28 @@
-"""Thin clients as workers of an ordered queue. thin_client.py runs these checks."""
+"""Thin clients as workers of queues. thin_client.py runs these checks."""
 
 import queue
 import time
+
+import grpc
+
+from calls import STREAM_S, Member, fails_with, retry
+from cluster import SOON_S
+from generated import common_pb2, queue_pb2, queue_pb2_grpc, records_pb2
 
 LOCK_S = 3
 
 
 class Worker:
-    """A stream of Work. It fails if it lasts for a minute."""
+    """A stream of Work."""
 
-    def __init__(self, stub, credit):
-        from highwater.v1 import records_pb2
-
-        self.pb = records_pb2
+    def __init__(self, stub, credit, group_id="workers", topic="jobs"):
         self.requests = queue.Queue()
         self.deliveries, self.results = [], []
-        self.ask(join=records_pb2.WorkJoin(group_id="workers", topics=["jobs"], credit=credit))
-        self.call = stub.Work(iter(self.requests.get, None), timeout=60)
+        self.ask(join=records_pb2.WorkJoin(group_id=group_id, topics=[topic], credit=credit))
+        self.call = stub.Work(iter(self.requests.get, None), timeout=STREAM_S)
 
     def ask(self, **request):
-        self.requests.put(self.pb.WorkRequest(**request))
+        self.requests.put(records_pb2.WorkRequest(**request))
 
     def take(self, items):
         """Reads responses until `items`, which are the deliveries or the results, have one."""
@@ -34,16 +37,42 @@ class Worker:
         assert (delivery.record.value, delivery.delivery_count) == (value, count), delivery
         return delivery
 
-    def decide(self, delivery, decision, **delay):
-        decision = self.pb.WorkDecision.Value(f"WORK_DECISION_{decision}")
-        self.ask(acknowledge=self.pb.WorkAcknowledge(delivery_ids=[delivery.delivery_id], decision=decision, **delay))
+    def acknowledge(self, delivery, decision, **delay):
+        decision = records_pb2.WorkDecision.Value(f"WORK_DECISION_{decision}")
+        self.ask(acknowledge=records_pb2.WorkAcknowledge(delivery_ids=[delivery.delivery_id], decision=decision, **delay))
         result = self.take(self.results)
-        assert result == self.pb.WorkResult(delivery_id=delivery.delivery_id, decision=decision), result
+        assert (result.delivery_id, result.decision) == (delivery.delivery_id, decision), result
+        return result
+
+    def decide(self, delivery, decision, **delay):
+        result = self.acknowledge(delivery, decision, **delay)
+        assert not result.HasField("error"), result
+
+    def leave(self):
+        self.ask(leave=records_pb2.WorkLeave())
+        list(self.call)
+
+
+def create_queue(client, name, values, partitions=1, ordering="none", lock_ms=3_600_000, configs=()):
+    """Creates a topic with these values, and a queue of the same name. By default, no lock expires during a test."""
+    configs = dict(configs) | {
+        "share.ordering": ordering,
+        "share.auto.offset.reset": "earliest",
+        "share.record.lock.duration.ms": str(lock_ms),
+        "share.delivery.count.limit": "1000",
+    }
+    request = queue_pb2.AlterGroupConfigsRequest(group_id=name, set=configs)
+    retry(lambda: queue_pb2_grpc.QueuesStub(client.channel).AlterGroupConfigs(request, timeout=SOON_S))
+    # Metadata is applied in order, so a broker that knows the topic also knows the configs.
+    client.create_topic(name, partitions)
+    client.Publish(records_pb2.PublishRequest(topic=name, records=[{"key": value, "value": value} for value in values]), timeout=SOON_S)
+
+
+def join_queue(client, name, credit=1):
+    return Worker(client, credit, group_id=name, topic=name)
 
 
 def check_work(channel, stubs):
-    from highwater.v1 import queue_pb2, queue_pb2_grpc, records_pb2
-
     configs = {
         "share.ordering": "key",
         "share.auto.offset.reset": "earliest",
@@ -78,3 +107,55 @@ def check_work(channel, stubs):
     assert time.time() * 1000 >= due_ms
     two.ask(leave=records_pb2.WorkLeave())
     assert list(two.call) == []
+
+
+def check_unordered_queue_releases_the_records_of_a_lost_worker(client):
+    create_queue(client, "unordered", [b"one", b"two"])
+    cancelled = join_queue(client, "unordered")
+    cancelled.expect(b"one", 1)
+    half_closed = join_queue(client, "unordered", credit=2)
+    half_closed.decide(half_closed.expect(b"two", 1), "ACCEPT")
+    cancelled.call.cancel()
+    half_closed.expect(b"one", 2)
+    half_closed.requests.put(None)
+    last = join_queue(client, "unordered")
+    last.expect(b"one", 3)
+    last.leave()
+
+
+def check_lock_expires_without_a_renewal(client):
+    create_queue(client, "expiring", [b"one"], lock_ms=1000)
+    slow = join_queue(client, "expiring")
+    expired = slow.take(slow.deliveries)
+    assert expired.lock_remaining_ms <= expired.lock_duration_ms == 1000, expired
+    other = join_queue(client, "expiring")
+    assert other.take(other.deliveries).record == expired.record
+    assert slow.acknowledge(expired, "ACCEPT").error.code == common_pb2.ERROR_CODE_INVALID_RECORD_STATE
+    slow.leave()
+    other.leave()
+
+
+def check_rejected_record_becomes_a_dead_letter(client):
+    client.create_topic("dlq.rejecting", errors_deadletterqueue_group_enable="true")
+    configs = {"errors.deadletterqueue.topic.name": "dlq.rejecting", "errors.deadletterqueue.copy.record.enable": "true"}
+    create_queue(client, "rejecting", [b"poison"], configs=configs)
+    worker = join_queue(client, "rejecting")
+    worker.decide(worker.expect(b"poison", 1), "REJECT")
+    assert client.first_values("dlq.rejecting", 1) == [b"poison"]
+    worker.leave()
+
+
+def check_worker_of_a_consumer_group_is_rejected(client):
+    client.create_topic("consumed")
+    member = Member(client, 1, "consumed", ["consumed"])
+    member.next_of("change")
+    fails_with(lambda: next(join_queue(client, "consumed").call), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_GROUP_ID_NOT_FOUND")
+    member.leave()
+
+
+CHECKS = (
+    check_unordered_queue_releases_the_records_of_a_lost_worker,
+    check_lock_expires_without_a_renewal,
+    check_rejected_record_becomes_a_dead_letter,
+    check_worker_of_a_consumer_group_is_rejected,
+)

@@ -1,0 +1,57 @@
+"""Readers of transactions, and the transactions of publishers with an id. thin_client.py runs these checks."""
+
+from confluent_kafka import Producer
+from grpc import StatusCode
+
+from calls import Member, fails_with, retry, values_of
+from cluster import SOON_S, until
+
+COMMITTED = {"isolation_level": "ISOLATION_LEVEL_READ_COMMITTED"}
+
+
+def check_read_committed_ends_at_an_open_transaction(client, addresses):
+    client.create_topic("open")
+    client.publish("open", b"before")
+    # A thin client can't keep a transaction open.
+    producer = Producer({"bootstrap.servers": ",".join(addresses), "transactional.id": "open", "transaction.timeout.ms": 600_000})
+    producer.init_transactions(SOON_S)
+
+    def begin(value):
+        producer.begin_transaction()
+        producer.produce("open", value)
+        assert producer.flush(SOON_S) == 0
+
+    begin(b"aborted")
+    behind = client.publish("open", b"behind").results[0].offset
+    assert values_of(client.read("open", **COMMITTED)) == [b"before"]
+    # The offsets are those of the transaction, of the record behind it, and of the end of the log.
+    for offset in behind - 1, behind, behind + 1:
+        assert client.read("open", start={"offset": offset}, **COMMITTED) == [], offset
+    following = client.follow("open", start={"offset": behind}, records_max=2, **COMMITTED)
+    producer.abort_transaction(SOON_S)
+    begin(b"committed")
+    producer.commit_transaction(SOON_S)
+    assert [record.value for response in following for record in response.records] == [b"behind", b"committed"]
+    assert values_of(client.read("open", **COMMITTED)) == [b"before", b"behind", b"committed"]
+    assert values_of(client.read("open")) == [b"before", b"aborted", b"behind", b"committed"]
+
+
+def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
+    client.create_topic("atomic", max_message_bytes=2000)
+
+    def publish(*values):
+        return retry(lambda: client.publish("atomic", *values, publisher_id="atomic", sequence=41))
+
+    error = fails_with(lambda: publish(b"valid", bytes(5000)), StatusCode.INVALID_ARGUMENT, "ERROR_CODE_RECORD_TOO_LARGE")
+    assert not error.outcome_unknown, error
+    values = [b"%d" % number for number in range(150)]
+    first, again = publish(*values), publish(*values)
+    assert again.is_duplicate and again.results == first.results, again
+    assert client.first_values("atomic", len(values), **COMMITTED) == values
+
+    group = "__publisher.atomic"
+    until("the sequence as an offset", lambda: [(at.partition, at.offset) for at in client.committed_offsets(group)] == [(0, 41)])
+    fails_with(Member(client, 1, group, ["atomic"]).next, StatusCode.PERMISSION_DENIED, "ERROR_CODE_GROUP_NOT_AUTHORIZED")
+
+
+CHECKS = (check_read_committed_ends_at_an_open_transaction, check_numbered_request_is_stored_as_a_whole_or_not_at_all)
