@@ -102,7 +102,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     ("kafka-client", &["types", "security", "env"]),
     ("client", &["types", "security", "record", "protocol", "env"]),
-    ("gateway", &["types", "security", "settings", "protocol", "env", "client"]),
+    ("gateway", &["types", "security", "settings", "record", "protocol", "env", "client"]),
     ("schema", &["types", "env", "tls", "transport"]),
     ("browse", &["types", "client", "schema"]),
     ("load", &["client"]),

@@ -382,6 +382,10 @@ impl Partitions {
                             outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, state)));
                             to_open.push((tp, assignment));
                         }
+                        Some(partition) if self.must_revert(partition, state) => {
+                            outdated.push((Arc::clone(partition), Disposal::Revert));
+                            to_open.push((tp, assignment));
+                        }
                         Some(partition) => partition.assign(&assignment),
                         None => to_open.push((tp, assignment)),
                     }

@@ -401,6 +401,16 @@ impl DataDir {
         Ok(aside)
     }
 
+    /// Undoes [`set_aside`](Self::set_aside), which has returned `path`. The partition must have no other directory.
+    pub async fn put_back(&self, partition: TopicPartition, path: PathBuf) -> io::Result<()> {
+        let (disk, dir, aside, to) =
+            (self.disk.clone(), self.path.clone(), path.clone(), self.partition_path(partition));
+        disk::run_on(&*self.disk, move || disk.rename(&aside, &to).and_then(|()| disk.sync_dir_blocking(&dir)))
+            .await??;
+        self.set_aside.lock().remove(&path);
+        Ok(())
+    }
+
     /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
     pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
         let (disk, aside) = (self.disk.clone(), path.clone());

@@ -428,18 +428,38 @@ mod tests {
 
     use super::*;
 
+    /// Returns a partition that broker 1 leads.
+    fn partition(number: u32) -> PartitionFetch {
+        let id = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(number));
+        let next = Position { offset: Offset::ZERO, leader_epoch: LeaderEpoch::NONE };
+        let backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(1));
+        PartitionFetch {
+            leader: Some(BrokerId::new(1)),
+            ..PartitionFetch::new(id, TopicName::new("t").unwrap(), next, 1, backoff)
+        }
+    }
+
+    fn assignment_of<const N: usize>(partitions: [PartitionFetch; N]) -> Assignment {
+        Assignment { partitions: partitions.map(|partition| (partition.id, partition)).into(), ..Assignment::default() }
+    }
+
+    #[test]
+    fn a_fetch_begins_with_the_partitions_that_have_waited_longest_for_records() {
+        let mut assignment = assignment_of([
+            PartitionFetch { buffered_bytes: 1, ..partition(0) },
+            PartitionFetch { last_turn: 1, ..partition(1) },
+            partition(2),
+        ]);
+        let (asked, _) = assignment.take_due(BrokerId::new(1), Instant::now(), &ConsumerConfig::default());
+        assert!(asked.iter().map(|asked| asked.id.partition.get()).eq([2, 1, 0]));
+    }
+
     #[test]
     fn the_leader_is_asked_which_replica_is_best_again_after_five_minutes_and_after_a_failure() {
         let leader = BrokerId::new(1);
         let replica = BrokerId::new(2);
         let config = ConsumerConfig::default();
-        let id = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
-        let next = Position { offset: Offset::ZERO, leader_epoch: LeaderEpoch::NONE };
-        let backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(1));
-        let mut partition = PartitionFetch::new(id, TopicName::new("t").unwrap(), next, 1, backoff);
-        partition.leader = Some(leader);
-        let mut assignment = Assignment::default();
-        assignment.partitions.insert(id, partition);
+        let mut assignment = assignment_of([partition(0)]);
         let fetch_once = |assignment: &mut Assignment, broker, now| {
             let (asked, _) = assignment.take_due(broker, now, &config);
             assignment.on_request_end(&asked, None);

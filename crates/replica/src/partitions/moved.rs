@@ -7,6 +7,7 @@
 //! - An outdated log never fetches. A new log takes its place, and only after the old directory is gone.
 //! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
 //!   deleted once the new log has received records or is in sync. If the broker stops before that, it stays renamed.
+//!   If the leader is lost before that, a log from an older disk is put back, so that an unclean election counts it.
 //!
 //! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
 //! compares it with the metadata again, and removes it then.
@@ -18,7 +19,7 @@ use std::time::Duration;
 use highwater_metadata::{ClusterImage, LogExtent, PartitionState};
 use highwater_storage::{DataDir, DataDirError};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{LeaderEpoch, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 
 use super::closing::close_in_order;
 use super::{DirWithFlusher, Partitions};
@@ -37,6 +38,8 @@ pub(super) enum Disposal {
     SetAside,
     /// The directory is renamed, and deleted once the leader has proved to be alive. The log has this extent.
     Replace(LogExtent),
+    /// The log is empty. It is deleted, and the log that it has replaced is put back.
+    Revert,
 }
 
 /// The renamed directory of an outdated log, until the log that replaces it has heard from the leader.
@@ -45,6 +48,18 @@ pub(super) struct ReplacedLog {
     extent: LogExtent,
     dir: Arc<DataDir>,
     path: PathBuf,
+}
+
+impl ReplacedLog {
+    async fn put_back(self) {
+        let (partition, path) = (self.tp, self.path.display());
+        match self.dir.put_back(partition, self.path.clone()).await {
+            Ok(()) => {
+                tracing::info!(%partition, %path, "the leader is gone, so the log that was set aside is put back")
+            }
+            Err(error) => tracing::warn!(%partition, %path, %error, "can't put back a log that was set aside"),
+        }
+    }
 }
 
 impl Disposal {
@@ -62,6 +77,17 @@ impl Partitions {
         let Some(origin) = self.origins.lock().get(&tp).copied() else { return false };
         state.leader.is_some_and(|leader| leader != me)
             && (state.predates_replica(me, origin.leader_epoch) || self.is_from_older_disk(tp, origin.run, image))
+    }
+
+    /// Returns whether the partition has lost its leader before the log that replaces one from an older disk got a record.
+    pub(super) fn must_revert(&self, partition: &Partition, state: &PartitionState) -> bool {
+        let me = self.context.me;
+        let is_replaced = |log: &ReplacedLog| log.tp == partition.tp() && Arc::ptr_eq(&log.dir, &partition.dir());
+        state.leader.is_none()
+            && state.lost_storage(me).is_some()
+            && !state.elr.contains(&me)
+            && partition.positions().is_ok_and(|(offsets, _)| offsets.end == Offset::ZERO)
+            && self.replaced.lock().iter().any(is_replaced)
     }
 
     /// Opens or creates the log of a replica. An outdated log is set aside: its directory is only there because the
@@ -149,6 +175,11 @@ impl Partitions {
                 }
                 if let Some(renamed) = remove_directory(&partition, disposal).await {
                     replaced.lock().extend(renamed);
+                    let reverted =
+                        replaced.lock().extract_if(.., |log| disposal == Disposal::Revert && log.tp == tp).next();
+                    if let Some(log) = reverted {
+                        log.put_back().await;
+                    }
                     being_deleted.lock().remove(&tp);
                     // If this broker is a replica, its new log can be opened now.
                     context.unusable.notify_one();

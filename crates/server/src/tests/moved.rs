@@ -373,3 +373,19 @@ async fn a_log_that_returns_with_all_that_it_had_is_continued() {
     .await;
     assert_eq!((test.log_end(tp), test.partitions.returned()), (1, [tp].into()));
 }
+
+#[tokio::test]
+async fn a_log_from_an_older_disk_is_back_whenever_the_leader_is_lost_before_its_first_response() {
+    let (mut test, tp) = start_on_older_disk(|_| {}).await;
+    wait_until_reopened(&test, tp).await;
+    test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
+        .await;
+    for _ in 0..2 {
+        assert_eq!(test.log_end(tp), 0);
+        test.change(tp, lose_leader).await;
+        wait_until_reopened(&test, tp).await;
+        assert_eq!(test.log_end(tp), 1);
+        test.change(tp, |state| state.leader = Some(broker(2))).await;
+        wait_until_reopened(&test, tp).await;
+    }
+}
