@@ -35,7 +35,7 @@ const CHANGE_MAX: Duration = Duration::from_secs(5);
 /// The load goes on for this long after the last change, so that its consequences show.
 const AFTERMATH: Duration = Duration::from_secs(2);
 
-/// What the administrator does to a topic.
+/// A change that the administrator makes to a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TopicChange {
     /// Deletes the topic, and creates it again after a while.
@@ -89,7 +89,7 @@ struct Inner {
     busy_at: Cell<Duration>,
 }
 
-/// What is needed to create a topic again.
+/// A topic's last known state, from which the administrator creates it again.
 #[derive(Clone)]
 struct KnownTopic {
     last: Arc<TopicState>,

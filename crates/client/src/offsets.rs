@@ -60,7 +60,7 @@ pub(crate) async fn look_up_offsets(
     look_up_with(client, lookups, isolation, Retries::UntilTimeout).await
 }
 
-/// Whether look-ups that fail with a retriable error are repeated.
+/// The retry policy for look-ups that fail with a retriable error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retries {
     UntilTimeout,

@@ -1,4 +1,4 @@
-//! What the cluster remembers of a publisher's requests to one topic.
+//! The stored state of a publisher's requests to one topic.
 //!
 //! The offset of the publisher's group is the last sequence number. The offset's metadata has the rest:
 //!
@@ -27,7 +27,7 @@ pub(super) struct StoredRange {
     pub positions: Positions,
 }
 
-/// What is known of where a request's records are.
+/// The positions of a request's records, as far as they are known.
 #[derive(Debug, PartialEq)]
 pub(super) enum Positions {
     Listed(Vec<v1::PublishResult>),

@@ -1,4 +1,4 @@
-//! What a stream has delivered of a partition. A client commits an offset by the topic's name. This history supplies
+//! A stream's deliveries of one partition. A client commits an offset by the topic's name. This history supplies
 //! the topic's id and the leader epoch.
 
 use std::collections::VecDeque;

@@ -41,7 +41,7 @@ pub(crate) struct SubscriberSession {
     /// Positions of deliveries up to `older_delivery`.
     older: BTreeMap<PartitionKey, TopicPosition>,
     older_delivery: u64,
-    /// Also has the partitions that are gone, because a commit may still name them.
+    /// The deliveries of each partition. Partitions that are gone stay here, because a commit may still name them.
     delivered: BTreeMap<PartitionKey, DeliveredPartition>,
     last_change: u64,
     /// The last revocation, if it needs a release. Otherwise 0.

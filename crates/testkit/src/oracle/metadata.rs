@@ -48,7 +48,7 @@ fn check_state(roles: &ReplicaRoles) -> impl Iterator<Item = Anomaly> {
 
 fn check_change(before: &ReplicaRoles, after: &ReplicaRoles) -> impl Iterator<Item = Anomaly> {
     let has_left = |broker: &BrokerId| !after.replicas.contains(broker);
-    // An unclean election in between decides anew which replicas have copies.
+    // An unclean election in between decides again which replicas have copies.
     let has_lost_copy = copies(before).any(has_left) && before.unclean_epoch >= after.unclean_epoch;
     broken([
         (Anomaly::TooFewCopiesLeft, has_lost_copy && copies(after).count() < after.min_insync),

@@ -37,7 +37,7 @@ enum StreamEnd {
     LogTruncated,
 }
 
-/// How the application uses one stream.
+/// The application's behaviour on one stream.
 struct Habits {
     credit: u64,
     /// The time for which the application works on a delivery before it commits.

@@ -106,7 +106,7 @@ pub struct RunningTransaction<'w, 'p> {
     open: Transaction<'p>,
 }
 
-/// What the writer knows of a transaction's end. Records that when it is dropped, so also after a cancellation.
+/// A transaction's outcome as its writer knows it. Dropping this records the outcome, also after a cancellation.
 struct EndRecorder<'w> {
     history: &'w History,
     transaction: TransactionId,
@@ -169,7 +169,7 @@ impl TransactionLoad {
         let transaction = TransactionId { writer: self.writer, number: turn };
         let open = producer.begin().await?;
         self.history.record(Event::Began { transaction, producer: Arc::clone(&self.producer), instance });
-        // Until the writer asks for a commit, the transaction can only be aborted.
+        // The transaction can only be aborted until the writer asks for a commit.
         let end = EndRecorder {
             history: &self.history,
             transaction,

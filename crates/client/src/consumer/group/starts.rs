@@ -157,7 +157,7 @@ impl StartSearch {
     }
 }
 
-/// One attempt to find starts.
+/// The inputs of one attempt to find the starts of partitions.
 struct Attempt {
     group: Arc<GroupShared>,
     /// The member before the committed offsets are fetched. The coordinator rejects a commit in this epoch if another
