@@ -65,7 +65,7 @@ struct Recovery<'a> {
     /// Index files that were written and are not synced yet.
     unsynced_indexes: Vec<PathBuf>,
     /// The log's batches in the journal, until the scan arrives at their segment.
-    journaled: Option<JournaledRun>,
+    journaled: Vec<JournaledRun>,
 }
 
 /// A segment as recovery has scanned it.
@@ -108,7 +108,7 @@ pub(crate) fn recover(
         report: RecoveryReport::default(),
         latest_epoch: LeaderEpoch::NONE,
         unsynced_indexes: Vec::new(),
-        journaled: None,
+        journaled: Vec::new(),
     };
     recovery.report.created = found.is_none() && bases.is_empty();
     recovery.report.origin = origin;
@@ -229,9 +229,9 @@ impl Recovery<'_> {
         // The journal may have entries of an earlier log of this partition.
         let origin = self.report.origin.unwrap_or(LogOrigin::OLDEST);
         // A log that has lost the file with its origin can't tell whether the entries are its own.
-        let run = leftover.run.filter(|run| run.header.origin == origin || origin == LogOrigin::OLDEST);
-        let journaled_to = run.as_ref().map(JournaledRun::end);
-        self.journaled = run.filter(|run| run.header.origin == origin);
+        let last = leftover.runs.last().filter(|run| run.header.origin == origin || origin == LogOrigin::OLDEST);
+        let journaled_to = last.map(JournaledRun::end);
+        self.journaled = leftover.runs.into_iter().filter(|run| run.header.origin == origin).collect();
         let segments = self.scan(bases)?;
         let end = segments.last().map_or(Offset::ZERO, |scanned| scanned.end);
         if leftover.may_be_incomplete || journaled_to > Some(end) {

@@ -17,8 +17,9 @@
 //! - J2. An entry begins at its log's durable offset, and is only made if appends are all that the log has to sync. So a
 //!   new segment or a truncation is synced in the log's own files before the next entry.
 //! - J3. A recovery point never passes the flushed offset, unless it is the log's start.
-//! - J4. A group counts if all its pages are intact. Only the newest group can be torn, and nobody was told about that one.
-//!   If an older one is missing that a log pinned, any log that uses the journal may lack records, and is in doubt.
+//! - J4. Only the newest group can be torn, and nobody was told about that one. It counts if all its pages are intact. If an
+//!   older page is corrupt that a log pinned, any log that uses the journal may lack records, and is in doubt. It still gets
+//!   back all entries before that page.
 //! - J5. After a failed write or fdatasync the journal takes nothing more, and the data dir goes offline. While the
 //!   journal is full or not started, logs sync their own files.
 //! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
@@ -90,7 +91,7 @@ struct Running {
 /// A log's entries in the journal that its checkpoint names.
 #[derive(Default)]
 pub(crate) struct Leftover {
-    pub(crate) run: Option<JournaledRun>,
+    pub(crate) runs: Vec<JournaledRun>,
     /// The named journal is missing (J7), or some of its groups are (J4).
     pub(crate) may_be_incomplete: bool,
 }
@@ -166,9 +167,12 @@ impl Journal {
     pub(crate) fn leftover(&self, partition: TopicPartition, id: Option<JournalId>) -> Leftover {
         let previous = self.previous.lock();
         if id.is_some() && id != previous.id {
-            return Leftover { run: None, may_be_incomplete: true };
+            return Leftover { runs: Vec::new(), may_be_incomplete: true };
         }
-        Leftover { run: previous.runs.get(&partition).cloned(), may_be_incomplete: previous.is_corrupt }
+        Leftover {
+            runs: previous.runs.get(&partition).cloned().unwrap_or_default(),
+            may_be_incomplete: previous.is_corrupt,
+        }
     }
 
     /// Returns a log that still `exists` and may name this journal or that of the previous run.

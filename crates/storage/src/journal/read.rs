@@ -18,12 +18,13 @@ const PAGES_PER_READ: usize = 256;
 pub struct JournalContent {
     /// `None` if no page is intact.
     pub id: Option<JournalId>,
-    pub runs: BTreeMap<TopicPartition, JournaledRun>,
+    /// The runs of each log, in the order of their offsets. There are several only if the entries between them are corrupt.
+    pub runs: BTreeMap<TopicPartition, Vec<JournaledRun>>,
     /// Pages that were synced and pinned are corrupt or missing. Any log may have had entries there.
     pub is_corrupt: bool,
 }
 
-/// The newest entries of one log that continue each other. The log was flushed after its earlier ones (J2).
+/// Entries of one log that continue each other. The log was flushed after the entries before its first run (J2).
 #[derive(Debug, Clone)]
 pub struct JournaledRun {
     /// The header of the first entry.
@@ -53,9 +54,14 @@ impl JournaledRun {
         if may_be_same(previous, last_epoch) { &self.batches[index..] } else { &[] }
     }
 
+    /// Returns whether `next` lies behind this run, in the same segment.
+    fn precedes(&self, next: &Self) -> bool {
+        (self.header.origin, self.header.segment) == (next.header.origin, next.header.segment)
+            && self.end() <= next.start()
+    }
+
     fn is_continued_by(&self, next: &Self) -> bool {
-        (self.header.origin, self.header.segment, self.end()) == (next.header.origin, next.header.segment, next.start())
-            && may_be_same(next.header.previous_epoch, self.last_epoch())
+        self.precedes(next) && self.end() == next.start() && may_be_same(next.header.previous_epoch, self.last_epoch())
     }
 }
 
@@ -71,9 +77,12 @@ pub(crate) fn read_journal(file: &dyn DiskFile) -> io::Result<JournalContent> {
     content.id = Some(newest.journal);
     let mut expected = newest.needed_from;
     for (number, (_, group)) in pages.range(expected..).filter(|(number, (_, group))| **number == group.first_page) {
-        if let Some(entries) = read_group(file, &pages, *group)? {
+        let entries = read_group(file, &pages, *group)?;
+        let is_whole = entries.len() == group.entry_bytes as usize;
+        // Each group before the newest one was synced, so its entries before a corrupt page were acknowledged.
+        if is_whole || group != newest {
             content.is_corrupt |= *number != expected;
-            content.is_corrupt |= content.add_entries(entries).is_none();
+            content.is_corrupt |= content.add_entries(entries).is_none() || !is_whole;
             expected = number.saturating_add(format::pages_for(group.entry_bytes as usize));
         }
     }
@@ -96,18 +105,18 @@ fn find_pages(file: &dyn DiskFile) -> io::Result<Pages> {
     Ok(pages)
 }
 
-/// Returns the entries of a group. `None` if one of its pages is missing.
-fn read_group(file: &dyn DiskFile, pages: &Pages, group: GroupHeader) -> io::Result<Option<Bytes>> {
+/// Returns the entries of a group, up to its first missing page.
+fn read_group(file: &dyn DiskFile, pages: &Pages, group: GroupHeader) -> io::Result<Bytes> {
     let mut entries = Vec::new();
     for index in 0..format::pages_for(group.entry_bytes as usize) {
         let found = group.first_page.checked_add(index).and_then(|number| pages.get(&number));
-        let Some((position, _)) = found.filter(|(_, of)| *of == group) else { return Ok(None) };
+        let Some((position, _)) = found.filter(|(_, of)| *of == group) else { break };
         let bytes = file.read_at(*position, PAGE_BYTES)?;
-        let Some(page) = format::decode_page(&bytes) else { return Ok(None) };
+        let Some(page) = format::decode_page(&bytes) else { break };
         let left = group.entry_bytes as usize - entries.len();
         entries.extend_from_slice(&page.payload[..left.min(page.payload.len())]);
     }
-    Ok(Some(entries.into()))
+    Ok(entries.into())
 }
 
 impl JournalContent {
@@ -120,9 +129,12 @@ impl JournalContent {
                 continue;
             }
             let next = JournaledRun { header, batches: split(batches).ok()? };
-            match self.runs.get_mut(&header.partition) {
+            let runs = self.runs.entry(header.partition).or_default();
+            match runs.last_mut() {
                 Some(run) if run.is_continued_by(&next) => run.batches.extend(next.batches),
-                _ => _ = self.runs.insert(header.partition, next),
+                // The offsets in between may have been in a corrupt page, so they do not prove a flush.
+                Some(run) if self.is_corrupt && run.precedes(&next) && run.end() < next.start() => runs.push(next),
+                _ => *runs = vec![next],
             }
         }
         Some(())

@@ -374,7 +374,7 @@ fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
 
 #[test]
 fn a_corrupt_group_leaves_all_logs_in_doubt_unless_it_is_the_newest() {
-    for (page, ends, is_in_doubt) in [(2, [0, 0], true), (4, [3, 0], false)] {
+    for (page, ends, is_in_doubt) in [(1, [0, 0], true), (2, [1, 0], true), (3, [2, 0], true), (4, [3, 0], false)] {
         let mut f = Fixture::new(2, 1 << 20);
         f.write(0, 4);
         f.hardware.flip_bit(Path::new(JOURNAL), page * PAGE_BYTES as u64 + 100, 0).unwrap();
@@ -382,6 +382,32 @@ fn a_corrupt_group_leaves_all_logs_in_doubt_unless_it_is_the_newest() {
         let f = f.restart(Crash::PowerLosingAll).restart(Crash::PowerLosingAll);
         assert_eq!((f.ends(), f.doubts()), (ends.to_vec(), vec![is_in_doubt; 2]), "page {page}");
     }
+}
+
+#[test]
+fn the_entries_before_a_corrupt_page_of_their_group_are_recovered() {
+    let mut f = Fixture::new(2, 1 << 20);
+    f.logs.iter_mut().for_each(|log| append(log, 3000));
+    let jobs: Vec<_> = f.logs.iter_mut().map(|log| log.begin_journal_sync().unwrap()).collect();
+    for (log, job) in f.logs.iter_mut().zip(jobs) {
+        block_on(job.run()).unwrap();
+        log.finish_sync(job);
+    }
+    f.write(0, 1);
+    f.hardware.flip_bit(Path::new(JOURNAL), 2 * PAGE_BYTES as u64 + 100, 0).unwrap();
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [2, 0]);
+}
+
+#[test]
+fn the_entries_after_a_corrupt_page_are_recovered_if_the_segment_has_the_others() {
+    let mut f = Fixture::new(2, 1 << 20);
+    f.write(1, 1);
+    f.write(0, 2);
+    f.logs[0].request_flush();
+    sync(&mut f.logs[0]);
+    f.write(0, 2);
+    f.hardware.flip_bit(Path::new(JOURNAL), 3 * PAGE_BYTES as u64 + 100, 0).unwrap();
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [4, 1]);
 }
 
 #[test]

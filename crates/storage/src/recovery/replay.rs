@@ -12,7 +12,7 @@ use crate::disk::DiskFile;
 use crate::journal::JournaledRun;
 use crate::log::copy_range;
 
-/// The journaled batches of the segment that is being scanned.
+/// A run of journaled batches in the segment that is being scanned.
 pub(super) struct Replay {
     run: JournaledRun,
     /// The offsets that may be in the journal only.
@@ -40,9 +40,14 @@ impl Replay {
         self.is_written && header.base_offset == self.run.end() && header.leader_epoch != self.run.last_epoch()
     }
 
+    /// Returns whether the record at `offset` is in this run, and may be nowhere else.
+    pub(super) fn has(&self, offset: Offset) -> bool {
+        self.unflushed.contains(&offset)
+    }
+
     /// Notes that the scan has found an intact batch.
     pub(super) fn on_batch(&mut self, header: &BatchHeader, position: u64) {
-        if self.unflushed.contains(&header.base_offset) {
+        if self.has(header.base_offset) {
             self.passed.get_or_insert(position..position).end = position + header.total_len() as u64;
         }
     }
@@ -57,7 +62,7 @@ impl Replay {
         last_epoch: LeaderEpoch,
     ) -> io::Result<u64> {
         let batches = self.run.continuation(end, last_epoch);
-        if self.is_written || batches.is_empty() || !self.unflushed.contains(&end) {
+        if self.is_written || batches.is_empty() {
             return Ok(0);
         }
         reach::mark(Mark::JournalReplayed);

@@ -26,8 +26,8 @@ impl Recovery<'_> {
         let recovery_point = self.checkpoint.recovery_point;
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite)?;
         let mut len = file.len()?;
-        let journaled = self.journaled.take_if(|run| run.header.segment == segment.base);
-        let mut replay = journaled.map(|run| Replay::new(run, &self.checkpoint));
+        let journaled = self.journaled.extract_if(.., |run| run.header.segment == segment.base);
+        let mut replays: Vec<_> = journaled.map(|run| Replay::new(run, &self.checkpoint)).collect();
         let mut index = Indexer::load(self.disk, &segment, len)?;
         let (offset, position) = self.scan_start(&*file, &segment, &mut index, len)?;
         // A segment below the recovery point ends at the base offset of the next one, whatever its file says.
@@ -54,14 +54,15 @@ impl Recovery<'_> {
                     reach::mark(Mark::TruncatedBatchReturned);
                     Scanned::Bad(Fault::Epoch { latest: self.latest_epoch, found: header.leader_epoch })
                 }
-                Scanned::Batch { header, .. } if replay.as_ref().is_some_and(|replay| replay.is_foreign(&header)) => {
+                Scanned::Batch { header, .. } if replays.iter().any(|replay| replay.is_foreign(&header)) => {
                     Scanned::Bad(Fault::Foreign)
                 }
                 _ => scanner.next()?,
             };
             // A segment is complete where the next one begins. Journaled batches beyond that were truncated.
             let is_complete = later.first() == Some(&scanner.expected_offset());
-            if !is_complete && let (Scanned::End | Scanned::Bad(_), Some(replay)) = (&found, &mut replay) {
+            let replay = replays.iter_mut().find(|replay| replay.has(scanner.expected_offset()));
+            if !is_complete && let (Scanned::End | Scanned::Bad(_), Some(replay)) = (&found, replay) {
                 let bytes = replay.fill(&*file, scanner.position(), scanner.expected_offset(), self.latest_epoch)?;
                 if bytes > 0 {
                     self.report.replayed_bytes += bytes;
@@ -72,7 +73,7 @@ impl Recovery<'_> {
             }
             match found {
                 Scanned::Batch { header, position } => {
-                    replay.iter_mut().for_each(|replay| replay.on_batch(&header, position));
+                    replays.iter_mut().for_each(|replay| replay.on_batch(&header, position));
                     self.latest_epoch = header.leader_epoch;
                     index.add(segment.base, &header, position, interval);
                     self.report.scanned_bytes += header.total_len() as u64;
@@ -103,7 +104,7 @@ impl Recovery<'_> {
                 }
             }
         }
-        replay.map_or(Ok(()), |replay| replay.flush(&*file))?;
+        replays.into_iter().try_for_each(|replay| replay.flush(&*file))?;
         Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position() })
     }
 
