@@ -143,6 +143,15 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
+    /// Returns the headers of consecutive batches. Ends at a batch that is incomplete, or whose header is invalid.
+    pub fn parse_all(mut batches: &[u8]) -> impl Iterator<Item = Self> {
+        std::iter::from_fn(move || {
+            let header = Self::parse(batches).ok()?;
+            batches = batches.get(header.total_len()..)?;
+            Some(header)
+        })
+    }
+
     /// Parses the header at the start of `bytes` and checks that its fields fit together. The bytes after the
     /// header are not looked at and may be missing.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {

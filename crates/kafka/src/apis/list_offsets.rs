@@ -95,6 +95,10 @@ async fn find_offset(
             LATEST_TIERED => partition.tier_status().filter(|tier| tier.start < tier.end).map(|tier| tier.end.plus(-1)),
             _ => found.offset,
         };
+        // Tools commit this epoch with the offset. librdkafka and franz-go then commit no position in an earlier epoch.
+        if at != OffsetAt::Latest {
+            found.leader_epoch = partition.record_leader_epoch(&found).unwrap_or(LeaderEpoch::NONE);
+        }
         Ok(found)
     };
     match found.await {

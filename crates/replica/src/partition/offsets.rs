@@ -138,6 +138,14 @@ impl Partition {
         log.epochs().epoch_at(Offset::new(offset.get() - 1))
     }
 
+    /// Returns the leader epoch of the record at `found`, if this broker knows it without a call to the bucket.
+    pub fn record_leader_epoch(&self, found: &FoundOffset) -> Option<LeaderEpoch> {
+        let mut state = self.lock();
+        state.as_leader(self.context.me, found.leader_epoch).ok()?;
+        let (log, offset) = (state.log.open()?, found.offset?);
+        log.epochs().epoch_at(offset).or_else(|| state.epochs_back_to(log, LeaderEpoch::FIRST)?.epoch_at(offset))
+    }
+
     /// Returns the record of the tier that takes precedence over `local`, which the same search has found in the log.
     async fn search_tier(
         &self,

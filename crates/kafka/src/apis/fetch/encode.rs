@@ -185,7 +185,9 @@ impl FetchResponseWriter {
 
     /// Writes a partition that was read.
     fn records(&mut self, index: i32, fetched: Fetched, is_read_committed: bool) {
-        let Fetched { high_watermark, last_stable, aborted, log_start, records, preferred, .. } = fetched;
+        let Fetched { high_watermark, last_stable, mut aborted, log_start, records, preferred, .. } = fetched;
+        // In any other order, KafkaJS returns records of a transaction that encloses another one.
+        aborted.sort_unstable_by_key(|transaction| transaction.first_offset);
         self.partition_head(index, error::NONE, high_watermark.get(), last_stable.get(), log_start.get());
         self.nullable_length(is_read_committed.then_some(aborted.len()));
         if is_read_committed {

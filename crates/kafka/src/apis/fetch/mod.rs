@@ -1,9 +1,11 @@
-//! Fetch: reads record batches. They are sent exactly as the log stores them, and are not copied.
+//! Fetch: reads record batches. They are sent exactly as the log stores them, and are not copied. Only
+//! [`empty_batches`] are left out.
 //!
 //! A request that finds too few bytes waits as in the gRPC API: see [`LongPoll`].
 //!
 //! A client that has used up its quota gets an empty response at once, and keeps its session (KIP-219).
 
+mod empty_batches;
 mod encode;
 pub(crate) mod session;
 
@@ -223,9 +225,7 @@ async fn fetch(
         with_empty: true,
         to_log_end: false,
     };
-    let attempt = long_poll(call, &request).await;
-    // The response's share of the memory ends here. The connection takes its own for the encoded response.
-    let fetched = api.records.respond(&request, attempt, &call.client.memory).await.partitions;
+    let fetched = empty_batches::fetch_records(call, request).await;
     for found in &fetched {
         match &found.result {
             Ok(read) => call.activity().note_fetched(found.partition, found.offset, &read.records),
