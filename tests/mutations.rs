@@ -141,9 +141,11 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
         M::ShareStateNotTruncated => Setup { minutes: "0.2", ..setup("power", "pruned-queue,fast-queue") },
         M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
-        M::TierDeletesBeforeCommit | M::TierUploadsUncommitted | M::TierForgetsEpochs | M::RestoreKeepsLaterOffsets => {
-            setup("all", "drawn-tiered")
-        }
+        M::TierDeletesBeforeCommit
+        | M::TierUploadsUncommitted
+        | M::TierForgetsEpochs
+        | M::RestoreAdoptsProducers
+        | M::RestoreKeepsLaterOffsets => setup("all", "drawn-tiered"),
         M::TierSizeCountedTwice => Setup { seeds: &[2], ..setup("all", "drawn-tiered") },
         M::TierTrustsRestoredMetadata => Setup { seeds: &[7], ..setup("all", "drawn-tiered") },
         M::TierForgetsProducers => Setup { seeds: &[12], ..setup("all", "drawn-tiered") },

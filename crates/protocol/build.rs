@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     let client = ["common", "data", "metadata", "admin", "coordinator", "queue", "insight", "records", "backup"]
         .map(|f| format!("highwater/v1/{f}.proto"));
-    let internal = ["replication", "controller", "raft", "transaction", "share", "report", "group_backup"]
+    let internal = ["replication", "controller", "raft", "transaction", "share", "report", "group_backup", "upload"]
         .map(|f| format!("highwater/internal/v1/{f}.proto"));
     println!("cargo:rerun-if-changed={}", root.display());
 

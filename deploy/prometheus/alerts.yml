@@ -72,10 +72,10 @@ groups:
         labels: {severity: ticket}
         annotations: {summary: "records do not reach the bucket, or can't be read from it ({{ $labels.code }}); highwater explain says why"}
       - alert: HighwaterBackupFailing
-        expr: sum by (code) (highwater_findings{code=~"backup_failing"}) > 0
+        expr: sum by (code) (highwater_findings{code=~"backup_failing|tier_read_only|tier_cluster_cloned"}) > 0
         for: 15m
         labels: {severity: ticket}
-        annotations: {summary: "catalogs or snapshots are not uploaded, so a restore would be out of date; highwater explain says why"}
+        annotations: {summary: "a restore would be out of date or wrong ({{ $labels.code }}); highwater explain says why"}
       - alert: HighwaterGroupStalled
         expr: sum by (code) (highwater_findings{code=~"member_stalled|record_blocks_group|group_rebalancing|group_falls_behind|partitions_unassigned|group_without_members"}) > 0
         for: 5m

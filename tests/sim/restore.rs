@@ -2,13 +2,15 @@
 //!
 //! Most seeds restore a copy of the bucket from a moment during the faults, as if the whole cluster was lost then.
 
+mod undelete;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_broker::BrokerConfig;
-use highwater_client::{AdminError, Client, ProducerConfig, ProducerRecord, RestoreOptions};
+use highwater_client::{AdminError, BackedUpRecords, Client, ProducerConfig, ProducerRecord, RestoreOptions};
 use highwater_controller::{ControllerConfig, MemStore};
 use highwater_server::{BrokerSetup, ControllerSetup, Node, NodeFailure, NodeSetup};
 use highwater_settings::Voters;
@@ -155,6 +157,9 @@ impl Restore {
             .max_by_key(|backup| backup.written_at);
         let from = newest.ok_or("the bucket has no backup")?.name;
         let restored = admin.restore_cluster(&RestoreOptions { from, configs, ..RestoreOptions::default() }).await?;
+        let first_with =
+            |records| restored.topics.iter().find(|topic| topic.records == records).map(|topic| topic.name.clone());
+        let to_undelete = [BackedUpRecords::Tiered, BackedUpRecords::Snapshots].map(first_with);
         let topics: BTreeSet<String> = restored.topics.into_iter().map(|topic| topic.name).collect();
         if !restored.failures.iter().all(|failure| copy.is_about_deleted_topic(failure))
             || !topics.is_superset(&copy.topics)
@@ -177,6 +182,10 @@ impl Restore {
             for mut restored in partitions? {
                 restored.uploaded = copy.uploaded.get(&restored.partition).cloned();
                 restored.groups = groups.remove(&restored.partition).unwrap_or_default();
+                let PartitionName { topic, partition } = &restored.partition;
+                if partition.get() == 0 && to_undelete.contains(&Some(topic.to_string())) {
+                    restored.undeleted = Some(undelete::under_load(&client, topic, self.world.seed()).await?);
+                }
                 history.record(Event::Restored(Box::new(restored)));
             }
         }

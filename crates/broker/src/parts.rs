@@ -76,6 +76,8 @@ impl BrokerParts {
         let config = Arc::new(config);
         let tiering =
             config.bucket.clone().map(|bucket| Tiering::new(bucket, config.tier.clone(), env.entropy.clone()));
+        // `backup::clones` ends the hold.
+        let tiering = tiering.inspect(|tiering| tiering.hold_deletions(true));
         let (replicas, last_run, events) =
             Replicas::open(&config.settings, &config.tracing, tiering, env, disk).await?;
         let Replicas { partitions, clock, read_budget, tracer, .. } = replicas.clone();

@@ -76,7 +76,8 @@ pub use highwater_security::{
     Permission, Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
 };
 pub use highwater_types::backup::{
-    BackedUpRecords, BackedUpTopic, Backup, RestoreOptions, RestoredPartition, RestoredTopic,
+    BackedUpRecords, BackedUpTopic, Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredPartition,
+    RestoredTopic, TakeOverOptions,
 };
 pub use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 pub use highwater_types::{

@@ -20,6 +20,8 @@ pub const OPEN_TRANSACTIONS: &str = "highwater transaction list --open";
 pub const CLIENTS: &str = "highwater client list";
 /// Shows the uploads of all tiered topics.
 pub const TIER_STATUS: &str = "highwater tier status";
+/// Lets brokers delete objects again, once a clone of the cluster is gone.
+pub const RESUME_DELETION: &str = "highwater tier resume-deletion";
 /// Lists all quotas.
 pub const QUOTAS: &str = "highwater quota list";
 /// Lists all users that have a password.

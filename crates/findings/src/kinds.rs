@@ -141,8 +141,15 @@ finding_kinds! {
         "Brokers have different values of `tier.bucket`. A new leader does not find what the old one has uploaded.",
         "Give all brokers the same bucket and prefix, and copy the objects of the other buckets into it.";
     TIER_TAKEN_OVER = Risk, "tier_taken_over",
-        "Another cluster has taken objects of this one over with `restore --own`. This one does not delete them.",
+        "Another cluster has taken objects of this one over after a restore. This one does not delete them.",
         "If the other cluster has replaced this one, stop this one. If it is gone for good, delete its claims.";
+    TIER_CLUSTER_CLONED = Risk, "tier_cluster_cloned",
+        "The bucket has a catalog with this cluster's id that this cluster has not written. One of two clusters was started \
+         from copies of the other's disks. This one deletes no objects.",
+        "Stop the other cluster, or restart its brokers with `tier.read_only=true`. Then resume the deletion here.";
+    TIER_READ_ONLY = Risk, "tier_read_only",
+        "A broker has `tier.read_only=true`. New records are not backed up, and tiered topics keep them on the disks.",
+        "That is right for a rehearsal or a clone. Otherwise remove the setting, and restart the broker.";
     BACKUP_FAILING = Risk, "backup_failing",
         "The upload of the catalog or of a snapshot fails. A restore would bring back an older state.",
         "Remove the cause that the error names. The broker retries by itself.";

@@ -1,4 +1,4 @@
-//! The Backups service for clients, and the GroupBackups service for other brokers.
+//! The Backups service for clients, and the GroupBackups and Uploads services for other brokers.
 
 use std::sync::Arc;
 
@@ -6,8 +6,10 @@ use highwater_broker::backup::{BackupRequests, RestoredAccess, RestoredGroups};
 use highwater_broker::coordinator::Coordinators;
 use highwater_metadata::CatalogGroup;
 use highwater_protocol::internal::group_backups_server::GroupBackups;
+use highwater_protocol::internal::uploads_server::Uploads;
 use highwater_protocol::v1::backups_server::Backups;
 use highwater_protocol::{internal, status_from_error, v1};
+use highwater_types::backup::TakeOverOptions;
 use highwater_types::{PartitionId, TimestampMs};
 use tonic::{Request, Response, Status};
 
@@ -44,6 +46,33 @@ impl Backups for BackupsService {
         let RestoredAccess { acls, users, quotas, warnings } = restored.map_err(status_from_error)?;
         Ok(Response::new(v1::RestoreAccessResponse { acls, users, quotas, warnings }))
     }
+
+    async fn take_over(&self, request: Request<v1::TakeOverRequest>) -> Reply<v1::TakeOverResponse> {
+        let (caller, v1::TakeOverRequest { topic, from, force, accept_loss }) =
+            (caller_of(&request), request.into_inner());
+        let is_owner = self.0.take_over(&caller, &topic, &TakeOverOptions { from, force, accept_loss }).await;
+        Ok(Response::new(v1::TakeOverResponse { is_owner: is_owner.map_err(status_from_error)? }))
+    }
+
+    async fn flush_uploads(&self, request: Request<v1::FlushUploadsRequest>) -> Reply<v1::FlushUploadsResponse> {
+        let (caller, v1::FlushUploadsRequest { topics, pending }) = (caller_of(&request), request.into_inner());
+        let progress = self.0.flush(&caller, &topics, pending.into_iter().map(Into::into).collect()).await;
+        Ok(Response::new(progress.map_err(status_from_error)?.into()))
+    }
+
+    async fn resume_deletion(&self, request: Request<v1::ResumeDeletionRequest>) -> Reply<v1::ResumeDeletionResponse> {
+        let was_stopped = self.0.resume_deletion(&caller_of(&request)).await.map_err(status_from_error)?;
+        Ok(Response::new(v1::ResumeDeletionResponse { was_stopped }))
+    }
+}
+
+#[tonic::async_trait]
+impl Uploads for BackupsService {
+    async fn flush_partitions(&self, request: Request<internal::PendingUploads>) -> Reply<internal::PendingUploads> {
+        let pending = self.0.flush_as_leader(request.into_inner().uploads.into_iter().map(Into::into).collect()).await;
+        let uploads = pending.map_err(status_from_error)?.into_iter().map(Into::into).collect();
+        Ok(Response::new(internal::PendingUploads { uploads }))
+    }
 }
 
 pub(crate) struct GroupBackupsService(pub Arc<Coordinators>);
@@ -65,7 +94,7 @@ impl GroupBackups for GroupBackupsService {
     ) -> Reply<internal::ImportGroupResponse> {
         let group = CatalogGroup::from_json(&request.get_ref().group);
         let group = group.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let is_changed = self.0.import_group(group).await.map_err(status_from_error)?;
-        Ok(Response::new(internal::ImportGroupResponse { is_changed }))
+        let (is_changed, previous) = self.0.import_group(group).await.map_err(status_from_error)?;
+        Ok(Response::new(internal::ImportGroupResponse { is_changed, previous: previous.to_json().into() }))
     }
 }

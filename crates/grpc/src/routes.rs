@@ -7,6 +7,7 @@ use highwater_protocol::internal::group_backups_server::GroupBackupsServer;
 use highwater_protocol::internal::reports_server::ReportsServer;
 use highwater_protocol::internal::share_partitions_server::SharePartitionsServer;
 use highwater_protocol::internal::transaction_markers_server::TransactionMarkersServer;
+use highwater_protocol::internal::uploads_server::UploadsServer;
 use highwater_protocol::v1::admin_server::AdminServer;
 use highwater_protocol::v1::backups_server::BackupsServer;
 use highwater_protocol::v1::coordinator_server::CoordinatorServer;
@@ -45,6 +46,7 @@ pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) 
             GroupBackupsServer::new(GroupBackupsService(Arc::clone(&joined.coordinators)))
                 .max_decoding_message_size(MESSAGE_SIZE_MAX),
         )
+        .add_service(UploadsServer::new(BackupsService(Arc::clone(&joined.api.backups))))
         .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
 }
 

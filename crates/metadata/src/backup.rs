@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_types::backup::RestoredPartition;
-use highwater_types::{LeaderEpoch, MetadataVersion, PartitionId, TopicId, TopicPartition, is_internal_topic};
+use highwater_types::{
+    LeaderEpoch, MetadataVersion, PartitionId, TimestampMs, TopicId, TopicPartition, is_internal_topic,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ClusterImage, TopicState};
@@ -21,6 +23,24 @@ pub struct Backups {
     /// `None` unless the metadata was restored from an older copy, and a catalog may have newer configs of topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_configs: Option<Arc<OldConfigs>>,
+    /// `None`: the metadata can't tell which catalogs are this cluster's. It was restored, or no broker has registered one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_catalog: Option<CatalogRegistration>,
+}
+
+/// A catalog that a broker of this cluster is about to write, or has written.
+///
+/// A clone from disk snapshots has the cluster's id and generation, but registers its catalogs in its own metadata. So each
+/// of the two finds catalogs in the bucket that are later than its last registration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogRegistration {
+    pub number: u64,
+    pub written_at: TimestampMs,
+    /// The key of the last catalog that another cluster has written under this cluster's name. No broker deletes objects
+    /// until an operator clears it.
+    pub foreign: Option<String>,
+    /// The time up to which another cluster may have uploaded into this cluster's directories. `None`: none ever has.
+    pub shared_until: Option<TimestampMs>,
 }
 
 /// The topics whose [retention configs](is_retention_config) are those of a restored copy of the metadata.
@@ -69,6 +89,17 @@ pub struct TopicOrigin {
     pub snapshots: BTreeMap<PartitionId, TierObject>,
     /// The directories that the topic has taken over. Empty if it only reads the objects of its source.
     pub inherited: Vec<String>,
+    #[serde(default)]
+    pub history: RestoredHistory,
+}
+
+/// The facts about a restored topic's records that only the bucket shows.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RestoredHistory {
+    /// The topics that have written the objects. If the source was itself restored, its own sources are among them.
+    pub writers: BTreeSet<TopicId>,
+    /// Some records were long past the topic's retention at the restore. They expire before anybody can read them.
+    pub was_overdue: bool,
 }
 
 /// A request to create a topic from objects in the bucket. Repeating it changes nothing, except by `inherited`.
@@ -84,6 +115,8 @@ pub struct TopicRestore {
     pub partitions: Vec<TierState>,
     /// The directories (`CLUSTER/TOPIC_ID`) to take over.
     pub inherited: Vec<String>,
+    #[serde(default)]
+    pub history: RestoredHistory,
 }
 
 /// A change of [`Backups`].
@@ -97,6 +130,8 @@ pub enum BackupChange {
         source: TopicId,
         partitions: Vec<RestoredPartition>,
         snapshots: Vec<(PartitionId, TierObject)>,
+        #[serde(default)]
+        history: RestoredHistory,
     },
     /// A restored topic takes these directories over.
     Inherited {
@@ -112,6 +147,16 @@ pub enum BackupChange {
 impl Backups {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// See [`CatalogRegistration::foreign`].
+    pub fn foreign_catalog(&self) -> Option<&str> {
+        self.last_catalog.as_ref()?.foreign.as_deref()
+    }
+
+    /// See [`CatalogRegistration::shared_until`].
+    pub fn shared_until(&self) -> Option<TimestampMs> {
+        self.last_catalog.as_ref()?.shared_until
     }
 
     /// Returns whether the topic may have had other configs after the copy from which the metadata was restored.
@@ -155,8 +200,8 @@ impl Backups {
 
 impl TierState {
     /// Returns the state of a partition without records, whose source was in `leader_epoch`.
-    pub const fn empty_in(leader_epoch: LeaderEpoch) -> Self {
-        Self { start: highwater_types::Offset::ZERO, newest: None, bytes: 0, leader_epoch }
+    pub fn empty_in(leader_epoch: LeaderEpoch) -> Self {
+        Self { leader_epoch, ..Self::EMPTY }
     }
 }
 
@@ -173,22 +218,6 @@ impl ClusterImage {
         of_tiers.or(loading.map(|origin| &origin.inherited)).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns a restored topic that still reads objects which the pending purge of `purged` would delete. The purge
-    /// does not start while there is one.
-    pub fn purge_waits_for(&self, purged: TopicId) -> Option<&TopicState> {
-        let purge = self.tiers.purges.get(&purged).filter(|purge| !purge.is_started)?;
-        let is_purged = |source: TopicId| {
-            source == purged || purge.inherited.iter().any(|directory| directory.ends_with(&format!("/{source}")))
-        };
-        self.backups.origins.iter().filter(|(_, origin)| is_purged(origin.source)).find_map(|(id, origin)| {
-            let topic = self.topic(*id)?;
-            let reads_tier = topic.iter().zip(&origin.partitions).any(|((tp, _), restored)| {
-                self.tier(tp).is_some_and(|tier| tier.newest.is_some() && tier.start < restored.end)
-            });
-            (reads_tier || !origin.snapshots.is_empty()).then_some(&**topic)
-        })
-    }
-
     /// Notes that the metadata went back to the version `at`. Without a generation, the cluster knows of no catalogs.
     pub(crate) fn distrust_configs(&mut self, at: MetadataVersion) {
         let topics = self.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str()));
@@ -200,17 +229,22 @@ impl ClusterImage {
         }
     }
 
-    pub(crate) fn replay_backup_change(&mut self, change: &BackupChange) {
+    pub(crate) fn replay_backup_change(&mut self, change: &BackupChange, catalog: Option<&CatalogRegistration>) {
+        if let Some(catalog) = catalog {
+            self.backups.last_catalog = Some(catalog.clone());
+        }
         let origins = &mut self.backups.origins;
         match change.clone() {
             BackupChange::GenerationChosen(generation) => self.backups.generation = Some(generation),
-            BackupChange::TopicRestored { topic, source, partitions, snapshots } => {
+            BackupChange::TopicRestored { topic, source, partitions, snapshots, history } => {
                 let snapshots = snapshots.into_iter().collect();
-                origins.insert(topic, Arc::new(TopicOrigin { source, partitions, snapshots, inherited: Vec::new() }));
+                let origin = TopicOrigin { source, partitions, snapshots, inherited: Vec::new(), history };
+                origins.insert(topic, Arc::new(origin));
             }
             BackupChange::Inherited { topic, directories } => {
-                if let Some(tiers) = self.tiers.topics.get_mut(&topic) {
-                    Arc::make_mut(tiers).inherited.clone_from(&directories);
+                if let Some(tiers) = self.tiers.topics.get_mut(&topic).map(Arc::make_mut) {
+                    tiers.inherited.clone_from(&directories);
+                    tiers.partitions.values_mut().for_each(|tier| tier.deleted = TierState::EMPTY.deleted);
                 }
                 if let Some(origin) = origins.get_mut(&topic) {
                     Arc::make_mut(origin).inherited = directories;

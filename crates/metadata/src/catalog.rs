@@ -10,7 +10,7 @@ use highwater_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{ConfigRecovery, retention_configs};
+use crate::backup::{CatalogRegistration, ConfigRecovery, retention_configs};
 use crate::command::{CredentialChange, QuotaChange};
 use crate::group_configs::GroupConfigs;
 use crate::image::{ClusterImage, JsonError, TopicState};
@@ -23,7 +23,11 @@ pub struct Catalog {
     pub cluster_id: String,
     /// The cluster's `tier.catalog_interval_ms`, from which follows whether it still runs.
     pub interval_ms: u64,
+    /// Only version 0.4.0 reads this field, and requires it.
     pub next_producer_id: ProducerId,
+    /// `None`: the catalog's writer or its controller had version 0.4.0.
+    #[serde(default)]
+    pub registration: Option<CatalogRegistration>,
     /// The topics by name, without the internal ones. Deleted topics stay until their purge starts.
     pub topics: Vec<CatalogTopic>,
     pub acls: BTreeSet<Acl>,
@@ -47,6 +51,9 @@ pub struct CatalogTopic {
     pub partitions: Vec<TierState>,
     /// See [`ClusterImage::inherited_directories`].
     pub inherited: Vec<String>,
+    /// The other topics whose objects this one reads.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sources: BTreeSet<TopicId>,
     pub deleted_at: Option<TimestampMs>,
 }
 
@@ -80,6 +87,7 @@ impl Catalog {
             cluster_id: image.cluster_id.clone(),
             interval_ms,
             next_producer_id: image.next_producer_id.0,
+            registration: None,
             topics,
             acls: image.access.acls.clone(),
             users,
@@ -217,6 +225,7 @@ impl CatalogTopic {
             replication_factor: topic.replication_factor() as u32,
             partitions: partitions.collect(),
             inherited: image.inherited_directories(topic.id).to_vec(),
+            sources: image.borrowed_by(topic.id).writers,
             deleted_at: None,
         }
     }
@@ -246,6 +255,14 @@ impl CatalogTopic {
 }
 
 impl CatalogGroup {
+    /// Returns the offsets by which `current` is ahead of this backup of the group. The group has skipped them, unless it
+    /// began at the backup's offsets.
+    pub fn passed_by(&self, current: &Self) -> Vec<(TopicPartition, std::ops::Range<Offset>)> {
+        let current: BTreeMap<_, _> = current.offsets.iter().map(|(tp, offset, _)| (tp, *offset)).collect();
+        let passed = self.offsets.iter().filter_map(|(tp, offset, _)| Some((*tp, *offset..*current.get(tp)?)));
+        passed.filter(|(_, offsets)| !offsets.is_empty()).collect()
+    }
+
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a group serializes")
     }

@@ -50,6 +50,7 @@ mod placement;
 mod quotas;
 mod record;
 mod replica_condition;
+mod shared_objects;
 mod snapshot;
 mod throttles;
 mod tier;
@@ -57,7 +58,10 @@ mod traffic;
 
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
-pub use backup::{BackupChange, Backups, ConfigRecovery, OldConfigs, TopicOrigin, TopicRestore, is_retention_config};
+pub use backup::{
+    BackupChange, Backups, CatalogRegistration, ConfigRecovery, OldConfigs, RestoredHistory, TopicOrigin, TopicRestore,
+    is_retention_config,
+};
 pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use catalog::{Catalog, CatalogGroup, CatalogTopic, CoordinatorGroups};
@@ -90,7 +94,8 @@ pub use record::{Record, ReplayError};
 pub use replica_condition::{
     Availability, LogPresence, LostStorage, ReplicaCondition, ReplicaConditions, ReplicaReport,
 };
+pub use shared_objects::BorrowedObjects;
 pub use snapshot::SnapshotError;
 pub use throttles::{MoveThrottle, MoveThrottles};
-pub use tier::{NewestObject, Purge, TierCommit, TierObject, TierState, Tiers, TopicTiers};
+pub use tier::{DeletedObjects, NewestObject, Purge, TierCommit, TierObject, TierState, Tiers, TopicTiers};
 pub use traffic::{BrokerTraffic, ClusterTraffic};

@@ -152,6 +152,10 @@ pub enum Record {
     },
     BackupChanged {
         change: BackupChange,
+        /// The new [`crate::Backups::last_catalog`]. Version 0.4.0 ignores this field, whereas a new kind of change would
+        /// need a feature level, and so would prevent a rollback.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        catalog: Option<crate::CatalogRegistration>,
     },
     /// From here on, the metadata is only for nodes that support this level.
     FeatureRaised {
@@ -297,6 +301,7 @@ impl ClusterImage {
                 // The lost history may have cancelled a purge, and may use its objects.
                 self.tiers.purges.clear();
                 self.distrust_configs(*at);
+                self.backups.last_catalog = None;
                 self.restorations = self.restorations.max(*restorations);
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next_producer_id));
@@ -327,7 +332,7 @@ impl ClusterImage {
             Record::TierChanged { partition, state } => self.set_tier(*partition, state)?,
             Record::PurgeChanged { topic, purge: Some(purge) } => _ = self.tiers.purges.insert(*topic, purge.clone()),
             Record::PurgeChanged { topic, purge: None } => _ = self.tiers.purges.remove(topic),
-            Record::BackupChanged { change } => self.replay_backup_change(change),
+            Record::BackupChanged { change, catalog } => self.replay_backup_change(change, catalog.as_ref()),
             Record::FeatureRaised { level } => {
                 UnsupportedLevel::check(*level)?;
                 self.feature_level = *level;

@@ -1,14 +1,15 @@
 //! The committed state of the records in the bucket. `docs/internals/tier.md` has the design.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
-use crate::ClusterImage;
 use crate::decide::LEADER_EPOCHS_SKIPPED;
+use crate::{BorrowedObjects, ClusterImage};
 
 /// The tiers of all topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -41,6 +42,18 @@ pub struct TierState {
     pub bytes: u64,
     /// The leader epoch of the last commit.
     pub leader_epoch: LeaderEpoch,
+    #[serde(default)]
+    pub deleted: DeletedObjects,
+}
+
+/// The progress in deleting a tier's expired objects. Leaders look for such objects only while they have not deleted all, so a
+/// restart does not delete what an operator has undeleted.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct DeletedObjects {
+    /// The objects that end at or before this offset were deleted, unless they are kept.
+    pub end: Offset,
+    /// The offsets whose objects were left, because other topics read them.
+    pub kept: Vec<Range<Offset>>,
 }
 
 /// The newest object of a tier, with the facts that replicas need while the bucket is unreachable.
@@ -70,6 +83,9 @@ pub struct Purge {
     pub inherited: Vec<String>,
     /// A broker may be deleting the objects, so the purge can't be cancelled.
     pub is_started: bool,
+    /// The objects of other topics that a restore of the deleted topic would read.
+    #[serde(default)]
+    pub borrowed: BorrowedObjects,
 }
 
 /// A leader's request to change its tier. Repeating it has no further effect.
@@ -84,6 +100,9 @@ pub struct TierCommit {
     /// The new [`TierState::bytes`]. `None`: unchanged.
     pub bytes: Option<u64>,
     pub newest: NewestObject,
+    /// The new [`TierState::deleted`]. `None`: unchanged.
+    #[serde(default)]
+    pub deleted: Option<DeletedObjects>,
 }
 
 /// The change of a tier's newest object. `previous` is the key of the current one, for a compare-and-set.
@@ -105,7 +124,13 @@ pub enum NewestObject {
 
 impl TierState {
     /// The state before the first commit.
-    pub const EMPTY: Self = Self { start: Offset::ZERO, newest: None, bytes: 0, leader_epoch: LeaderEpoch::FIRST };
+    pub const EMPTY: Self = Self {
+        start: Offset::ZERO,
+        newest: None,
+        bytes: 0,
+        leader_epoch: LeaderEpoch::FIRST,
+        deleted: DeletedObjects { end: Offset::ZERO, kept: Vec::new() },
+    };
 
     /// Returns the offset below which all records are in the bucket, or deleted.
     pub fn end(&self) -> Offset {

@@ -1,9 +1,10 @@
 //! Conversion of backups and restores to and from messages.
 
 use highwater_types::backup::{
-    BackedUpRecords, BackedUpTopic, Backup, RestoreOptions, RestoredPartition, RestoredTopic,
+    BackedUpRecords, BackedUpTopic, Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredPartition,
+    RestoredTopic,
 };
-use highwater_types::{Offset, TimestampMs, TopicId};
+use highwater_types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 
 use crate::{topic_id_bytes, v1};
 
@@ -62,17 +63,27 @@ impl From<v1::Backup> for Backup {
 
 impl From<RestoreOptions> for v1::RestoreOptions {
     fn from(options: RestoreOptions) -> Self {
-        let RestoreOptions { from, before, own, force, accept_loss, replication_factor, configs } = options;
+        let RestoreOptions { from, before, own, force, accept_loss, end_before_gap, replication_factor, configs } =
+            options;
         let (before_ms, configs) = (before.map(TimestampMs::get), configs.into_iter().collect());
-        Self { from, before_ms, own, force, accept_loss, replication_factor, configs }
+        Self { from, before_ms, own, force, accept_loss, end_before_gap, replication_factor, configs }
     }
 }
 
 impl From<v1::RestoreOptions> for RestoreOptions {
     fn from(wire: v1::RestoreOptions) -> Self {
-        let v1::RestoreOptions { from, before_ms, own, force, accept_loss, replication_factor, configs } = wire;
+        let v1::RestoreOptions {
+            from,
+            before_ms,
+            own,
+            force,
+            accept_loss,
+            end_before_gap,
+            replication_factor,
+            configs,
+        } = wire;
         let (before, configs) = (before_ms.map(TimestampMs::new), configs.into_iter().collect());
-        Self { from, before, own, force, accept_loss, replication_factor, configs }
+        Self { from, before, own, force, accept_loss, end_before_gap, replication_factor, configs }
     }
 }
 
@@ -97,5 +108,32 @@ impl From<v1::RestoreTopicResponse> for RestoredTopic {
             uploaded_at: partition.uploaded_at_ms.map(TimestampMs::new),
         });
         Self { name, records, partitions: partitions.collect(), existed, warnings }
+    }
+}
+
+impl From<PendingUpload> for v1::PendingUpload {
+    fn from(PendingUpload { topic, partition, end, problem }: PendingUpload) -> Self {
+        let (topic_id, partition) = (topic_id_bytes(partition.topic), partition.partition.get());
+        Self { topic, topic_id, partition, end_offset: end.map(Offset::get), problem }
+    }
+}
+
+impl From<v1::PendingUpload> for PendingUpload {
+    fn from(v1::PendingUpload { topic, topic_id, partition, end_offset, problem }: v1::PendingUpload) -> Self {
+        let topic_id = TopicId::from_slice(&topic_id).unwrap_or(TopicId::NIL);
+        let partition = TopicPartition::new(topic_id, PartitionId::new(partition));
+        Self { topic, partition, end: end_offset.map(Offset::new), problem }
+    }
+}
+
+impl From<FlushProgress> for v1::FlushUploadsResponse {
+    fn from(FlushProgress { pending, partitions, skipped_topics }: FlushProgress) -> Self {
+        Self { pending: pending.into_iter().map(Into::into).collect(), partitions, skipped_topics }
+    }
+}
+
+impl From<v1::FlushUploadsResponse> for FlushProgress {
+    fn from(v1::FlushUploadsResponse { pending, partitions, skipped_topics }: v1::FlushUploadsResponse) -> Self {
+        Self { pending: pending.into_iter().map(Into::into).collect(), partitions, skipped_topics }
     }
 }

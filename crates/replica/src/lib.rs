@@ -30,5 +30,5 @@ pub use replicas::{ReplicaEvents, Replicas};
 pub use replication::{FollowerContext, ReplicationService, start_following};
 pub use tasks::{Tasks, every};
 pub use throttles::{ProducerLoad, Throttles};
-pub use tiering::{TierMetrics, TierProposal, Tiering, tier_object};
+pub use tiering::{TierMetrics, TierProposal, Tiering, claim_flag_key, tier_object};
 pub use traces::{FetchTrace, ProduceTrace, Tracer};

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::broker::BrokerHandle;
-use crate::bucket::open_at_start;
+use crate::bucket::StartingBucket;
 use crate::config::{find_unknown_variables, variable_names};
 use crate::descriptors::{self, DescriptorShares};
 use crate::end_signal::EndSignal;
@@ -135,7 +135,8 @@ async fn serve(
     };
     let tokens = if config.node.roles.broker() { token_verifier(&config.security).await? } else { None };
     let metrics_token = watch_token_file(&config.node)?;
-    let bucket = open_at_start(&config).await?;
+    let starting_bucket = StartingBucket::open(&config).await?;
+    let bucket = starting_bucket.as_ref().map(|starting| starting.bucket.clone());
     // These ports, too, are bound before the node writes any file.
     let metrics_listener = match &config.node.metrics_listen {
         Some(at) => Some((bind_metrics_listener(&env, at).await?, at)),
@@ -144,6 +145,9 @@ async fn serve(
     let console = BoundConsole::bind(&config, &env).await?;
     let console_port = console.as_ref().map(BoundConsole::port);
     let mut node = Node::start(NodeSetup::new(&config, env, shares, tokens, bucket, console_port)).await?;
+    if let Some(starting) = starting_bucket {
+        tokio::spawn(starting.remember_use());
+    }
     let readiness = Readiness::new(node.controller().map(ControllerHandle::progress));
     let scrape =
         Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, readiness, runtime };

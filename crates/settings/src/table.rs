@@ -517,7 +517,12 @@ settings! {
         /// A PEM file with the CA of the server's certificate. Empty: the CAs of this machine.
         ca: Option<PathBuf> = None;
 
-        /// The timeout for one call to the store. A call transfers about 8 MiB at most.
+        /// The broker writes and deletes nothing in the bucket, and needs no permission to. For the rehearsal of a restore,
+        /// and for a clone of a cluster. New records stay on the disks, and are not backed up.
+        read_only: bool = false;
+
+        /// The time without progress after which a call to the store fails. An upload of several MiB gets up to four times
+        /// as long, because the network buffers it.
         timeout_ms: u64 = 30_000, allowed 100..;
 
         /// A partition uploads an object once this many bytes wait.

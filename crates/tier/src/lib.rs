@@ -20,15 +20,15 @@ mod reader;
 mod verify;
 
 pub use bucket::{
-    Bucket, BucketError, BucketErrorKind, BucketFaults, BucketUrl, InvalidBucket, Listed, Operation, SimulatedBucket,
-    StoreApi, StoreBucket, StoreOptions, Upload, check_bucket,
+    Bucket, BucketError, BucketErrorKind, BucketFaults, BucketUrl, InvalidBucket, Listed, Operation, ProxyNet,
+    SimulatedBucket, StoreApi, StoreBucket, StoreOptions, Upload, check_bucket, check_readable,
 };
 pub use catalogs::{BackupName, CatalogKey, CatalogRef, expired_catalogs, list_catalogs};
 pub use error::TierError;
-pub use listing::{Listing, delete_expired, list_directory, write_start};
+pub use listing::{Expiry, Listing, list_directory};
 pub use object::{
     Aborted, Directory, EndState, Footer, FooterError, InvalidKey, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter,
     PART_BYTES, UploadError,
 };
 pub use reader::{Tier, TierReader, TierRecords};
-pub use verify::{LostObject, find_lost_object};
+pub use verify::{IntactRange, TierCheck};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::{Offset, TimestampMs, TopicId};
+use crate::{Offset, TimestampMs, TopicId, TopicPartition};
 
 /// The backup of one cluster, as one of its catalogs describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -57,14 +57,17 @@ pub enum BackedUpRecords {
 pub struct RestoreOptions {
     /// A cluster id, a [`Backup::name`] or a [`Backup::catalog`]. May be empty if only one backup fits.
     pub from: String,
-    /// Ignores the catalogs and snapshots from this time on. Tiers are always restored to their ends.
+    /// Ignores the catalogs and snapshots from this time on. A tier keeps its later records, and also gets those that have
+    /// been deleted since, as far as the bucket has their objects.
     pub before: Option<TimestampMs>,
     /// The restored topics take the objects over, and delete them when they expire.
     pub own: bool,
     /// Allows `own` although the source has written a catalog lately.
     pub force: bool,
-    /// Restores the intact part of a partition that has missing or corrupt objects, with a warning.
+    /// Restores a partition that has missing or corrupt objects, with a warning. It gets the last intact range of offsets.
     pub accept_loss: bool,
+    /// With `accept_loss`, a partition gets its first intact range instead.
+    pub end_before_gap: bool,
     /// `None`: as in the source, but at most the number of brokers.
     pub replication_factor: Option<u32>,
     /// Topic configs that replace those of the source.
@@ -91,4 +94,37 @@ pub struct RestoredPartition {
     pub end: Offset,
     /// When the newest object was uploaded. Later records are lost. `None`: there is no object.
     pub uploaded_at: Option<TimestampMs>,
+}
+
+/// Says whose objects restored topics take over, and which checks are skipped.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TakeOverOptions {
+    /// See [`RestoreOptions::from`].
+    pub from: String,
+    /// Takes the objects over although their cluster has written a catalog lately.
+    pub force: bool,
+    /// Gives up the records that the bucket has and a topic lacks.
+    pub accept_loss: bool,
+}
+
+/// The state of a flush, which uploads all committed records at once.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FlushProgress {
+    /// Empty once the flush is complete.
+    pub pending: Vec<PendingUpload>,
+    /// The number of partitions that the call was about.
+    pub partitions: u32,
+    /// The topics that a flush of all topics leaves out, because their records are not backed up.
+    pub skipped_topics: Vec<String>,
+}
+
+/// A partition whose committed records are not all in the bucket yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingUpload {
+    pub topic: String,
+    pub partition: TopicPartition,
+    /// The high watermark when the flush first reached the leader. `None` until then.
+    pub end: Option<Offset>,
+    /// The reason why the upload makes no progress.
+    pub problem: Option<String>,
 }

@@ -247,6 +247,24 @@ topic_config_keys! {
 }
 
 impl TopicConfig {
+    /// Returns the configs of tiering that are set and have no effect, each with the reason. They are accepted, because tools
+    /// set one config at a time.
+    pub fn ineffective_tier_configs(&self) -> Vec<(&'static str, &'static str)> {
+        let TierConfig { is_enabled, is_paused, local_retention_ms, local_retention_bytes, .. } = self.tier;
+        let untiered = (!is_enabled).then_some("without remote.storage.enable=true");
+        let of_local = |local: Option<u64>, total: Option<u64>| {
+            let exceeds =
+                (local? > total.unwrap_or(u64::MAX)).then_some("because the topic's whole retention is smaller");
+            untiered.or(is_paused.then_some("with remote.log.copy.disable=true")).or(exceeds)
+        };
+        let all = [
+            ("local.retention.ms", of_local(local_retention_ms, self.retention_ms)),
+            ("local.retention.bytes", of_local(local_retention_bytes, self.retention_bytes)),
+            ("remote.log.copy.disable", untiered.filter(|_| is_paused)),
+        ];
+        all.into_iter().filter_map(|(key, reason)| Some((key, reason?))).collect()
+    }
+
     /// Returns the defaults with `overrides` applied. Fails on the first unknown key or invalid value.
     pub fn from_overrides(overrides: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let mut config = Self::default();

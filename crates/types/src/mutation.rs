@@ -227,6 +227,8 @@ mutations! {
         "a leader continues the tier although its log has records of another leader epoch at the tier's end";
     TierForgetsProducers = "tier-forgets-producers", "T74", "P3",
         "a replica that starts at the tier's end does not know the sequence numbers of producers";
+    RestoreAdoptsProducers = "restore-adopts-producers", "T74", "P1",
+        "a restored topic takes over the sequence numbers that producers had in its source";
     TierForgetsEpochs = "tier-forgets-epochs", "T74", "P1 P2 L",
         "a leader does not know the leader epochs of records that are only in the bucket";
     TierSizeCountedTwice = "tier-size-counted-twice", "T75", "P1 P2",

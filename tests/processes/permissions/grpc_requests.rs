@@ -334,6 +334,9 @@ fn cluster() -> Vec<Row> {
         grpc!(BackupsClient.restore_topic, |target| RestoreTopicRequest::default()),
         grpc!(BackupsClient.restore_groups, |target| RestoreGroupsRequest::default()),
         grpc!(BackupsClient.restore_access, |target| RestoreAccessRequest::default()),
+        grpc!(BackupsClient.take_over, |target| TakeOverRequest::default()),
+        grpc!(BackupsClient.flush_uploads, |target| FlushUploadsRequest::default()),
+        grpc!(BackupsClient.resume_deletion, |target| ResumeDeletionRequest {}),
     ];
     let mut rows = vec![
         grpc!(AdminClient.describe_cluster, |target| DescribeClusterRequest {})

@@ -30,13 +30,14 @@ impl BackupContext {
         }
         let (is_any, exact) = (is_url || from.is_empty(), CatalogKey::parse(from));
         let all = list_catalogs(self.bucket(), exact.as_ref().map(|key| &key.backup)).await.map_err(bucket_error)?;
-        let fits = |key: &CatalogKey| match &exact {
-            Some(exact) => key == exact,
-            None => (is_any || key.backup.matches(from)) && before.is_none_or(|before| key.written_at < before),
-        };
+        let is_named =
+            |key: &CatalogKey| exact.as_ref().map_or(is_any || key.backup.matches(from), |exact| key == exact);
+        let fits = |key: &CatalogKey| is_named(key) && before.is_none_or(|before| key.written_at < before);
         let found = all.chunk_by(|one, other| one.key.backup == other.key.backup).filter_map(|of_backup| {
-            let object = of_backup.iter().rfind(|catalog| fits(&catalog.key))?.clone();
-            Some(FoundCatalog { object, last_written_at: of_backup.last()?.key.written_at })
+            // By the order of keys, the last catalog of a clone could hide the later ones of the original.
+            let number = |catalog: &&CatalogRef| catalog.key.number;
+            let object = of_backup.iter().filter(|catalog| fits(&catalog.key)).max_by_key(number)?.clone();
+            Some(FoundCatalog { object, last_written_at: of_backup.iter().max_by_key(number)?.key.written_at })
         });
         let found: Vec<_> = found.collect();
         if found.is_empty() && !is_any {

@@ -1,28 +1,22 @@
 //! Copies the offsets of groups from their coordinators into a catalog, and back: both ends of these calls.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use highwater_coordination::group::{Error, GroupKind, OffsetCommit, Request, Response, ShareRequest, ShareResponse};
 use highwater_metadata::{CatalogGroup, NODES_LISTENER};
+use highwater_protocol::MESSAGE_SIZE_MAX;
 use highwater_protocol::internal::group_backups_client::GroupBackupsClient;
 use highwater_protocol::internal::{ExportGroupsRequest, ImportGroupRequest};
-use highwater_protocol::{MESSAGE_SIZE_MAX, request_error};
 use highwater_types::{
-    ErrorCode, GROUPS_TOPIC, GroupId, HostPort, LeaderEpoch, PUBLISHER_PREFIX, PartitionId, RequestError,
-    TopicPartition,
+    ErrorCode, GROUPS_TOPIC, GroupId, LeaderEpoch, PUBLISHER_PREFIX, PartitionId, RequestError, TopicPartition,
 };
-use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
+use super::calls::call;
 use crate::controller_link::ClusterLink;
 use crate::coordinator::{CallError, Coordinators};
 use crate::requests::{coordinator_of, unexpected_response};
-
-/// The time for which a call is retried, and the timeout of each attempt. A new coordinator loads its groups meanwhile.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns the groups in a partition of `__consumer_offsets`.
 pub(super) async fn export(link: &ClusterLink, tp: TopicPartition) -> Result<Vec<CatalogGroup>, RequestError> {
@@ -33,41 +27,26 @@ pub(super) async fn export(link: &ClusterLink, tp: TopicPartition) -> Result<Vec
         Ok(leader.ok_or_else(none)?.internal_endpoint.clone())
     };
     let request = ExportGroupsRequest { partition: tp.partition.get() };
-    let response = call(link, leader, |mut client| async move { client.export_groups(request).await }).await?;
+    let response = call(link, leader, |channel| async move { client(channel).export_groups(request).await }).await?;
     let groups = response.groups.iter().map(|json| CatalogGroup::from_json(json)).collect::<Result<_, _>>();
     groups.map_err(|error| RequestError::new(ErrorCode::Internal, error.to_string()))
 }
 
 /// Calls [`Coordinators::import_group`] at the group's coordinator.
-pub(super) async fn import(link: &ClusterLink, group: &CatalogGroup) -> Result<bool, RequestError> {
+pub(super) async fn import(
+    link: &ClusterLink,
+    group: &CatalogGroup,
+) -> Result<(bool, Option<CatalogGroup>), RequestError> {
     let coordinator = || Ok(coordinator_of(&link.image(), GROUPS_TOPIC, group.id.as_str(), NODES_LISTENER)?.endpoint);
-    let response = call(link, coordinator, |mut client| async move {
-        client.import_group(ImportGroupRequest { group: group.to_json().into() }).await
+    let response = call(link, coordinator, |channel| async move {
+        client(channel).import_group(ImportGroupRequest { group: group.to_json().into() }).await
     });
-    Ok(response.await?.is_changed)
+    let response = response.await?;
+    Ok((response.is_changed, CatalogGroup::from_json(&response.previous).ok()))
 }
 
-async fn call<T, Reply: Future<Output = Result<tonic::Response<T>, tonic::Status>>>(
-    link: &ClusterLink,
-    coordinator: impl Fn() -> Result<HostPort, RequestError>,
-    send: impl Fn(GroupBackupsClient<Channel>) -> Reply,
-) -> Result<T, RequestError> {
-    let deadline = Instant::now() + CALL_TIMEOUT;
-    loop {
-        let attempt = async {
-            let endpoint = coordinator()?;
-            let client = GroupBackupsClient::new(link.peers().channel(&endpoint));
-            let response = timeout(CALL_TIMEOUT, send(client.max_decoding_message_size(MESSAGE_SIZE_MAX))).await;
-            let late = || format!("the coordinator at {endpoint} did not respond within {CALL_TIMEOUT:?}");
-            let response = response.map_err(|_| RequestError::new(ErrorCode::RequestTimedOut, late()))?;
-            response.map(tonic::Response::into_inner).map_err(|status| request_error(&status))
-        };
-        match attempt.await {
-            Err(error) if error.is_retriable() && Instant::now() < deadline => {}
-            result => return result,
-        }
-        sleep(RETRY_PAUSE).await;
-    }
+fn client(channel: Channel) -> GroupBackupsClient<Channel> {
+    GroupBackupsClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX)
 }
 
 fn group_error(error: CallError<Error>) -> RequestError {
@@ -94,14 +73,14 @@ impl Coordinators {
     }
 
     /// Commits the offsets of the partitions in which the group has none, so that a repeated restore rewinds nothing.
-    /// Returns whether there were any. Fails then if the group has members.
-    pub async fn import_group(&self, group: CatalogGroup) -> Result<bool, RequestError> {
+    /// Returns whether there were any, and the group's earlier offsets. Fails if there are some, and the group has members.
+    pub async fn import_group(&self, group: CatalogGroup) -> Result<(bool, CatalogGroup), RequestError> {
         let CatalogGroup { id, is_queue, mut offsets } = group;
-        let current = self.read_group(&id, is_queue).await?;
-        let current: BTreeSet<TopicPartition> = current.offsets.into_iter().map(|(tp, ..)| tp).collect();
+        let previous = self.read_group(&id, is_queue).await?;
+        let current: BTreeSet<TopicPartition> = previous.offsets.iter().map(|(tp, ..)| *tp).collect();
         offsets.retain(|(tp, ..)| !current.contains(tp));
         if offsets.is_empty() {
-            return Ok(false);
+            return Ok((false, previous));
         }
         let request = if is_queue {
             let starts = offsets.into_iter().map(|(tp, start, _)| (tp, start)).collect();
@@ -115,7 +94,7 @@ impl Coordinators {
         match self.groups.call_for(id.as_str(), request).await.map_err(group_error)? {
             Response::Committed(results) | Response::Share(ShareResponse::Reset(results)) => {
                 let committed = results.into_iter().try_for_each(|(_, result)| result);
-                committed.map(|()| true).map_err(|error| RequestError::new(error.code(), error.to_string()))
+                committed.map(|()| (true, previous)).map_err(|error| RequestError::new(error.code(), error.to_string()))
             }
             other => Err(unexpected_response(&other)),
         }

@@ -2,11 +2,15 @@
 //! - `write_catalogs` and `snapshots`: the tasks that write a backup, and that load restored snapshots.
 //! - `requests`: the requests of clients. `catalogs` finds their source, `records` its objects, and `ownership` its owner.
 //! - `repeat`: the checks for a topic that is restored already. `divergence`: the snapshots that must stay.
+//! - `clones`: notices another cluster with the same id. `flush`: uploads everything on request.
 //! - `groups`: copies the offsets of groups from their coordinators, and back.
 //! - `old_configs`: takes the configs of topics from a catalog, after a restore of the metadata.
 
+mod calls;
 mod catalogs;
+mod clones;
 mod divergence;
+mod flush;
 mod groups;
 mod old_configs;
 mod ownership;
@@ -45,8 +49,17 @@ impl BackupContext {
     pub fn start_tasks(&self, tasks: &Tasks) {
         tasks.spawn(write_catalogs::run(self.clone()));
         tasks.spawn(ownership::watch_claims(self.clone()));
-        tasks.spawn(snapshots::run_uploads(self.clone()));
         tasks.spawn(snapshots::run_loads(self.clone()));
+        if !self.tiering.settings.read_only {
+            tasks.spawn(snapshots::run_uploads(self.clone()));
+            tasks.spawn(clones::release_deletions(self.clone()));
+        }
+    }
+
+    fn check_may_write(&self) -> Result<(), RequestError> {
+        let message =
+            format!("broker {} has tier.read_only=true, and writes nothing to the bucket", self.link.broker());
+        if self.tiering.settings.read_only { Err(RequestError::new(ErrorCode::InvalidConfig, message)) } else { Ok(()) }
     }
 
     fn bucket(&self) -> &dyn Bucket {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
-use highwater_metadata::{AdminCommand, Catalog};
+use highwater_metadata::{AdminCommand, Catalog, CatalogGroup, ClusterImage};
 use highwater_security::{Acl, Operation};
 use highwater_tier::{CatalogKey, CatalogRef};
 use highwater_types::backup::{BackedUpRecords, BackedUpTopic, Backup};
@@ -61,6 +61,10 @@ impl BackupRequests {
     pub(super) async fn authorize(&self, caller: &Caller) -> Result<&BackupContext, RequestError> {
         self.admin.link().image_with_brokers().await?;
         self.admin.access().check_cluster(caller, Operation::Alter)?;
+        self.context()
+    }
+
+    pub(super) fn context(&self) -> Result<&BackupContext, RequestError> {
         self.context.as_ref().ok_or_else(|| {
             let broker = self.admin.link().broker();
             let message = format!("broker {broker} has no bucket; set tier.bucket to the bucket that has the backup");
@@ -150,7 +154,7 @@ impl BackupRequests {
         // Afterwards this broker has the newest metadata, with the topics that other brokers have restored.
         let (_, version) = link.execute(AdminCommand::EnableQueues).await?;
         let image = Some(link.image()).filter(|image| image.version >= version).ok_or_else(super::late_metadata)?;
-        let mut restored = RestoredGroups::default();
+        let (mut restored, mut kept) = (RestoredGroups::default(), Vec::new());
         let mut warn_or_fail = |what: String, error: RequestError| {
             let message = format!("{what} are not restored: {}", error.message);
             if error.is_retriable() {
@@ -166,6 +170,10 @@ impl BackupRequests {
                 let command =
                     AdminCommand::AlterGroupConfigs { group, set, unset: BTreeSet::new(), validate_only: false };
                 self.admin.execute(caller, command).await.map(drop).or_else(|error| warn_or_fail(what, error))?;
+            } else if image.group_configs.of_group(&group) != catalog.group_configs.of_group(&group) {
+                let old = catalog.group_configs.of_group(&group).iter().map(|(key, value)| format!("{key}={value}"));
+                let old = old.collect::<Vec<_>>().join(", ");
+                kept.push(format!("group {group} keeps its own configs; the backup has {old}"));
             }
         }
         for some in catalog.groups_to_restore(&image).chunks(GROUPS_AT_ONCE) {
@@ -173,11 +181,15 @@ impl BackupRequests {
             let imports: Vec<_> = some.iter().map(|group| groups::import(link, group)).collect();
             for (imported, group) in join_all(imports).await.into_iter().zip(some) {
                 match imported {
-                    Ok(is_changed) => restored.groups += u32::from(is_changed),
+                    Ok((is_changed, current)) => {
+                        restored.groups += u32::from(is_changed);
+                        kept.extend(current.and_then(|current| warn_of_later_offsets(&image, group, &current)));
+                    }
                     Err(error) => warn_or_fail(format!("the offsets of group {}", group.id), error)?,
                 }
             }
         }
+        restored.warnings.extend(kept);
         Ok(restored)
     }
 
@@ -225,6 +237,24 @@ impl BackupRequests {
         self.admin.execute(caller, AdminCommand::CreateAcls { acls }).await?;
         Ok(restored)
     }
+}
+
+/// Describes a group that is ahead of its `backup`. A consumer that has run before the restore of its offsets commits its own,
+/// by default at the end of the log.
+fn warn_of_later_offsets(image: &ClusterImage, backup: &CatalogGroup, current: &CatalogGroup) -> Option<String> {
+    let passed = backup.passed_by(current);
+    let (tp, offsets) = passed.first()?;
+    let (id, kind) = (&backup.id, if backup.is_queue { "queue" } else { "group" });
+    Some(format!(
+        "{kind} {id} keeps its own offsets, which are ahead of the backup in {} partition(s): {}-{} is at {} instead of \
+         {}. If it ran before its offsets were restored, it has skipped these records. In that case stop its members, run \
+         `highwater {kind} delete {id}`, and repeat the restore",
+        passed.len(),
+        image.topic(tp.topic)?.name,
+        tp.partition,
+        offsets.end,
+        offsets.start,
+    ))
 }
 
 /// Describes the topics of a catalog. The times of snapshots come from listings, because no catalog has them.

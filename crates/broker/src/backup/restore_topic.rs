@@ -2,28 +2,44 @@
 
 use std::sync::Arc;
 
-use futures::future::try_join_all;
-use highwater_metadata::{AdminCommand, Catalog, CatalogTopic, TopicOrigin, TopicRestore};
-use highwater_tier::Directory;
-use highwater_types::backup::{BackedUpRecords, RestoreOptions, RestoredTopic};
-use highwater_types::{ErrorCode, Outcome, PartitionId, RequestError, TimestampMs, TopicConfig, TopicPartition, utc};
+use futures::{StreamExt as _, stream};
+use highwater_metadata::{AdminCommand, Catalog, CatalogTopic, RestoredHistory, TierState, TopicOrigin, TopicRestore};
+use highwater_types::backup::{BackedUpRecords, RestoreOptions, RestoredTopic, TakeOverOptions};
+use highwater_types::{ErrorCode, RequestError, TimestampMs, TopicConfig, utc};
 
 use super::catalogs::FoundCatalog;
 use super::records::RecordSearch;
-use super::{BackupContext, BackupRequests, backup_name, bucket_error, late_metadata};
+use super::{BackupContext, BackupRequests, backup_name, late_metadata};
 use crate::access::Caller;
 
 /// The number of partitions whose objects are searched at once.
 const SEARCHES_MAX: usize = 32;
+/// The attempts at one partition's search. A failure of the whole request would discard the results of all others.
+const SEARCH_ATTEMPTS: usize = 4;
 
 /// The topic to restore, with its catalog.
 pub(super) struct Source {
-    found: FoundCatalog,
-    catalog: Arc<Catalog>,
+    pub found: FoundCatalog,
+    pub catalog: Arc<Catalog>,
     pub topic: CatalogTopic,
     /// The catalog is one of this cluster.
-    is_own: bool,
+    pub is_own: bool,
     warnings: Vec<String>,
+}
+
+impl Source {
+    /// Returns the request that restores the topic as `name`, without its partitions.
+    pub fn request(&self, name: &str, options: &RestoreOptions) -> TopicRestore {
+        TopicRestore {
+            name: name.to_owned(),
+            source: self.topic.id,
+            configs: self.topic.configs.clone().into_iter().chain(options.configs.clone()).collect(),
+            replication_factor: options.replication_factor.unwrap_or(self.topic.replication_factor),
+            partitions: Vec::new(),
+            inherited: Vec::new(),
+            history: RestoredHistory::default(),
+        }
+    }
 }
 
 impl BackupRequests {
@@ -39,45 +55,28 @@ impl BackupRequests {
         options: &RestoreOptions,
     ) -> Result<RestoredTopic, RequestError> {
         let context = self.authorize(caller).await?;
-        let source = self.find_source(context, topic, options).await?;
+        if (options.force && !options.own) || (options.end_before_gap && !options.accept_loss) {
+            return Err(RequestError::invalid("the option force needs own, and end_before_gap needs accept_loss"));
+        }
+        let source = self.find_source(context, topic, new_name.as_deref().unwrap_or(topic), options).await?;
         let (name, records) = (new_name.unwrap_or_else(|| source.topic.name.to_string()), source.topic.records());
         let earlier = context.find_origin(&name, &source)?;
-        let is_owned = earlier.as_ref().is_some_and(|origin| !origin.inherited.is_empty());
-        let takes_over = options.own && records != BackedUpRecords::None && !is_owned;
-        if takes_over && !source.is_own && !options.force {
-            context.check_has_stopped(&source.found, &source.catalog)?;
-        }
-        let mut restore = TopicRestore {
-            name: name.clone(),
-            source: source.topic.id,
-            configs: source.topic.configs.clone().into_iter().chain(options.configs.clone()).collect(),
-            replication_factor: options.replication_factor.unwrap_or(source.topic.replication_factor),
-            partitions: Vec::new(),
-            inherited: Vec::new(),
-        };
-        let existed = earlier.is_some();
-        let mut warnings = source.warnings.clone();
+        let (existed, takes_over) = (earlier.is_some(), options.own && records != BackedUpRecords::None);
+        let (mut restore, mut warnings) = (source.request(&name, options), source.warnings.clone());
+        let from = source.found.object.key.to_string();
+        let takeover = TakeOverOptions { from, force: options.force, accept_loss: options.accept_loss };
         if let Some(origin) = &earlier {
-            context.check_repeat(restore.clone(), &source, origin, options).await?;
+            context.check_repeat(restore, &source, origin, options).await?;
             if takes_over {
-                warnings.extend(context.check_takeover(restore.clone(), &source, origin, options).await?);
+                self.take_over(caller, &name, &takeover).await?;
             }
+        } else if takes_over {
+            context.check_may_own(&source, &takeover)?;
+            warnings.extend(context.plan(&mut restore, &source, options).await?);
+            self.restore_as_owner(caller, restore, &source).await?;
         } else {
             warnings.extend(context.plan(&mut restore, &source, options).await?);
-        }
-        let mut new_claim = None;
-        if takes_over {
-            let directory = Directory::of_topic(&source.catalog.cluster_id, source.topic.id);
-            new_claim = context.claim(&directory).await?;
-            restore.inherited = source.topic.inherited.iter().cloned().chain([directory]).collect();
-        }
-        if (takes_over || !existed)
-            && let Err(error) = self.admin.execute(caller, AdminCommand::RestoreTopic(restore)).await
-        {
-            if let Some(claim) = new_claim.filter(|_| error.outcome == Outcome::NotApplied) {
-                context.bucket().delete(&claim).await.map_err(bucket_error)?;
-            }
-            return Err(error);
+            self.admin.execute(caller, AdminCommand::RestoreTopic(restore)).await?;
         }
         let partitions = context.find_origin(&name, &source)?.ok_or_else(late_metadata)?.partitions.clone();
         Ok(RestoredTopic { name, records, partitions, existed, warnings })
@@ -88,17 +87,34 @@ impl BackupRequests {
         &self,
         context: &BackupContext,
         topic: &str,
+        new_name: &str,
         options: &RestoreOptions,
     ) -> Result<Source, RequestError> {
         let RestoreOptions { from, before, .. } = options;
-        let selected = self.search_catalogs(context, topic, from, *before).await?;
+        let mut selected = self.search_catalogs(context, topic, new_name, from, *before).await?;
+        if let Some(Source { found, topic, .. }) = selected.as_mut().filter(|_| before.is_some())
+            && topic.records() == BackedUpRecords::Tiered
+        {
+            // A tier keeps its later records, also those of later partitions. A corrupt catalog is a reason for `before`.
+            match self
+                .search_catalogs(context, &topic.id.to_string(), new_name, &found.object.key.backup.to_string(), None)
+                .await
+            {
+                Ok(Some(newest)) => {
+                    let later = newest.topic.partitions.iter().skip(topic.partitions.len());
+                    topic.partitions.extend(later.map(|tier| TierState::empty_in(tier.leader_epoch)));
+                }
+                Err(error) if error.is_retriable() => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
         let unknown = || {
             let advice = "`highwater restore list` shows what can be restored, and --before selects an older catalog";
             RequestError::invalid(format!("no backup has a topic {topic:?}; {advice}"))
         };
         let Some(before) = before.filter(|_| selected.is_none()) else { return selected.ok_or_else(unknown) };
         // A snapshot can be older than all catalogs.
-        let newest = self.search_catalogs(context, topic, from, None).await?.ok_or_else(unknown)?;
+        let newest = self.search_catalogs(context, topic, new_name, from, None).await?.ok_or_else(unknown)?;
         if newest.topic.records() == BackedUpRecords::Snapshots {
             return Ok(newest);
         }
@@ -110,10 +126,11 @@ impl BackupRequests {
 
     /// Fails if several topics have this name. A corrupt catalog may hide one, so it is skipped only for a topic of this
     /// cluster.
-    async fn search_catalogs(
+    pub(super) async fn search_catalogs(
         &self,
         context: &BackupContext,
         topic: &str,
+        new_name: &str,
         from: &str,
         before: Option<TimestampMs>,
     ) -> Result<Option<Source>, RequestError> {
@@ -140,10 +157,16 @@ impl BackupRequests {
                 warnings: Vec::new(),
             }));
         }
-        // The result of a restore must not make the same request ambiguous.
-        let ids: Vec<_> = sources.iter().map(|source| source.topic.id).collect();
-        let is_copy = |id| image.backups.origins.get(&id).is_some_and(|origin| ids.contains(&origin.source));
-        sources.retain(|source| !(source.is_own && is_copy(source.topic.id)));
+        // A repeated request means the same source. Otherwise the name means the live topic, and not the ones before it.
+        let origin_of = |name| image.backups.origins.get(&image.topic_by_name(name)?.id);
+        let has = |id| sources.iter().any(|source| source.topic.id == id);
+        if let Some(repeated) = origin_of(new_name).filter(|origin| has(origin.source)) {
+            sources.retain(|source| source.topic.id == repeated.source);
+        } else if let Some((live, origin)) = image.topic_by_name(topic).zip(origin_of(topic))
+            && has(live.id)
+        {
+            sources.retain(|source| !origin.sources().any(|earlier| earlier == source.topic.id));
+        }
         if sources.len() > 1 {
             let describe = |Source { found, topic, .. }: &Source| {
                 let state = if topic.deleted_at.is_some() { ", deleted" } else { "" };
@@ -200,7 +223,8 @@ impl BackupContext {
         if records == BackedUpRecords::Tiered {
             if !options.own && !source.is_own && topic.deleted_at.is_some() {
                 warnings.push(format!(
-                    "{name} loses the restored records once the deleted topic is purged; repeat the command with --own"
+                    "{name} loses the restored records once the deleted topic is purged; `highwater restore take-over {name}` \
+                     prevents that"
                 ));
             }
             if config.tier.is_paused {
@@ -208,40 +232,44 @@ impl BackupContext {
                     "{name} has remote.log.copy.disable=true: it lacks the records since the pause, and uploads nothing"
                 ));
             }
-            // Each cluster draws one of 8,191 ranges of 2^40 producer ids.
-            if !source.is_own && catalog.next_producer_id.get() >> 40 == image.next_producer_id.0.get() >> 40 {
-                warnings.push(format!(
-                    "this cluster gives out the same producer ids as the source, so {name} may take new records for \
-                     duplicates; restore into another new cluster"
-                ));
-            }
         }
-        for states in topic.partitions.chunks(SEARCHES_MAX) {
-            let mut searches = Vec::new();
-            for (index, state) in (restore.partitions.len() as u32..).zip(states) {
-                let mut search = RecordSearch {
-                    context: self,
-                    options,
-                    cluster_id: &catalog.cluster_id,
-                    source: TopicPartition::new(topic.id, PartitionId::new(index)),
-                    name: format!("{name}-{index}"),
-                    state: state.clone(),
-                    warnings: Vec::new(),
-                };
-                searches.push(async move {
-                    match records {
-                        BackedUpRecords::None => {}
-                        BackedUpRecords::Tiered => search.find_tier(config.retention_ms).await?,
-                        BackedUpRecords::Snapshots => search.find_snapshot().await?,
-                    }
-                    Ok::<_, RequestError>(search)
-                });
-            }
-            for search in try_join_all(searches).await? {
-                restore.partitions.push(search.state);
-                warnings.extend(search.warnings);
-            }
+        if catalog.registration.as_ref().is_some_and(|registration| registration.foreign.is_some()) {
+            warnings.push(format!(
+                "{name} may be that of a clone: two clusters have written to this backup. --before selects an earlier catalog"
+            ));
+        }
+        let name = name.clone();
+        let search = |index| self.search_records(&name, index, source, options, config.retention_ms);
+        let mut searches = stream::iter(0..topic.partitions.len()).map(search).buffered(SEARCHES_MAX);
+        while let Some(found) = searches.next().await.transpose()? {
+            restore.partitions.push(found.state);
+            restore.history.writers.extend(found.history.writers);
+            restore.history.was_overdue |= found.history.was_overdue;
+            warnings.extend(found.warnings);
         }
         Ok(warnings)
+    }
+
+    async fn search_records<'a>(
+        &'a self,
+        name: &str,
+        index: usize,
+        source: &'a Source,
+        options: &'a RestoreOptions,
+        retention_ms: Option<u64>,
+    ) -> Result<RecordSearch<'a>, RequestError> {
+        let mut attempts = 0;
+        loop {
+            let mut search = RecordSearch::new(self, options, source, name, index);
+            let result = match source.topic.records() {
+                BackedUpRecords::None => Ok(()),
+                BackedUpRecords::Tiered => search.find_tier(retention_ms).await,
+                BackedUpRecords::Snapshots => search.find_snapshot().await,
+            };
+            attempts += 1;
+            if attempts == SEARCH_ATTEMPTS || !result.as_ref().is_err_and(RequestError::is_retriable) {
+                return result.map(|()| search);
+            }
+        }
     }
 }

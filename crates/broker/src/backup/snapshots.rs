@@ -46,6 +46,11 @@ impl Newest {
     }
 }
 
+/// Moves the snapshots that a clone may have uploaded behind the later ones. A clone has later leader epochs than its original.
+pub(super) fn put_shared_last(snapshots: &mut [ObjectRef], shared_until: Option<TimestampMs>) {
+    snapshots.sort_by_key(|snapshot| Some(TimestampMs::new(snapshot.key.number as i64)) <= shared_until);
+}
+
 /// Uploads the snapshots that are due, one at a time.
 pub(super) async fn run_uploads(context: BackupContext) {
     let interval = Duration::from_millis(context.tiering.settings.snapshot_interval_ms);
@@ -64,9 +69,12 @@ pub(super) async fn run_uploads(context: BackupContext) {
         };
         known.retain(|(tp, epoch), _| is_unchanged(tp) && led.get(tp).is_some_and(|(current, _)| current == epoch));
         context.status.forget(|task| matches!(task, BackupTask::Snapshot(tp) if !led.contains_key(&tp)));
+        context.status.own_snapshots.lock().retain(|term, _| known.contains_key(term));
         for (tp, (epoch, offsets)) in led {
-            if context.status.may_try(BackupTask::Snapshot(tp), UPLOAD_PAUSE_MAX.min(interval)) {
-                let result = context.back_up(tp, offsets, known.entry((tp, epoch)).or_default()).await;
+            let is_wanted = context.status.wanted_snapshots.lock().contains(&tp);
+            if is_wanted || context.status.may_try(BackupTask::Snapshot(tp), UPLOAD_PAUSE_MAX.min(interval)) {
+                let result = context.back_up(tp, offsets, is_wanted, known.entry((tp, epoch)).or_default()).await;
+                context.status.wanted_snapshots.lock().remove(&tp);
                 context.status.note(BackupTask::Snapshot(tp), result.map_err(|error| error.to_string()));
             }
         }
@@ -121,15 +129,27 @@ impl BackupContext {
         Ok(times.filter(|at| before.is_none_or(|before| *at < before)).max())
     }
 
-    /// Uploads a snapshot if one is due. A restored partition then releases the snapshot of its source.
-    async fn back_up(&self, tp: TopicPartition, offsets: Range<Offset>, newest: &mut Option<Newest>) -> Attempt {
+    /// Uploads a snapshot if one is due, or wanted by a flush. A restored partition then releases the snapshot of its source.
+    async fn back_up(
+        &self,
+        tp: TopicPartition,
+        offsets: Range<Offset>,
+        is_wanted: bool,
+        newest: &mut Option<Newest>,
+    ) -> Attempt {
         let (now, interval_ms) = (self.clock.cluster_timestamp(), self.tiering.settings.snapshot_interval_ms);
-        let is_due = |newest: &Option<Newest>| {
-            newest.as_ref().is_none_or(|newest| newest.is_outdated(&offsets, now, interval_ms))
+        let image = self.link.image();
+        // Once a clone is gone, a new snapshot hides those that may be its own.
+        let distrusted_until =
+            image.backups.shared_until().filter(|until| *until < now && image.backups.foreign_catalog().is_none());
+        let is_current = |newest: &Newest| {
+            Some(newest.uploaded_at) > distrusted_until && !newest.is_outdated(&offsets, now, interval_ms)
         };
+        let is_due = |newest: &Option<Newest>| is_wanted || !newest.as_ref().is_some_and(is_current);
         if is_due(newest) {
-            let directory = Directory::of_snapshots(&self.link.image().cluster_id, tp);
-            let earlier = self.list_snapshots(&directory).await?;
+            let directory = Directory::of_snapshots(&image.cluster_id, tp);
+            let mut earlier = self.list_snapshots(&directory).await?;
+            put_shared_last(&mut earlier, image.backups.shared_until());
             if let Some(object) = earlier.first().filter(|_| newest.is_none()) {
                 match Footer::read(self.bucket(), object).await {
                     Ok(footer) => *newest = Some(Newest::of(&footer)),
@@ -140,6 +160,8 @@ impl BackupContext {
             if is_due(newest) {
                 let footer = self.upload(tp, directory, earlier.first()).await?;
                 *newest = Some(Newest::of(&footer));
+                let term = (tp, footer.object().key.leader_epoch);
+                self.status.own_snapshots.lock().insert(term, Newest::of(&footer).offsets);
                 self.delete_replaced(tp, &earlier).await?;
             }
         }
@@ -185,6 +207,7 @@ impl BackupContext {
         for (successor, replaced) in earlier.iter().zip(earlier.iter().skip(1)) {
             if successor.key.number.saturating_add(self.tiering.settings.delete_delay_ms) <= now
                 && !unreplaced.contains(&replaced.key)
+                && !self.link.image().is_snapshot_in_use(&replaced.key.to_string())
             {
                 self.bucket().delete(&replaced.key.to_string()).await?;
                 self.tiering.metrics.deleted_objects.inc();

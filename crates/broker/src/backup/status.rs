@@ -1,10 +1,11 @@
 //! The failures of this broker's backup tasks, for findings and metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use highwater_metrics::Counter;
-use highwater_types::TopicPartition;
+use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -40,6 +41,10 @@ pub struct BackupStatus {
     pub failures: Counter,
     failing: Mutex<BTreeMap<BackupTask, Failures>>,
     pub(super) catalog_written_at: Mutex<Option<Instant>>,
+    /// The offsets of the last snapshot that this broker has uploaded in each current leader epoch.
+    pub(super) own_snapshots: Mutex<BTreeMap<(TopicPartition, LeaderEpoch), Range<Offset>>>,
+    /// The partitions for whose next snapshot a flush waits.
+    pub(super) wanted_snapshots: Mutex<BTreeSet<TopicPartition>>,
 }
 
 impl BackupStatus {
@@ -55,6 +60,11 @@ impl BackupStatus {
     /// Returns the age of the last complete catalog. `None` unless this broker writes the catalogs, and has written one.
     pub fn catalog_age(&self) -> Option<Duration> {
         self.catalog_written_at.lock().map(|at| at.elapsed())
+    }
+
+    /// Returns the error of a task's last attempt.
+    pub(super) fn failure(&self, task: BackupTask) -> Option<String> {
+        self.failing.lock().get(&task).map(|failures| failures.message.clone())
     }
 
     /// Notes the result of an attempt. Logs the first of consecutive failures.

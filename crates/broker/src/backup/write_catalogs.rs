@@ -9,10 +9,11 @@ use highwater_replica::every;
 use highwater_tier::{CatalogKey, expired_catalogs, list_catalogs};
 use highwater_types::{GROUPS_TOPIC, RequestError};
 
+use super::clones::{LaterCatalogs, NextCatalog};
 use super::{BackupContext, BackupTask, bucket_error, groups, old_configs};
 
 /// A change of topics, ACLs or configs reaches a catalog after about this time.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(context: BackupContext) {
@@ -20,10 +21,13 @@ pub(super) async fn run(context: BackupContext) {
     let interval = Duration::from_millis(context.tiering.settings.catalog_interval_ms);
     let mut ticks = every(CHECK_INTERVAL.min(interval));
     let mut described = Arc::<ClusterImage>::default();
+    let mut later = LaterCatalogs::ForeignIfRegistered;
     loop {
         ticks.tick().await;
         let image = link.image();
-        if image.active_brokers().keys().next() != Some(&link.broker()) {
+        let has_work = !context.tiering.settings.read_only || image.backups.old_configs.is_some();
+        if !has_work || image.active_brokers().keys().next() != Some(&link.broker()) {
+            later = LaterCatalogs::ForeignIfRegistered;
             *status.catalog_written_at.lock() = None;
             status.forget(|task| task == BackupTask::Catalog);
             continue;
@@ -35,50 +39,60 @@ pub(super) async fn run(context: BackupContext) {
             described = image;
         } else if status.may_try(BackupTask::Catalog, RETRY_PAUSE_MAX.min(interval)) {
             let began = tokio::time::Instant::now();
-            let written = write(&context).await;
+            let written = context.write_catalog(later).await;
+            later =
+                if matches!(written, Ok(true)) { LaterCatalogs::Foreign } else { LaterCatalogs::ForeignIfRegistered };
             if written.is_ok() {
                 (described, *status.catalog_written_at.lock()) = (image, Some(began));
             }
-            status.note(BackupTask::Catalog, written.map_err(|error| error.message));
+            status.note(BackupTask::Catalog, written.map(drop).map_err(|error| error.message));
         }
     }
 }
 
-/// Writes a catalog, and deletes expired ones. If a coordinator does not respond, the catalog is written with that
-/// coordinator's earlier offsets, and the result is an error.
-async fn write(context: &BackupContext) -> Result<(), RequestError> {
-    let (bucket, settings) = (context.bucket(), &context.tiering.settings);
-    let backup = context.own_name().await?;
-    let earlier = list_catalogs(bucket, Some(&backup)).await.map_err(bucket_error)?;
-    old_configs::recover(context, &earlier).await?;
-    let (image, now) = (context.link.image(), context.clock.cluster_timestamp());
-    if image.backups.old_configs.is_some() {
-        // A later restore would take the old configs in this catalog for the newest ones.
-        return Err(RequestError::invalid("the topics of the restored metadata do not have their newer configs yet"));
-    }
-    let mut catalog = Catalog::new(&image, settings.catalog_interval_ms, settings.catalog_credentials);
-
-    let coordinators = image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter());
-    let exports: Vec<_> = coordinators.map(|(tp, _)| groups::export(&context.link, tp)).collect();
-    let mut result = Ok(());
-    for (partition, exported) in join_all(exports).await.into_iter().enumerate() {
-        if let Err(RequestError { code, message, .. }) = &exported {
-            let message = format!("the catalog lacks the newest offsets in {GROUPS_TOPIC}-{partition}: {message}");
-            result = Err(RequestError::new(*code, message));
+impl BackupContext {
+    /// Writes a catalog, and deletes expired ones. If a coordinator does not respond, the catalog is written with that
+    /// coordinator's earlier offsets, and the result is an error. Otherwise it says whether the catalog is registered.
+    pub(super) async fn write_catalog(&self, later: LaterCatalogs) -> Result<bool, RequestError> {
+        let (bucket, settings) = (self.bucket(), &self.tiering.settings);
+        let backup = self.own_name().await?;
+        let earlier = list_catalogs(bucket, Some(&backup)).await.map_err(bucket_error)?;
+        old_configs::recover(self, &earlier).await?;
+        self.check_may_write()?;
+        let NextCatalog { registration, is_registered } = self.register_catalog(&earlier, later).await?;
+        let (image, number, now) = (self.link.image(), registration.number, registration.written_at);
+        if image.backups.old_configs.is_some() {
+            // A later restore would take the old configs in this catalog for the newest ones.
+            return Err(RequestError::invalid(
+                "the topics of the restored metadata do not have their newer configs yet",
+            ));
         }
-        catalog.coordinators.push(exported.ok().map(|groups| CoordinatorGroups { read_at: now, groups }));
-    }
-    if (result.is_err() || !image.tiers.purges.is_empty())
-        && let Some(previous) = context.read_newest_intact(&earlier).await?
-    {
-        catalog.carry_over(previous, &image);
-    }
+        let mut catalog = Catalog::new(&image, settings.catalog_interval_ms, settings.catalog_credentials);
+        catalog.registration = is_registered.then_some(registration);
 
-    let number = earlier.iter().map(|catalog| catalog.key.number.saturating_add(1)).max().unwrap_or(0);
-    let key = CatalogKey { backup, restorations: image.restorations, version: image.version, number, written_at: now };
-    key.write(bucket, catalog.to_json()).await.map_err(bucket_error)?;
-    for expired in expired_catalogs(&earlier, context.clock.expiry_time()) {
-        bucket.delete(&expired.to_string()).await.map_err(bucket_error)?;
+        let coordinators = image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter());
+        let exports: Vec<_> = coordinators.map(|(tp, _)| groups::export(&self.link, tp)).collect();
+        let mut result = Ok(is_registered);
+        for (partition, exported) in join_all(exports).await.into_iter().enumerate() {
+            if let Err(RequestError { code, message, .. }) = &exported {
+                let message = format!("the catalog lacks the newest offsets in {GROUPS_TOPIC}-{partition}: {message}");
+                result = Err(RequestError::new(*code, message));
+            }
+            catalog.coordinators.push(exported.ok().map(|groups| CoordinatorGroups { read_at: now, groups }));
+        }
+        if (result.is_err() || !image.tiers.purges.is_empty())
+            && let Some(previous) = self.read_newest_intact(&earlier).await?
+        {
+            catalog.carry_over(previous, &image);
+        }
+
+        let key =
+            CatalogKey { backup, restorations: image.restorations, version: image.version, number, written_at: now };
+        key.write(bucket, catalog.to_json()).await.map_err(bucket_error)?;
+        let deletable = if self.tiering.deletes_objects(&image) { &earlier[..] } else { &[] };
+        for expired in expired_catalogs(deletable, self.clock.expiry_time()) {
+            bucket.delete(&expired.to_string()).await.map_err(bucket_error)?;
+        }
+        result
     }
-    result
 }

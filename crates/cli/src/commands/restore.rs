@@ -1,5 +1,7 @@
 //! `highwater restore`: brings topics and whole clusters back from the bucket.
 
+mod take_over;
+
 use clap::{Args, Subcommand};
 use highwater_client::{BackedUpRecords, Backup, RestoreOptions, RestoredCluster, RestoredTopic, TimestampMs};
 use highwater_types::utc;
@@ -50,6 +52,7 @@ Examples:
   highwater restore cluster                           # a rehearsal; the old cluster may still run
   highwater restore cluster --from prod --own         # the old cluster is gone")]
     Cluster(RestoreArgs),
+    TakeOver(take_over::TakeOver),
 }
 
 #[derive(Debug, Args)]
@@ -57,8 +60,8 @@ struct SourceArgs {
     /// The id of the cluster that wrote the backup, or the backup's name in `restore list`. Needed only if several fit.
     #[arg(long, value_name = "CLUSTER_ID")]
     from: Option<String>,
-    /// Use the last catalog and snapshots before this time, such as 2026-01-31T12:00:00Z. Tiered topics still get all
-    /// their records.
+    /// Use the last catalog and snapshots before this time, such as 2026-01-31T12:00:00Z. Tiered topics keep their later
+    /// records, and also get those that were deleted since, if their objects are in the bucket.
     #[arg(long, value_name = "TIME", value_parser = |text: &str| utc::parse(text).map(TimestampMs::new))]
     before: Option<TimestampMs>,
     #[command(flatten)]
@@ -69,16 +72,19 @@ struct SourceArgs {
 
 #[derive(Debug, Args)]
 struct RestoreArgs {
-    /// Take the objects over, and delete them when they expire. Without this, they are only read, and their source may
-    /// delete them. Repeating a restore with --own takes them over later.
+    /// Take the objects over, and delete them when they expire. Without this, they are only read, and the cluster that
+    /// wrote them may delete them. `restore take-over` does this later.
     #[arg(long)]
     own: bool,
     /// Take the objects over although their cluster has written a catalog lately. It must never run again.
     #[arg(long, requires = "own")]
     force: bool,
-    /// If objects are missing or corrupt, restore the rest instead of failing.
+    /// If objects are missing or corrupt, restore the records after the last gap instead of failing.
     #[arg(long)]
     accept_loss: bool,
+    /// Restore the records before the first gap instead.
+    #[arg(long, requires = "accept_loss")]
+    end_before_gap: bool,
     /// The number of replicas of each partition; by default the old one, or the number of brokers if that is lower.
     #[arg(long, short = 'r', value_parser = clap::value_parser!(u32).range(1..))]
     replication_factor: Option<u32>,
@@ -96,6 +102,7 @@ impl Restore {
                 Command::List(source) => source.list().await,
                 Command::Topic { topic, new_name, args } => args.restore_topic(&topic, new_name.as_deref()).await,
                 Command::Cluster(args) => args.restore_cluster().await,
+                Command::TakeOver(command) => command.run().await,
             }
         })
     }
@@ -106,6 +113,7 @@ impl SourceArgs {
         let from = self.from.as_deref().unwrap_or_default();
         let backups = self.connect.connect().await?.admin().list_backups(from, self.before).await?;
         self.output.print(&backups, |backups| match backups.as_slice() {
+            [] if self.before.is_some() => "the bucket has no catalog from before that time".to_owned(),
             [] => "the bucket has no backups".to_owned(),
             backups => backups.iter().map(format_backup).collect::<Vec<_>>().join("\n\n"),
         })?;
@@ -121,6 +129,7 @@ impl RestoreArgs {
             own: self.own,
             force: self.force,
             accept_loss: self.accept_loss,
+            end_before_gap: self.end_before_gap,
             replication_factor: self.replication_factor,
             configs: self.configs.iter().cloned().collect(),
         }
@@ -133,10 +142,12 @@ impl RestoreArgs {
             print_message(format_args!(
                 "{backed_up} topic(s) now own the objects of their source, and will delete them"
             ));
+        } else if self.own && !topics.is_empty() {
+            print_message("note: --own has no effect, because the backup has no records");
         } else if topics.iter().any(|topic| topic.records == BackedUpRecords::Tiered && !topic.existed) {
             print_message(format_args!(
-                "note: tiered records are not copied. Without --own, the source's retention and delete-records still \
-                 delete them"
+                "note: tiered records are not copied. If another cluster has written them, it may still delete them, \
+                 until `highwater restore take-over`"
             ));
         }
     }

@@ -1,4 +1,6 @@
-//! `highwater tier`: shows which records are in the bucket.
+//! `highwater tier`: shows and controls what is in the bucket.
+
+mod flush;
 
 use std::time::Duration;
 
@@ -10,13 +12,13 @@ use serde::Serialize;
 use crate::args::{ConnectArgs, block_on};
 use crate::completion;
 use crate::failure::Outcome;
-use crate::output::{OutputArgs, format_bytes, format_duration, format_table};
+use crate::output::{OutputArgs, format_bytes, format_duration, format_table, print_line};
 
 const ENABLE_KEY: &str = "remote.storage.enable";
 /// The number of topics that are described concurrently.
 const CONCURRENT_TOPICS: usize = 8;
 
-/// Show which records of tiered topics are in the bucket.
+/// Show and flush the uploads to the bucket.
 #[derive(Debug, Args)]
 pub struct Tier {
     #[command(subcommand)]
@@ -26,6 +28,14 @@ pub struct Tier {
 #[derive(Debug, Subcommand)]
 enum TierCommand {
     Status(Status),
+    Flush(flush::Flush),
+    /// Delete expired objects again, after the finding tier_cluster_cloned.
+    ///
+    /// The other cluster must be stopped for good, or have tier.read_only=true. This one will delete objects that it reads.
+    #[command(after_help = "\
+Examples:
+  highwater tier resume-deletion")]
+    ResumeDeletion(ConnectArgs),
 }
 
 /// Show for each partition what is in the bucket, what is on its leader's disk, and what waits for its upload.
@@ -81,6 +91,11 @@ impl Tier {
     pub fn run(self) -> Outcome {
         match self.command {
             TierCommand::Status(status) => block_on(status.run()),
+            TierCommand::Flush(flush) => block_on(flush.run()),
+            TierCommand::ResumeDeletion(connect) => block_on(async {
+                let was_stopped = connect.connect().await?.admin().resume_deletion().await?;
+                print_line(if was_stopped { "deletion resumed" } else { "deletion was not stopped" })
+            }),
         }
     }
 }
@@ -171,7 +186,8 @@ impl TierOut {
     /// Says what holds up uploads or reads, if anything does.
     pub fn note(&self) -> Option<String> {
         let Some(problem) = &self.problem else {
-            let paused = self.paused.then_some("uploads are paused by remote.log.copy.disable=true");
+            let paused =
+                self.paused.then_some("uploads are paused by remote.log.copy.disable=true or tier.read_only=true");
             return paused
                 .or(self.held_by_transaction.then_some("the upload waits for an open transaction"))
                 .map(Into::into);

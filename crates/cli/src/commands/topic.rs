@@ -270,6 +270,15 @@ async fn run_for_each<T>(names: &[String], one: impl AsyncFn(&str) -> Outcome<T>
     (done, Failure::join(failures))
 }
 
+/// Describes a topic that was created or altered, and warns of its configs that have no effect.
+fn describe_changed(topic: &highwater_client::TopicMetadata) -> TopicOut {
+    let config = highwater_types::TopicConfig::from_overrides(&topic.configs).ok();
+    for (key, reason) in config.iter().flat_map(highwater_types::TopicConfig::ineffective_tier_configs) {
+        print_message(format!("warning: topic {}: {key} has no effect {reason}", topic.name));
+    }
+    TopicOut::from_metadata(topic)
+}
+
 /// The result of creating one topic.
 struct Created {
     topic: TopicOut,
@@ -316,7 +325,7 @@ impl Create {
             Err(error) if self.if_not_exists && error.code == ErrorCode::TopicAlreadyExists => {
                 Ok(Created { topic: TopicOut::from_metadata(&admin.describe_topic(name).await?), was_there: true })
             }
-            other => Ok(Created { topic: TopicOut::from_metadata(&other?), was_there: false }),
+            other => Ok(Created { topic: describe_changed(&other?), was_there: false }),
         }
     }
 }
@@ -387,7 +396,7 @@ impl Alter {
         if let Some(partitions) = self.partitions {
             change = change.partitions(partitions);
         }
-        let altered = TopicOut::from_metadata(&client.admin().alter_topic(self.topic.name(), change).await?);
+        let altered = describe_changed(&client.admin().alter_topic(self.topic.name(), change).await?);
         self.output.print(&altered, |it| {
             format!(
                 "topic {} altered: {} partition(s), configs set: {}",

@@ -1,11 +1,11 @@
-//! Restores from the bucket of tiered storage. The brokers read the bucket, so the client needs no access to it.
+//! Backups in the bucket of tiered storage, and restores. The brokers read the bucket, so the client needs no access to it.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_protocol::v1::backups_client::BackupsClient;
 use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
-use highwater_types::backup::{Backup, RestoreOptions, RestoredTopic};
+use highwater_types::backup::{Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredTopic, TakeOverOptions};
 use highwater_types::{ErrorCode, TimestampMs};
 use tonic::{Response, Status};
 
@@ -72,22 +72,31 @@ impl Admin {
     /// Restores the topics, groups, users, quotas and ACLs of another cluster. Keeps whatever this cluster has, so the call
     /// can be repeated. A step that fails does not stop the others: see [`RestoredCluster::failures`].
     pub async fn restore_cluster(&self, options: &RestoreOptions) -> Result<RestoredCluster, AdminError> {
-        let backup = choose_backup(self.list_backups(&options.from, options.before).await?)
-            .map_err(|why| AdminError::new("restore the cluster", ErrorCode::InvalidRequest, why))?;
+        let backup = self.find_other_backup(&options.from, options.before).await?;
         // All steps use one catalog, also if the source writes a newer one meanwhile.
         let (catalog, options) = (&backup.catalog, &RestoreOptions { from: backup.catalog.clone(), ..options.clone() });
-        let existing: Vec<_> = backup
+        let mut missing: Vec<_> = backup
             .topics
             .iter()
             .filter(|topic| topic.deleted_at.is_none())
             .map(|topic| (topic.id.to_string(), topic.name.as_str()))
             .collect();
         let (mut topics, mut failures) = (Vec::new(), Vec::new());
-        for some in existing.chunks(TOPICS_AT_ONCE) {
-            let restores: Vec<_> = some.iter().map(|(id, name)| self.restore_topic(id, Some(name), options)).collect();
-            for restored in join_all(restores).await {
-                topics.extend(restored.map_err(|error| failures.push(error)));
+        loop {
+            let (attempted, restored_before) = (std::mem::take(&mut missing), topics.len());
+            for some in attempted.chunks(TOPICS_AT_ONCE) {
+                let restores: Vec<_> =
+                    some.iter().map(|(id, name)| self.restore_topic(id, Some(name), options)).collect();
+                for (restored, topic) in join_all(restores).await.into_iter().zip(some) {
+                    missing.extend(restored.is_err().then(|| topic.clone()));
+                    topics.extend(restored.map_err(|error| failures.push(error)));
+                }
             }
+            // A topic can own its objects only after the copies that read them are restored.
+            if !options.own || topics.len() == restored_before {
+                break;
+            }
+            failures.clear();
         }
         let groups = self.call_backups("restore groups", |mut client| async move {
             client.restore_groups(v1::RestoreGroupsRequest { catalog: catalog.clone() }).await
@@ -103,6 +112,56 @@ impl Admin {
         Ok(RestoredCluster { backup, topics, groups, acls, users, quotas, warnings, failures })
     }
 
+    /// Returns the backup of another cluster that `from` names, or the only one if `from` is empty. Fails if there is none, if
+    /// there are several, or if its catalog is corrupt.
+    pub async fn find_other_backup(&self, from: &str, before: Option<TimestampMs>) -> Result<Backup, AdminError> {
+        choose_backup(self.list_backups(from, before).await?, before)
+            .map_err(|why| AdminError::new("find the backup", ErrorCode::InvalidRequest, why))
+    }
+
+    /// Makes a restored topic the owner of its source's objects, so that it deletes them when they expire. Returns false if
+    /// the cluster has no topic of this name whose records were restored from the backup. The call can be repeated.
+    pub async fn take_over(&self, topic: &str, options: &TakeOverOptions) -> Result<bool, AdminError> {
+        let (what, TakeOverOptions { from, force, accept_loss }) =
+            (format!("take over the objects of topic {topic:?}"), options.clone());
+        let request = &v1::TakeOverRequest { topic: topic.to_owned(), from, force, accept_loss };
+        Ok(self
+            .call_backups(&what, |mut client| async move { client.take_over(request.clone()).await })
+            .await?
+            .is_owner)
+    }
+
+    /// Writes a catalog, and begins to upload the committed records of `topics`, or of all topics if there are none. Call
+    /// [`continue_flush`](Self::continue_flush) until no upload is pending.
+    pub async fn begin_flush(&self, topics: &[String]) -> Result<FlushProgress, AdminError> {
+        self.flush_uploads(&v1::FlushUploadsRequest { topics: topics.to_vec(), pending: Vec::new() }).await
+    }
+
+    /// Returns those of the `pending` uploads that are still not complete, without waiting. After the last one, the broker
+    /// writes another catalog.
+    pub async fn continue_flush(&self, pending: Vec<PendingUpload>) -> Result<Vec<PendingUpload>, AdminError> {
+        if pending.is_empty() {
+            return Ok(pending);
+        }
+        let pending = pending.into_iter().map(Into::into).collect();
+        Ok(self.flush_uploads(&v1::FlushUploadsRequest { topics: Vec::new(), pending }).await?.pending)
+    }
+
+    async fn flush_uploads(&self, request: &v1::FlushUploadsRequest) -> Result<FlushProgress, AdminError> {
+        let response =
+            self.call_backups("flush", |mut client| async move { client.flush_uploads(request.clone()).await });
+        Ok(response.await?.into())
+    }
+
+    /// States that no other cluster with this one's id uses the bucket any more, so that brokers delete objects again.
+    /// Returns whether they had stopped.
+    pub async fn resume_deletion(&self) -> Result<bool, AdminError> {
+        let response = self.call_backups("resume the deletion of objects", |mut client| async move {
+            client.resume_deletion(v1::ResumeDeletionRequest {}).await
+        });
+        Ok(response.await?.was_stopped)
+    }
+
     /// Sends a request that can be repeated. No attempt begins after the request timeout, but one may end after it.
     async fn call_backups<T, Reply: Future<Output = Result<Response<T>, Status>>>(
         &self,
@@ -115,14 +174,18 @@ impl Admin {
 }
 
 /// Returns the only backup of another cluster, or the reason why there is none to use.
-fn choose_backup(mut backups: Vec<Backup>) -> Result<Backup, String> {
+fn choose_backup(mut backups: Vec<Backup>, before: Option<TimestampMs>) -> Result<Backup, String> {
     backups.retain(|backup| !backup.is_own);
     if backups.len() > 1 {
         let names: Vec<&str> = backups.iter().map(|backup| backup.name.as_str()).collect();
         return Err(format!("the bucket has several backups; choose one with --from: {}", names.join(", ")));
     }
-    let none =
-        "no backup of another cluster was found; tier.bucket must have the bucket and the prefix of that cluster";
+    let none = match before {
+        Some(_) => "no other cluster has a catalog from before that time",
+        None => {
+            "no backup of another cluster was found; tier.bucket must have the bucket and the prefix of that cluster"
+        }
+    };
     let backup = backups.pop().ok_or(none)?;
     backup.problem.clone().map_or(Ok(backup), Err)
 }

@@ -201,7 +201,10 @@ impl ControllerService for ControllerCalls {
             }
             Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
             Command::Node(
-                NodeCommand::BeginBackups | NodeCommand::ReleaseSnapshot(_) | NodeCommand::RecoverConfigs { .. },
+                NodeCommand::BeginBackups
+                | NodeCommand::RegisterCatalog { .. }
+                | NodeCommand::ReleaseSnapshot(_)
+                | NodeCommand::RecoverConfigs { .. },
             ) => command,
             Command::Node(NodeCommand::CommitTiers { broker, .. }) => {
                 peer.check_is(NodeName::Broker(broker)).map_err(reject)?;

@@ -11,7 +11,7 @@ use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
     BACKUP_FAILING, RESTORE_STALLED, TIER_BEHIND, TIER_BLOCKS_PARTITION, TIER_BUCKET_MISSING, TIER_BUCKETS_DIFFER,
-    TIER_OBJECT_MISSING, TIER_TAKEN_OVER, TIER_UNREACHABLE,
+    TIER_CLUSTER_CLONED, TIER_OBJECT_MISSING, TIER_READ_ONLY, TIER_TAKEN_OVER, TIER_UNREACHABLE,
 };
 use crate::report::{BackupFailure, BackupTransfer, ClusterReport};
 use crate::words::{brokers, by_number, sentence};
@@ -55,6 +55,8 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let mut found = keep_first(&blocked, "partition");
     found.extend(keep_first(&lost, "partition"));
     found.extend(keep_first(&taken_over(report), "topic"));
+    found.extend(cloned(report));
+    found.extend(read_only(report));
     found.extend(missing_bucket(report));
     found.extend(differing_buckets(report));
     let transfers = report.brokers.iter().flat_map(|(id, broker)| {
@@ -190,6 +192,35 @@ fn taken_over(report: &ClusterReport) -> Vec<Finding> {
         }
     });
     findings.collect()
+}
+
+fn cloned(report: &ClusterReport) -> Option<Finding> {
+    let catalog = report.image.backups.foreign_catalog()?;
+    Some(Finding {
+        subjects: vec![Subject::Cluster],
+        what: "Another cluster with the same id has written to the bucket.".to_owned(),
+        why: format!(
+            "This cluster has not written the catalog {catalog}. One of the two was started from copies of the other's \
+             disks. This one deletes no objects, and a restore may get the records of either."
+        ),
+        advice: TIER_CLUSTER_CLONED.advice.to_owned(),
+        commands: vec![commands::RESUME_DELETION.to_owned()],
+        ..TIER_CLUSTER_CLONED.finding()
+    })
+}
+
+fn read_only(report: &ClusterReport) -> Option<Finding> {
+    let with_bucket = report.brokers.iter().filter(|(_, broker)| broker.tier.has_bucket);
+    let found = with_bucket.filter(|(_, broker)| broker.changed_settings.contains_key("tier.read_only"));
+    let found: BTreeSet<BrokerId> = found.map(|(id, _)| *id).collect();
+    (!found.is_empty()).then(|| Finding {
+        subjects: found.iter().copied().map(Subject::Broker).collect(),
+        what: sentence(&format!("{} only {} the bucket", brokers(&found), by_number(found.len(), "reads", "read"))),
+        why: "With `tier.read_only=true`, new records are not backed up, and tiered topics keep them on the disks."
+            .to_owned(),
+        advice: TIER_READ_ONLY.advice.to_owned(),
+        ..TIER_READ_ONLY.finding()
+    })
 }
 
 fn missing_bucket(report: &ClusterReport) -> Option<Finding> {

@@ -123,3 +123,19 @@ fn a_claim_of_another_cluster_names_its_topic() {
     scene.broker(1).tier.foreign_claims.push((topic, "a/b".to_owned()));
     scene.assert_says("tier_taken_over: Another cluster has taken over the objects of `payments`. Its claim is");
 }
+
+#[test]
+fn a_foreign_catalog_is_reported() {
+    let mut scene = scene(&[]);
+    let (written_at, foreign) = (highwater_types::TimestampMs::new(1), Some("a/b".to_owned()));
+    scene.image().backups.last_catalog =
+        Some(highwater_metadata::CatalogRegistration { number: 1, written_at, foreign, shared_until: None });
+    scene.assert_says("tier_cluster_cloned: Another cluster with the same id has written to the bucket.");
+}
+
+#[test]
+fn a_broker_that_only_reads_the_bucket_is_reported() {
+    let mut scene = scene(&[]);
+    scene.broker(1).changed_settings.insert("tier.read_only".to_owned(), "true".to_owned());
+    scene.assert_says("tier_read_only: Broker 1 only reads the bucket.");
+}

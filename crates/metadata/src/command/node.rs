@@ -97,6 +97,11 @@ pub enum NodeCommand {
     },
     /// Chooses [`crate::Backups::generation`], unless the cluster has one.
     BeginBackups,
+    /// Replaces [`crate::Backups::last_catalog`] by `next`, unless it is later than `previous`.
+    RegisterCatalog {
+        previous: Option<crate::CatalogRegistration>,
+        next: crate::CatalogRegistration,
+    },
     /// A restored partition has committed all records of its source's snapshot, and has a snapshot of its own.
     ReleaseSnapshot(TopicPartition),
     /// Takes configs from a catalog, after a restore of the metadata.

@@ -5,22 +5,40 @@ use highwater_types::{LeaderEpoch, TimestampMs, TopicId, TopicPartition};
 
 use super::topics::{TopicSize, check_not_internal, new_topic};
 use super::{Decision, LEADER_EPOCHS_SKIPPED, mix, tiers};
-use crate::backup::{BackupChange, ConfigRecovery, TopicRestore};
+use crate::backup::{BackupChange, CatalogRegistration, ConfigRecovery, TopicRestore};
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::record::Record;
-use crate::tier::{Purge, TierState};
+use crate::shared_objects::BorrowedObjects;
+use crate::tier::{DeletedObjects, Purge, TierState};
 
 fn record(change: BackupChange) -> Record {
-    Record::BackupChanged { change }
+    Record::BackupChanged { change, catalog: None }
 }
 
 /// Chooses the cluster's generation, once.
 pub(super) fn begin_backups(image: &ClusterImage, seed: u64) -> Decision {
     let chosen = image.backups.generation.is_none().then(|| record(BackupChange::GenerationChosen(mix(seed) as u32)));
     Decision::new(chosen.into_iter().collect(), CommandResponse::Done)
+}
+
+/// Registers `next` unless there is a later registration than `previous`. A broker with stale metadata would take its own
+/// cluster's catalog for a foreign one.
+///
+/// A controller of version 0.4.0 drops registrations, so nodes can disagree about the last one. The record therefore states
+/// it in either case.
+pub(super) fn register_catalog(
+    image: &ClusterImage,
+    previous: Option<&CatalogRegistration>,
+    next: &CatalogRegistration,
+) -> Decision {
+    let known = previous.map(|previous| previous.number);
+    let last = image.backups.last_catalog.as_ref().filter(|last| Some(last.number) > known).unwrap_or(next);
+    let change = image.backups.generation.map(BackupChange::GenerationChosen);
+    let registered = change.map(|change| Record::BackupChanged { change, catalog: Some(last.clone()) });
+    Decision::new(registered.into_iter().collect(), CommandResponse::Done)
 }
 
 /// Gives a topic of restored metadata its newer retention configs, or confirms that topics have none.
@@ -64,7 +82,8 @@ pub(super) fn restore_topic(
             if origin.inherited.is_empty() { inherit(image, topic.id, restore, is_used)? } else { Vec::new() };
         return Ok(Decision::new(records, CommandResponse::Done));
     }
-    if image.tiers.purges.get(&restore.source).is_some_and(|purge| purge.is_started) {
+    let mut sources = restore.history.writers.iter().chain([&restore.source]);
+    if sources.any(|source| image.tiers.purges.get(source).is_some_and(|purge| purge.is_started)) {
         return Err(reject(restore, "its objects are being deleted already"));
     }
     let partitions = u32::try_from(restore.partitions.len()).unwrap_or(u32::MAX);
@@ -80,7 +99,8 @@ pub(super) fn restore_topic(
         let uploaded_at = source.newest.as_ref().map(|newest| newest.uploaded_at);
         partitions.push(RestoredPartition { start: source.start, end: source.end(), uploaded_at });
         if is_tiered {
-            let state = TierState { leader_epoch: state.leader_epoch, ..source.clone() };
+            let state =
+                TierState { leader_epoch: state.leader_epoch, deleted: DeletedObjects::default(), ..source.clone() };
             records.push(Record::TierChanged { partition: tp, state });
         } else {
             snapshots.extend(source.newest.clone().map(|snapshot| (tp.partition, snapshot)));
@@ -92,6 +112,7 @@ pub(super) fn restore_topic(
         source: restore.source,
         partitions,
         snapshots,
+        history: restore.history.clone(),
     }));
     records.extend(inherit(image, topic.id, restore, is_used)?);
     // A broker may apply an image from between two records, so the topic comes last.
@@ -113,7 +134,10 @@ fn inherit(
     let overlaps = |directories: &[String]| directories.iter().any(|directory| inherited.contains(directory));
     let mut topics = image.topics.values();
     if let Some(owner) = topics.find(|other| other.id == *source || overlaps(image.inherited_directories(other.id))) {
-        return Err(reject(restore, &format!("topic {} owns its objects; restore it without --own", owner.name)));
+        return Err(reject(
+            restore,
+            &format!("topic {} owns its objects, so it can only read them, without --own", owner.name),
+        ));
     }
     if let Some((owner, _)) = image.tiers.purges.iter().find(|(id, purge)| *id != source && overlaps(&purge.inherited))
     {
@@ -146,7 +170,8 @@ pub(super) fn release_snapshot(image: &ClusterImage, tp: TopicPartition) -> Deci
 
 fn purge_source(image: &ClusterImage, source: TopicId, directories: &[String]) -> Record {
     let (deleted_at, inherited) = (Some(TimestampMs::NONE), directories.to_vec());
-    let purge = Purge { since: image.version, deleted_at, inherited, is_started: false };
+    let purge =
+        Purge { since: image.version, deleted_at, inherited, is_started: false, borrowed: BorrowedObjects::default() };
     Record::PurgeChanged { topic: source, purge: Some(purge) }
 }
 

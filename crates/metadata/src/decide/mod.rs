@@ -255,6 +255,9 @@ fn decide_node_command(
         NodeCommand::AdvancePurge { topic, since, is_complete } => {
             tiers::advance_purge(image, *topic, *since, *is_complete)
         }
+        NodeCommand::RegisterCatalog { previous, next } => {
+            Ok(backups::register_catalog(image, previous.as_ref(), next))
+        }
         NodeCommand::BeginBackups => Ok(backups::begin_backups(image, seed)),
         NodeCommand::ReleaseSnapshot(partition) => Ok(backups::release_snapshot(image, *partition)),
         NodeCommand::RecoverConfigs { recovery } => Ok(backups::recover_configs(image, recovery)),

@@ -33,8 +33,8 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         return reject("it needs backup.enable=true until its restore is complete; try again later");
     }
     if after.uses_bucket() && image.tiers.purges.contains_key(&id) {
-        if let Some(TopicState { name: reader, .. }) = image.purge_waits_for(id) {
-            return reject(&format!("its earlier objects must be deleted first, and topic {reader} still reads them"));
+        if let Some(reader) = image.purge_waits_for(id) {
+            return reject(&format!("its earlier objects must be deleted first, and {reader} still reads them"));
         }
         return reject("its earlier objects are still being deleted from the bucket; try again later");
     }
@@ -91,9 +91,10 @@ pub(super) fn purge_deleted(image: &ClusterImage, topic: &TopicState) -> Option<
 
 fn schedule_purge(image: &ClusterImage, topic: TopicId, deleted_at: Option<TimestampMs>) -> Record {
     let inherited = image.inherited_directories(topic).to_vec();
+    let borrowed = deleted_at.map(|_| image.borrowed_by(topic)).unwrap_or_default();
     Record::PurgeChanged {
         topic,
-        purge: Some(Purge { since: image.version, deleted_at, inherited, is_started: false }),
+        purge: Some(Purge { since: image.version, deleted_at, inherited, is_started: false, borrowed }),
     }
 }
 
@@ -108,7 +109,7 @@ pub(super) fn advance_purge(
         return Err(CommandError::InvalidRequest { message: format!("the purge of topic {topic} is not pending") });
     };
     if let Some(reader) = image.purge_waits_for(topic) {
-        let message = format!("topic {} still reads the objects of topic {topic}", reader.name);
+        let message = format!("{reader} still reads the objects of topic {topic}");
         return Err(CommandError::InvalidRequest { message });
     }
     // A record is written also if nothing changes: only its commit proves that this controller is still the active one.
@@ -158,5 +159,11 @@ fn next_state(current: &TierState, commit: &TierCommit) -> Option<TierState> {
     let start = current.start.max(commit.start);
     let newest = newest.filter(|newest| newest.end > start);
     let bytes = if newest.is_some() { commit.bytes.unwrap_or(current.bytes) } else { 0 };
-    Some(TierState { start, newest, bytes, leader_epoch: commit.leader_epoch })
+    Some(TierState {
+        start,
+        newest,
+        bytes,
+        leader_epoch: commit.leader_epoch,
+        deleted: commit.deleted.as_ref().unwrap_or(&current.deleted).clone(),
+    })
 }

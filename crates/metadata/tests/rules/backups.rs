@@ -21,7 +21,11 @@ fn restore(name: &str, source: TopicId, configs: &[(&str, &str)], own: bool) -> 
         source,
         configs: strings(configs),
         replication_factor: 1,
-        partitions: vec![TierState { start: Offset::new(10), newest, bytes: 1, leader_epoch }; 2],
+        partitions: vec![
+            TierState { start: Offset::new(10), newest, bytes: 1, ..TierState::empty_in(leader_epoch) };
+            2
+        ],
+        history: RestoredHistory::default(),
         inherited: own.then(|| format!("c/{source}")).into_iter().collect(),
     })
 }
@@ -64,8 +68,51 @@ fn the_purge_of_an_owner_waits_for_other_copies_of_its_source() {
     let owner = partition(&cluster, "owner", 0).topic;
     delete(&mut cluster, "owner");
     assert!(cluster.image.purge_waits_for(owner).is_some());
+    let copy = partition(&cluster, "copy", 0).topic;
     delete(&mut cluster, "copy");
+    assert_eq!(cluster.image.purge_waits_for(owner), Some(format!("the deleted topic {copy}")));
+    let since = cluster.image.tiers.purges[&copy].since;
+    cluster.run(&NodeCommand::AdvancePurge { topic: copy, since, is_complete: false }).unwrap();
     assert!(cluster.image.purge_waits_for(owner).is_none());
+}
+
+#[test]
+fn objects_stay_for_the_copy_of_a_copy() {
+    let mut cluster = Cluster::with_topic(1, TIERED);
+    let first = cluster.topic_partition();
+    cluster.run(&restore("second", first.topic, TIERED, false)).unwrap();
+    let second = partition(&cluster, "second", 0).topic;
+    let (catalog, mut other) = (Catalog::new(&cluster.image, 1, false), Cluster::new(1));
+    let owner = catalog.find_topics("t").next().unwrap();
+    assert_eq!(catalog.unrestored_reader(owner, &other.image).map(|reader| reader.id), Some(second));
+    other.run(&restore("second", second, TIERED, false)).unwrap();
+    assert_eq!(catalog.unrestored_reader(owner, &other.image), None);
+
+    delete(&mut cluster, "second");
+    assert_eq!(cluster.image.offsets_in_use(first).len(), 1, "the deleted copy can still be restored");
+    let AdminCommand::RestoreTopic(mut third) = restore("third", second, TIERED, true) else { unreachable!() };
+    third.history.writers.insert(first.topic);
+    cluster.run(&AdminCommand::RestoreTopic(third)).unwrap();
+    assert_eq!(cluster.image.offsets_in_use(first).pop(), Some(Offset::new(10)..Offset::new(100)));
+    assert_eq!(cluster.image.offsets_in_use(partition(&cluster, "third", 0)), []);
+    delete(&mut cluster, "t");
+    for index in [0, 1] {
+        assert_eq!(cluster.image.purge_waits_for(first.topic).unwrap(), "topic third");
+        expire_restored_records(&mut cluster, "third", index);
+    }
+    assert_eq!(cluster.image.purge_waits_for(first.topic), None);
+}
+
+#[test]
+fn a_broker_with_stale_metadata_registers_no_catalog() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&NodeCommand::BeginBackups).unwrap();
+    let catalog =
+        |number| CatalogRegistration { number, written_at: TimestampMs::new(1), foreign: None, shared_until: None };
+    for (previous, next, last) in [(None, 1, 1), (None, 2, 1), (Some(1), 3, 3), (Some(1), 4, 3), (Some(5), 6, 6)] {
+        cluster.run(&NodeCommand::RegisterCatalog { previous: previous.map(catalog), next: catalog(next) }).unwrap();
+        assert_eq!(cluster.image.backups.last_catalog, Some(catalog(last)));
+    }
 }
 
 #[test]

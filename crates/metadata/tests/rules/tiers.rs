@@ -21,7 +21,7 @@ impl Cluster {
     fn tier_commit(&self, start: i64, newest: NewestObject) -> TierCommit {
         let (partition, leader_epoch) = (self.topic_partition(), self.partition().leader_epoch);
         let since = self.image.tiers.topics[&partition.topic].since;
-        TierCommit { partition, leader_epoch, since, start: Offset::new(start), bytes: None, newest }
+        TierCommit { partition, leader_epoch, since, start: Offset::new(start), bytes: None, newest, deleted: None }
     }
 
     fn commit_as(&mut self, broker: u32, commits: Vec<TierCommit>) -> Vec<bool> {

@@ -211,8 +211,14 @@ mod tests {
         let snapshot =
             TierObject { key: String::new(), bytes: 1, end, last_epoch, max_timestamp: time, uploaded_at: time };
         let (topic, source, snapshots) = (tp.topic, TopicId::NIL, vec![(tp.partition, snapshot)]);
-        let change = BackupChange::TopicRestored { topic, source, partitions: Vec::new(), snapshots };
-        test.replay(Record::BackupChanged { change });
+        let change = BackupChange::TopicRestored {
+            topic,
+            source,
+            partitions: Vec::new(),
+            snapshots,
+            history: Default::default(),
+        };
+        test.replay(Record::BackupChanged { change, catalog: None });
         test.change(tp, |state| state.leader = Some(broker(ME))).await;
         let partition = test.partition(tp);
         let from = FetchFrom {

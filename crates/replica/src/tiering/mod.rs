@@ -4,6 +4,7 @@
 //! that need the partition's lock are in `partition::tier`.
 
 mod claims;
+mod deletion;
 mod prepare;
 mod retention;
 mod search;
@@ -14,7 +15,7 @@ mod upload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use highwater_env::{Entropy, KeyedLogLimiter};
@@ -22,10 +23,11 @@ use highwater_metadata::{TierCommit, TierObject};
 use highwater_metrics::Counter;
 use highwater_settings::TierSettings;
 use highwater_tier::{Bucket, Footer, TierReader};
-use highwater_types::{LeaderEpoch, RequestError, TopicId};
+use highwater_types::{LeaderEpoch, Offset, RequestError, TopicId, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+pub use self::claims::claim_flag_key;
 pub(crate) use self::task::run;
 
 /// The uploads of one broker at the same time. Each has one part of 8 MiB in memory.
@@ -48,7 +50,11 @@ pub struct Tiering {
     attempts: AtomicU64,
     entropy: Arc<dyn Entropy>,
     warnings: KeyedLogLimiter,
-    claims: Mutex<BTreeMap<TopicId, claims::ForeignClaim>>,
+    /// The result of the last listing of each topic's claims.
+    claims: Mutex<BTreeMap<TopicId, Option<claims::ForeignClaim>>>,
+    holds_deletions: AtomicBool,
+    /// The offsets up to which partitions upload without waiting for their intervals.
+    flushes: Mutex<BTreeMap<TopicPartition, Offset>>,
 }
 
 /// The traffic of a broker's tiers since its start.
@@ -86,7 +92,24 @@ impl Tiering {
             entropy,
             warnings: KeyedLogLimiter::new(WARNING_INTERVAL, 16),
             claims: Mutex::default(),
+            holds_deletions: AtomicBool::new(false),
+            flushes: Mutex::default(),
         })
+    }
+
+    /// Makes the upload of a tiered partition's records before `end` due.
+    pub fn request_flush(&self, tp: TopicPartition, end: Offset) {
+        self.flushes.lock().insert(tp, end);
+    }
+
+    /// Returns whether a flush waits for a partition that is in the bucket up to `uploaded`.
+    pub(crate) fn is_flush_pending(&self, tp: TopicPartition, uploaded: Offset) -> bool {
+        let mut flushes = self.flushes.lock();
+        let is_pending = flushes.get(&tp).is_some_and(|end| uploaded < *end);
+        if !is_pending {
+            flushes.remove(&tp);
+        }
+        is_pending
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use highwater_metadata::{NewestObject, TierObject, TierState};
 use highwater_tier::{TierError, list_directory};
 use highwater_types::Offset;
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 
 use super::task::{StepError, TierTask};
@@ -38,8 +39,13 @@ impl TierTask {
 
     /// Returns the producers' states at the tier's end. There are none if the object is lost: reads and uploads report
     /// that, and the partition must be able to take the delete-records request that ends it.
+    ///
+    /// A restored topic has none either. It has a new id, for which a running producer starts again at sequence number 0.
+    /// With the source's states, those batches would be acknowledged as duplicates, and dropped.
     async fn read_producers(&self, view: &TierView) -> Result<Bytes, TierError> {
-        let Some(tier) = view.objects() else { return Ok(Bytes::new()) };
+        let adopts_any = mutation::is_on(Mutation::RestoreAdoptsProducers);
+        let own = view.objects().filter(|tier| tier.newest.key.directory == self.directory || adopts_any);
+        let Some(tier) = own else { return Ok(Bytes::new()) };
         let _turn = self.tiering.calls.acquire().await;
         let read =
             async { self.tiering.reader.footer(&tier.newest).await?.read_producers(&*self.tiering.bucket).await };

@@ -1,12 +1,10 @@
-//! Moves a tier's start as `retention.ms` and `retention.bytes` say, and deletes the objects before a committed start.
+//! Moves a tier's start as `retention.ms` and `retention.bytes` say.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use highwater_metadata::NewestObject;
-use highwater_tier::{Directory, Tier, delete_expired, write_start};
-use highwater_types::{Offset, TimestampMs, TopicConfig};
-use tokio::time::Instant;
+use highwater_tier::Tier;
+use highwater_types::{TimestampMs, TopicConfig};
 
 use super::task::{StepError, TierTask, new_backoff};
 use crate::partition::{Activity, TierView};
@@ -19,15 +17,6 @@ struct Checked {
     segments_beyond: u64,
     /// The time from which the age of the oldest object counts.
     oldest: TimestampMs,
-}
-
-/// This leader's progress in writing the tier's start to the bucket, and in deleting the objects before it.
-#[derive(Default)]
-struct Deletion {
-    written: Offset,
-    deleted: Offset,
-    /// The next start to delete up to, and when this leader saw it.
-    next: Option<(Offset, Instant)>,
 }
 
 impl TierTask {
@@ -78,52 +67,5 @@ impl TierTask {
     fn is_current(&self, config: &TopicConfig) -> bool {
         let (image, topic) = (self.replicas.partitions.image(), self.term.partition.topic);
         !image.backups.has_old_configs(topic) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
-    }
-
-    pub(super) async fn delete_objects(&self) {
-        let (mut backoff, mut deletion) = (new_backoff(), Deletion::default());
-        loop {
-            let result = self.follow_start(&mut deletion).await;
-            self.pause_after(Activity::Deletion, result.map(|()| false), &mut backoff).await;
-        }
-    }
-
-    async fn follow_start(&self, deletion: &mut Deletion) -> Result<(), StepError> {
-        let Some((view, _)) = self.partition.tier().filter(|(view, _)| !view.is_in_doubt) else { return Ok(()) };
-        let (bucket, start) = (&*self.tiering.bucket, view.state.start);
-        if deletion.written < start {
-            let _turn = self.tiering.calls.acquire().await;
-            if !self.may_delete().await? {
-                return Ok(());
-            }
-            write_start(bucket, &self.directory, start).await?;
-            deletion.written = start;
-        }
-        if deletion.deleted == start {
-            return Ok(());
-        }
-        let (start, seen_at) = *deletion.next.get_or_insert((start, Instant::now()));
-        if seen_at.elapsed() < Duration::from_millis(self.tiering.settings.delete_delay_ms) {
-            return Ok(());
-        }
-        let _turn = self.tiering.calls.acquire().await;
-        if !self.may_delete().await? {
-            return Ok(());
-        }
-        for directory in self.owned_directories() {
-            self.tiering.metrics.deleted_objects.add(delete_expired(bucket, &directory, start).await? as u64);
-        }
-        (deletion.deleted, deletion.next) = (start, None);
-        Ok(())
-    }
-
-    async fn may_delete(&self) -> Result<bool, StepError> {
-        Ok(self.tiering.may_delete(&self.replicas.partitions.image(), self.term.partition.topic).await?)
-    }
-
-    fn owned_directories(&self) -> Vec<Directory> {
-        let (image, tp) = (self.replicas.partitions.image(), self.term.partition);
-        let inherited = image.tiers.topics.get(&tp.topic).into_iter().flat_map(|tiers| &tiers.inherited);
-        inherited.map(|topic| Directory::inside(topic, tp.partition)).chain([self.directory.clone()]).collect()
     }
 }

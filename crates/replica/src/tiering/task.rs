@@ -98,9 +98,9 @@ impl TierTask {
     async fn run(self) {
         let Some(requested) = self.partition.begin_tier_term() else { return };
         let uploads = async {
-            let mut backoff = new_backoff();
+            let (mut backoff, mut last) = (new_backoff(), None);
             loop {
-                let result = Box::pin(self.upload_next()).await;
+                let result = Box::pin(self.upload_next(&mut last)).await;
                 self.pause_after(Activity::Upload, result, &mut backoff).await;
             }
         };

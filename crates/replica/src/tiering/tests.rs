@@ -1,5 +1,7 @@
 //! Tests one broker's tiers with a simulated bucket. Each test plays the controller, with its real rules.
 
+mod restores;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,7 +110,7 @@ impl Tiered {
 
     /// Continues as if the metadata were restored from a copy with these configs, in a cluster that has catalogs.
     async fn restore_metadata_with(&mut self, changes: &[(&str, &str)]) {
-        self.replicas.replay(Record::BackupChanged { change: BackupChange::GenerationChosen(1) });
+        self.replicas.replay(Record::BackupChanged { change: BackupChange::GenerationChosen(1), catalog: None });
         self.replay_configs(changes);
         let (at, next_broker_epoch, next_producer_id) =
             (self.replicas.image.version, BrokerEpoch::new(0), ProducerId::new(0));
@@ -118,7 +120,7 @@ impl Tiered {
 
     async fn confirm_configs(&mut self) {
         let change = BackupChange::ConfigsConfirmed([self.partition().tp().topic].into());
-        self.replicas.replay(Record::BackupChanged { change });
+        self.replicas.replay(Record::BackupChanged { change, catalog: None });
         self.replicas.apply().await;
     }
 

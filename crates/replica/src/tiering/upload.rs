@@ -8,7 +8,7 @@ use highwater_metadata::NewestObject;
 use highwater_record::{BatchHeader, EpochHistory, filler};
 use highwater_storage::ReadError;
 use highwater_tier::{
-    Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectWriter, TierError, UploadError, list_directory,
+    Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter, TierError, UploadError, list_directory,
 };
 use highwater_types::Offset;
 
@@ -20,22 +20,28 @@ use crate::partition::{PartitionError, UploadPlan};
 const BLOCK_BYTES: usize = 1 << 20;
 
 impl TierTask {
-    /// Takes the next step toward an uploaded log. Returns false if none is due.
-    pub(super) async fn upload_next(&self) -> Result<bool, StepError> {
+    /// Takes the next step toward an uploaded log. Returns false if none is due. `last` is the last object that this task has
+    /// known to be committed. It may have expired since.
+    pub(super) async fn upload_next(&self, last: &mut Option<ObjectRef>) -> Result<bool, StepError> {
+        if let Some(tier) = self.partition.tier().and_then(|(view, _)| view.objects()) {
+            *last = Some(tier.newest);
+        }
         if let Some((step, view)) = self.partition.next_preparation(self.term) {
             return self.prepare(step, view).await.map(|()| true);
         }
-        match self.upload_if_due().await {
+        match self.upload_if_due(last).await {
             // An upload reads nothing but the newest footer.
-            Err(StepError::Tier(lost @ (TierError::Missing(_) | TierError::Corrupt { .. }))) => {
+            Err(StepError::Tier(lost @ (TierError::Missing(_) | TierError::Corrupt { .. })))
+                if !self.tiering.settings.read_only =>
+            {
                 self.replace_newest(lost).await.map(|()| true)
             }
             result => result,
         }
     }
 
-    async fn upload_if_due(&self) -> Result<bool, StepError> {
-        let plan = || self.partition.plan_upload(self.term, &self.tiering.settings);
+    async fn upload_if_due(&self, last: &mut Option<ObjectRef>) -> Result<bool, StepError> {
+        let plan = || self.partition.plan_upload(self.term);
         let is_due = plan().is_some();
         self.load_epochs().await?;
         if !is_due {
@@ -43,13 +49,19 @@ impl TierTask {
         }
         let turn = self.tiering.uploads.acquire().await;
         let Some(plan) = plan() else { return Ok(false) };
-        let previous = match plan.view.objects() {
-            Some(tier) => Some(self.tiering.reader.footer(&tier.newest).await?),
-            None => None,
+        let previous = match (plan.view.objects(), &*last) {
+            (Some(tier), _) => Some(self.tiering.reader.footer(&tier.newest).await?),
+            // The new object also names an expired predecessor, so that a restore can undo a wrong retention.
+            (None, Some(expired)) if expired.key.end == plan.from => self.tiering.reader.footer(expired).await.ok(),
+            (None, _) => None,
         };
+        // After a failure, the next attempt does not depend on an expired object.
+        *last = None;
         let footer = self.write_object(&plan, previous.as_deref()).await?;
         drop(turn);
-        self.commit_object(&plan, &footer, Some(plan.view.state.bytes + footer.batch_bytes())).await.map(|()| true)
+        self.commit_object(&plan, &footer, Some(plan.view.state.bytes + footer.batch_bytes())).await?;
+        *last = Some(footer.object());
+        Ok(true)
     }
 
     /// Uploads the records of a lost newest object again. Fails with `lost` unless the log has all records after an
@@ -104,13 +116,13 @@ impl TierTask {
             key,
             topic: self.topic.clone(),
             // After delete-records, the tier's start may lie inside the first batch.
-            start: headers(&batches).next().map_or(plan.from, |first| first.base_offset),
+            start: BatchHeader::parse_all(&batches).next().map_or(plan.from, |first| first.base_offset),
             tier_start: plan.start,
             uploaded_at: self.replicas.clock.cluster_timestamp(),
         };
         let mut writer = ObjectWriter::begin(Arc::clone(&self.tiering.bucket), object, previous)?;
         loop {
-            for header in headers(&batches) {
+            for header in BatchHeader::parse_all(&batches) {
                 epochs.assign(header.leader_epoch, header.base_offset).map_err(UploadError::from)?;
             }
             writer = writer.append(batches, &aborted).await?;
@@ -137,19 +149,12 @@ impl TierTask {
         })?;
         let batches: Bytes = if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() };
         throttle.end(BLOCK_BYTES, batches.len());
-        let first = headers(&batches).next().ok_or(UploadError::WrongEnd { planned: plan.end, found: from })?;
+        let first =
+            BatchHeader::parse_all(&batches).next().ok_or(UploadError::WrongEnd { planned: plan.end, found: from })?;
         if first.base_offset < from && first.is_filler() {
             // The topic was once compacted, and this replica has merged other batches than the previous leader.
             return Ok((filler(from, first.next_offset(), first.leader_epoch), aborted));
         }
         Ok((batches, aborted))
     }
-}
-
-fn headers(mut batches: &[u8]) -> impl Iterator<Item = BatchHeader> {
-    std::iter::from_fn(move || {
-        let header = BatchHeader::parse(batches).ok()?;
-        batches = batches.get(header.total_len()..)?;
-        Some(header)
-    })
 }

@@ -21,7 +21,7 @@ pub use event::{
 };
 pub use payload::{checksum, payload, record_id};
 pub use queue::{Decision, DeliveredRecord, DeliveryId, QueueEvent, QueueRules};
-pub use restore::RestoredPartition;
+pub use restore::{RestoredPartition, Undeleted};
 
 use crate::oracle::{Expectations, Report, check};
 

@@ -25,11 +25,31 @@ pub struct RestoredPartition {
     pub committed: BTreeSet<Offset>,
     /// The committed offset of each group that has one.
     pub groups: Vec<(Arc<str>, Offset)>,
+    /// `None` unless the topic was then deleted and restored once more.
+    pub undeleted: Option<Undeleted>,
+}
+
+/// The view of a partition's only producer, which keeps running while its topic is flushed, deleted and restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undeleted {
+    /// The offset after the last record that was acknowledged before the flush.
+    pub flushed: Offset,
+    pub restored_end: Offset,
+    /// The acknowledged offsets of the records that were sent after the restore, one at a time.
+    pub acknowledged: Vec<Option<Offset>>,
 }
 
 impl RestoredPartition {
     /// Describes a partition of which nothing was read yet.
     pub fn new(partition: PartitionName, offsets: Range<Offset>) -> Self {
-        Self { partition, uploaded: None, offsets, records: Vec::new(), committed: BTreeSet::new(), groups: Vec::new() }
+        Self {
+            partition,
+            uploaded: None,
+            offsets,
+            records: Vec::new(),
+            committed: BTreeSet::new(),
+            groups: Vec::new(),
+            undeleted: None,
+        }
     }
 }

@@ -9,7 +9,7 @@ use highwater_types::Offset;
 
 use super::facts::{Facts, PartitionFacts, SeenRecord};
 use super::{Anomaly, Violation};
-use crate::history::{Event, PartitionName, QueueEvent, Removal, ReportedResult, RestoredPartition};
+use crate::history::{Event, PartitionName, QueueEvent, Removal, ReportedResult, RestoredPartition, Undeleted};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for timed in facts.events {
@@ -19,6 +19,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let comparison = Comparison { facts, restored, name, known };
         let findings = [
             (Anomaly::NotRestored, comparison.missing_range().or_else(|| comparison.missing_record())),
+            (Anomaly::NotRestored, comparison.dropped_record()),
             (Anomaly::RestoredOtherRecord, comparison.other_record()),
             (Anomaly::ReadOfAborted, comparison.aborted_record()),
             (Anomaly::OffsetBeyondRestore, comparison.later_offset()),
@@ -44,6 +45,17 @@ impl Comparison<'_> {
         let (uploaded, offsets) = (self.restored.uploaded.as_ref()?, &self.restored.offsets);
         (!uploaded.is_empty() && (offsets.end < uploaded.end || offsets.start > uploaded.start))
             .then(|| format!("the offsets from {} to {} were uploaded", uploaded.start, uploaded.end))
+    }
+
+    fn dropped_record(&self) -> Option<String> {
+        let Undeleted { flushed, restored_end, acknowledged } = self.restored.undeleted.as_ref()?;
+        let are_new = acknowledged.first() >= Some(&Some(*restored_end)) && acknowledged.is_sorted_by(|a, b| a < b);
+        (restored_end < flushed || !are_new).then(|| {
+            format!(
+                "it was then flushed up to {flushed}, deleted, and restored up to {restored_end}, and its producer's next \
+                 records were acknowledged at {acknowledged:?}"
+            )
+        })
     }
 
     fn missing_record(&self) -> Option<String> {
@@ -145,6 +157,7 @@ mod tests {
             records: records.iter().map(record).collect(),
             committed: records.iter().map(|(offset, _)| Offset::new(*offset)).collect(),
             groups: vec![("g".into(), Offset::new(group_at))],
+            undeleted: None,
         };
         history.event(Event::Restored(Box::new(restored))).anomalies()
     }

@@ -18,6 +18,14 @@ pub async fn check_bucket(bucket: &dyn Bucket, nonce: u64) -> Result<(), BucketE
     checked.and(bucket.delete(&key).await)
 }
 
+/// Makes the calls that a broker needs if it only reads the bucket. Returns the first call that fails.
+pub async fn check_readable(bucket: &dyn Bucket) -> Result<(), BucketError> {
+    match crate::list_catalogs(bucket, None).await?.pop() {
+        Some(catalog) => bucket.get(&catalog.key.to_string(), 0..1).await.map(drop),
+        None => Ok(()),
+    }
+}
+
 async fn check_object(bucket: &dyn Bucket, directory: &str, key: &str) -> Result<(), BucketError> {
     let wrong = |operation, message: &str| {
         Err(BucketError { operation, target: key.to_owned(), kind: BucketErrorKind::Failed, message: message.into() })

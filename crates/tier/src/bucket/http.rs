@@ -22,6 +22,8 @@ use object_store::client::{
     HttpService,
 };
 
+use super::progress::{Progress, RequestBody};
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// S3 closes idle connections after about 20 s. A request that races with that fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -68,29 +70,41 @@ impl tower::Service<Uri> for Connector {
 }
 
 #[derive(Debug)]
-struct PooledClient(Client<Connector, HttpRequestBody>);
+struct PooledClient(Client<Connector, RequestBody<HttpRequestBody>>);
 
 #[async_trait]
 impl HttpService for PooledClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.0.request(request).await.map_err(|error| {
-            to_http_error(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted }, &error)
+        let progress = Progress::current();
+        let response = self.0.request(request.map(|body| progress.of_request(body))).await.map_err(|error| {
+            let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
+            // `object_store` does not retry an unknown error.
+            to_http_error(if progress.may_reconnect() { kind } else { HttpErrorKind::Unknown }, &error)
         })?;
+        progress.on_received();
+        let note_progress = move |frame| {
+            progress.on_received();
+            frame
+        };
         let to_error = |error: hyper::Error| to_http_error(HttpErrorKind::Interrupted, &error);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(to_error))))
+        Ok(response.map(|body| HttpResponseBody::new(body.map_frame(note_progress).map_err(to_error))))
     }
 }
 
-/// Keeps the innermost cause, such as "connection refused". hyper's own message names only the step that has failed.
-fn to_http_error(kind: HttpErrorKind, mut error: &dyn Error) -> HttpError {
+fn to_http_error(kind: HttpErrorKind, error: &dyn Error) -> HttpError {
+    HttpError::new(kind, io::Error::other(root_cause(error)))
+}
+
+/// Returns the innermost cause, such as "connection refused". hyper's own message names only the step that has failed.
+pub(super) fn root_cause(mut error: &dyn Error) -> String {
     while let Some(cause) = error.source() {
         error = cause;
     }
-    HttpError::new(kind, io::Error::other(error.to_string()))
+    error.to_string()
 }
 
 /// A connection, with the traits that hyper's pool demands.
-pub(super) struct Stream(TokioIo<BoxedIo>);
+pub(super) struct Stream(pub TokioIo<BoxedIo>);
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {

@@ -2,11 +2,14 @@
 
 mod check;
 mod http;
+mod progress;
+mod proxy;
 mod simulated;
 mod store;
 mod url;
 
-pub use check::check_bucket;
+pub use check::{check_bucket, check_readable};
+pub use proxy::ProxyNet;
 pub use simulated::{BucketFaults, SimulatedBucket};
 pub use store::{StoreBucket, StoreOptions};
 pub use url::{BucketUrl, InvalidBucket, StoreApi};
@@ -20,7 +23,8 @@ use bytes::Bytes;
 /// A store of objects, each with a key such as `a/b/c`.
 ///
 /// An object appears completely or not at all. Once a write has succeeded, the object is durable, and all later reads
-/// and listings see it. A write that has failed may have taken effect, or may still do so. Each call has a timeout.
+/// and listings see it. A write that has failed may have taken effect, or may still do so. A call that makes no progress
+/// times out.
 #[async_trait]
 pub trait Bucket: Send + Sync + 'static {
     /// Writes an object that consists of `chunks`, with one request.

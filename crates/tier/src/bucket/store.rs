@@ -11,19 +11,23 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use highwater_env::Net;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::http::Connector;
+use super::progress::Progress;
 use super::{Bucket, BucketError, BucketErrorKind, BucketUrl, InvalidBucket, Listed, Operation, StoreApi, Upload};
 
-/// The retries within one call, for a connection that breaks or a response such as `503 Slow Down`.
-const RETRIES: usize = 2;
+/// The retries within one call, after responses such as `503 Slow Down`. A restore needs thousands of calls. If the store
+/// rejects half of all requests, one call in two million fails.
+const RETRIES: usize = 20;
+/// A retry repeats the request's signature, which S3 accepts for 15 minutes.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The address, credentials and networks of an object store. A bucket in a directory ignores them.
 pub struct StoreOptions {
@@ -48,14 +52,14 @@ pub struct StoreBucket {
 }
 
 impl StoreBucket {
-    /// Checks the options, and sends nothing: [`check_bucket`](super::check_bucket) does that. `timeout` is for each
-    /// call with its retries, and for each 1,000 objects of a listing.
+    /// Checks the options, and sends nothing: [`check_bucket`](super::check_bucket) does that. A call fails after
+    /// `timeout` without progress.
     ///
     /// A directory must exist. If it were created here, a network file system that is not mounted would get the objects
     /// on the local disk. Blocks to find that out.
     pub fn open(url: &BucketUrl, options: StoreOptions, timeout: Duration) -> Result<Self, InvalidBucket> {
         let store = match url {
-            BucketUrl::Remote { api, bucket, prefix } => open_remote(*api, bucket, prefix, options),
+            BucketUrl::Remote { api, bucket, prefix } => open_remote(*api, bucket, prefix, options, retries(timeout)),
             BucketUrl::Directory(path) if !path.is_dir() => Err("the directory does not exist".to_owned()),
             BucketUrl::Directory(path) => match LocalFileSystem::new_with_prefix(path) {
                 Ok(directory) => Ok(Box::new(directory.with_fsync(true)) as _),
@@ -76,15 +80,16 @@ fn open_remote(
     bucket: &str,
     prefix: &str,
     options: StoreOptions,
+    retries: RetryConfig,
 ) -> Result<Box<dyn ObjectStore>, String> {
     let is_url = |uri: hyper::Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some();
     if let Some(endpoint) = options.endpoint.as_ref().filter(|endpoint| !endpoint.parse().is_ok_and(is_url)) {
         return Err(format!("the endpoint {endpoint:?} is not a URL such as https://s3.example.org:9000"));
     }
     let store = match api {
-        StoreApi::S3 => open_s3(bucket, options),
-        StoreApi::Google => open_google(bucket, options),
-        StoreApi::Azure => open_azure(bucket, options),
+        StoreApi::S3 => open_s3(bucket, options, retries),
+        StoreApi::Google => open_google(bucket, options, retries),
+        StoreApi::Azure => open_azure(bucket, options, retries),
     };
     Ok(Box::new(PrefixStore::new(store.map_err(|error| error.to_string())?, prefix)))
 }
@@ -95,13 +100,23 @@ fn configs<Key: FromStr>(variables: Vec<(String, String)>, prefix: &str) -> impl
     set.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)))
 }
 
-fn retries() -> RetryConfig {
-    RetryConfig { max_retries: RETRIES, ..RetryConfig::default() }
+/// The pauses between all retries of a call add up to less than `timeout`.
+fn retries(timeout: Duration) -> RetryConfig {
+    let max_backoff = timeout / (2 * RETRIES as u32);
+    let backoff = BackoffConfig { init_backoff: max_backoff / 16, max_backoff, base: 3.0 };
+    RetryConfig { backoff, max_retries: RETRIES, retry_timeout: RETRY_TIME_MAX }
 }
 
-fn open_s3(bucket: &str, options: StoreOptions) -> object_store::Result<Box<dyn ObjectStore>> {
+fn open_s3(bucket: &str, options: StoreOptions, retries: RetryConfig) -> object_store::Result<Box<dyn ObjectStore>> {
     let StoreOptions { endpoint, region, variables, http, https } = options;
     let mut builder = AmazonS3Builder::new();
+    let opts_out = |(name, value): &(String, String)| {
+        name == "AWS_REQUEST_CHECKSUM_CALCULATION" && value.eq_ignore_ascii_case("when_required")
+    };
+    if !variables.iter().any(opts_out) {
+        // A bucket with Object Lock rejects uploads without a checksum. The signature needs this digest anyway.
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     for (key, value) in configs(variables, "AWS_") {
         builder = builder.with_config(key, value);
     }
@@ -114,10 +129,14 @@ fn open_s3(bucket: &str, options: StoreOptions) -> object_store::Result<Box<dyn 
     }
     // Some compatible stores lack the call that deletes many objects.
     let builder = builder.with_bucket_name(bucket).with_allow_http(true).with_disable_bulk_delete(true);
-    Ok(Box::new(builder.with_retry(retries()).with_http_connector(Connector { http, https }).build()?))
+    Ok(Box::new(builder.with_retry(retries).with_http_connector(Connector { http, https }).build()?))
 }
 
-fn open_google(bucket: &str, options: StoreOptions) -> object_store::Result<Box<dyn ObjectStore>> {
+fn open_google(
+    bucket: &str,
+    options: StoreOptions,
+    retries: RetryConfig,
+) -> object_store::Result<Box<dyn ObjectStore>> {
     let StoreOptions { endpoint, variables, http, https, .. } = options;
     let mut builder = GoogleCloudStorageBuilder::new();
     for (key, value) in configs(variables, "GOOGLE_") {
@@ -127,10 +146,14 @@ fn open_google(bucket: &str, options: StoreOptions) -> object_store::Result<Box<
         builder = builder.with_base_url(&endpoint);
     }
     let builder = builder.with_bucket_name(bucket);
-    Ok(Box::new(builder.with_retry(retries()).with_http_connector(Connector { http, https }).build()?))
+    Ok(Box::new(builder.with_retry(retries).with_http_connector(Connector { http, https }).build()?))
 }
 
-fn open_azure(container: &str, options: StoreOptions) -> object_store::Result<Box<dyn ObjectStore>> {
+fn open_azure(
+    container: &str,
+    options: StoreOptions,
+    retries: RetryConfig,
+) -> object_store::Result<Box<dyn ObjectStore>> {
     let StoreOptions { endpoint, variables, http, https, .. } = options;
     let mut builder = MicrosoftAzureBuilder::new();
     for (key, value) in configs(variables, "AZURE_") {
@@ -140,7 +163,7 @@ fn open_azure(container: &str, options: StoreOptions) -> object_store::Result<Bo
         builder = builder.with_endpoint(endpoint);
     }
     let builder = builder.with_container_name(container).with_allow_http(true);
-    Ok(Box::new(builder.with_retry(retries()).with_http_connector(Connector { http, https }).build()?))
+    Ok(Box::new(builder.with_retry(retries).with_http_connector(Connector { http, https }).build()?))
 }
 
 /// Gives the calls to one bucket their timeout and their errors.
@@ -163,10 +186,10 @@ impl Calls {
             self.check_root().await?;
             call.await
         };
-        let (kind, message) = match tokio::time::timeout(self.timeout, call).await {
+        let (kind, message) = match Progress::watch(self.timeout, call).await {
             Ok(Ok(result)) => return Ok(result),
             Ok(Err(error)) => describe(&error),
-            Err(_) => (BucketErrorKind::Failed, format!("timeout after {:?}", self.timeout)),
+            Err(time) => (BucketErrorKind::Failed, format!("timeout after {time:?} without progress")),
         };
         Err(self.error(operation, key, kind, message))
     }
@@ -196,6 +219,9 @@ fn describe(error: &object_store::Error) -> (BucketErrorKind, String) {
             (BucketErrorKind::Denied, source.to_string())
         }
         E::Generic { source, .. } if is_denial(&source.to_string()) => (BucketErrorKind::Denied, source.to_string()),
+        E::Generic { source, .. } if source.to_string().contains("<Code>NoSuchBucket<") => {
+            (BucketErrorKind::NotFound, source.to_string())
+        }
         E::Generic { source, .. } => (BucketErrorKind::Failed, source.to_string()),
         other => (BucketErrorKind::Failed, other.to_string()),
     };

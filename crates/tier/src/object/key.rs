@@ -47,6 +47,11 @@ impl Directory {
         cluster
     }
 
+    /// Returns the topic that has written the objects.
+    pub fn topic(&self) -> Option<TopicId> {
+        u128::from_str_radix(self.0.split('/').nth(1)?, 16).ok().map(TopicId::from_u128)
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }

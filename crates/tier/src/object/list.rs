@@ -6,7 +6,8 @@
 //! **Example**, with 3 instead of 32: the footer of object 9 lists `1-3, 4-6, 7, 8`, and that of object 10 lists `1-9`.
 //! A search for a record of object 5 reads the footers of the objects 10, 9, 6 and 5.
 //!
-//! Objects expire oldest first. So the object that an entry names exists as long as any other of its run.
+//! Objects expire oldest first. So the object that an entry names exists as long as any other of its run. Expired objects
+//! stay in the list, so that a restore finds them again once they are undeleted.
 
 use highwater_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize};
@@ -57,9 +58,9 @@ impl Wanted {
     }
 }
 
-/// Returns the list for the object after `newest`, without the runs that end at or before `start`.
-pub(super) fn extended(earlier: &[Run], newest: Run, start: Offset) -> Vec<Run> {
-    let mut runs: Vec<Run> = earlier.iter().cloned().chain([newest]).filter(|run| run.last.key.end > start).collect();
+/// Returns the list for the object after `newest`.
+pub(super) fn extended(earlier: &[Run], newest: Run) -> Vec<Run> {
+    let mut runs: Vec<Run> = earlier.iter().cloned().chain([newest]).collect();
     // Levels never rise along the list, so the entries between two of one level have that level too.
     while let Some(first) = runs.len().checked_sub(FAN_OUT)
         && runs[first].level == runs[runs.len() - 1].level

@@ -23,4 +23,4 @@ pub use writer::{EndState, ObjectPlan, ObjectWriter, PART_BYTES, UploadError};
 
 pub(crate) use block::{Block, BlockEntry};
 pub(crate) use footer::TAIL_BYTES;
-pub(crate) use list::Wanted;
+pub(crate) use list::{Run, Wanted};

@@ -70,7 +70,8 @@ impl ObjectWriter {
     /// it must begin at or before the tier's start.
     pub fn begin(bucket: Arc<dyn Bucket>, plan: ObjectPlan, previous: Option<&Footer>) -> Result<Self, UploadError> {
         let ObjectPlan { key, topic, start, tier_start, uploaded_at } = plan;
-        let earlier = previous.map(|previous| list::extended(&previous.fields.earlier, previous.run(), tier_start));
+        let adjacent = previous.filter(|previous| previous.end() == start);
+        let earlier = adjacent.map(|previous| list::extended(&previous.fields.earlier, previous.run()));
         let lowest = previous.map_or(Offset::ZERO, Footer::end);
         let highest = lowest.max(tier_start);
         if !(lowest..=highest).contains(&start) {

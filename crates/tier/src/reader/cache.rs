@@ -128,6 +128,11 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
         self.find_or_load(key, bytes, Priority::Ahead, &load).is_some()
     }
 
+    /// Does the same as [`load_ahead`](Self::load_ahead), and returns the value if it is loaded already.
+    pub fn get_ahead(self: &Arc<Self>, key: &K, bytes: u64, load: impl Fn() -> Load<V>) -> Option<V> {
+        self.find_or_load(key, bytes, Priority::Ahead, &load)?.now_or_never()?.ok()?.ok()
+    }
+
     /// Notes that a reader has taken a part of a value. The first call keeps the value for [`HOLD_TIME`].
     pub fn hold(&self, key: &K) {
         if let Some(entry) = self.entries.lock().get_mut(key) {

@@ -1,5 +1,6 @@
 //! Reads the records of tiers, and searches in them by time and by size.
 
+mod ahead;
 mod cache;
 
 use std::sync::Arc;
@@ -11,10 +12,6 @@ use highwater_types::{Offset, TimestampMs};
 use self::cache::{Cache, Load};
 use crate::object::{Block, BlockEntry, TAIL_BYTES, Wanted};
 use crate::{Aborted, Bucket, Footer, ObjectKey, ObjectRef, TierError};
-
-/// The blocks that are loaded before a reader asks for them. With blocks of 1 MiB and a store that responds after 30 ms,
-/// this allows 280 MB/s.
-const BLOCKS_AHEAD: usize = 8;
 
 /// A tier at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,11 +94,17 @@ impl TierReader {
     /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first one
     /// alone has more. The future is ready at once if the cache has the block, and the footers that lead to it.
     pub async fn read(&self, tier: &Tier, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
-        self.read_in(&self.find_block(tier, offset).await?.0, offset, bytes_max).await
+        self.read_in(tier, &self.find_block(tier, offset).await?.0, offset, bytes_max).await
     }
 
     /// Does the same as [`read`](Self::read), in the object with this footer. It needs only the block in the cache.
-    pub async fn read_in(&self, footer: &Footer, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
+    pub async fn read_in(
+        &self,
+        tier: &Tier,
+        footer: &Footer,
+        offset: Offset,
+        bytes_max: usize,
+    ) -> Result<TierRecords, TierError> {
         let (key, blocks) = (&footer.fields.key, &footer.fields.blocks);
         let missing = || lacks(key, offset);
         let index = blocks.partition_point(|entry| entry.end <= offset);
@@ -118,10 +121,7 @@ impl TierReader {
             self.blocks.hold(&cached);
         } else {
             self.blocks.pass(&cached);
-            let _ = later.iter().take(BLOCKS_AHEAD).all(|entry| {
-                let block = (key.clone(), entry.section.position);
-                self.blocks.load_ahead(&block, entry.section.bytes, || self.load_block(key, entry))
-            });
+            self.read_ahead(tier, key, later);
         }
         let batches = block.batches.slice(from..position + last.total_len());
         Ok(TierRecords {
@@ -187,15 +187,16 @@ impl TierReader {
 
     /// Returns the footer of an object.
     pub async fn footer(&self, object: &ObjectRef) -> Result<Arc<Footer>, TierError> {
-        let load = || -> Load<Arc<Footer>> {
-            let (bucket, object) = (Arc::clone(&self.bucket), object.clone());
-            Box::pin(async move {
-                let footer = Footer::read(&*bucket, &object).await?;
-                let bytes = footer.encoded_bytes;
-                Ok((Arc::new(footer), bytes))
-            })
-        };
-        self.footers.get(&object.key, TAIL_BYTES.min(object.bytes), load).await
+        self.footers.get(&object.key, TAIL_BYTES.min(object.bytes), || self.load_footer(object)).await
+    }
+
+    fn load_footer(&self, object: &ObjectRef) -> Load<Arc<Footer>> {
+        let (bucket, object) = (Arc::clone(&self.bucket), object.clone());
+        Box::pin(async move {
+            let footer = Footer::read(&*bucket, &object).await?;
+            let bytes = footer.encoded_bytes;
+            Ok((Arc::new(footer), bytes))
+        })
     }
 
     /// Returns the footer of the first object that is wanted. `wanted.offset` must not lie before the tier's start.

@@ -3,7 +3,7 @@
 use highwater_tier::*;
 use highwater_types::{MetadataVersion, Offset, TimestampMs};
 
-use crate::partition::simulated;
+use crate::partition::{Partition, new_reader, simulated};
 
 fn key(generation: u32, version: u64, minute: i64) -> CatalogKey {
     let (backup, version) = (BackupName::new("a/b", generation), MetadataVersion::new(version));
@@ -39,22 +39,47 @@ fn catalogs_thin_out_to_one_for_each_hour_of_a_week() {
     assert!(expired.contains(&&all[2].key) && !expired.contains(&&all[3].key), "the last one before the restore stays");
 }
 
-#[tokio::test(start_paused = true)]
-async fn any_missing_or_truncated_object_of_a_tier_is_found_unless_it_has_expired() {
-    let (bucket, mut partition) = simulated();
-    for time in 0..70 {
-        partition.append(1, 1, time);
-        partition.upload(1).await;
+/// Returns the intact ranges from `start` on, the newest first.
+async fn intact_ranges(partition: &Partition, start: i64) -> Vec<(i64, i64)> {
+    let (mut check, mut ranges) = (TierCheck::new(&*partition.bucket, Offset::new(start)), Vec::new());
+    let mut next = Some(check.range_ending_with(partition.committed.last().unwrap().clone()).await.unwrap());
+    while let Some(range) = next {
+        ranges.push((range.start.get(), range.newest.end().get()));
+        next = check.range_before(&range).await.unwrap();
     }
-    let (newest, earlier) = partition.committed.split_last().unwrap();
-    let lost_end = async |start| find_lost_object(&bucket, newest, start).await.unwrap().map(|lost| lost.end);
-    for footer in earlier {
-        let key = footer.object().key.to_string();
+    ranges
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_or_truncated_object_costs_only_its_own_records() {
+    let (bucket, mut partition) = simulated();
+    partition.upload_small_objects(70).await;
+    for footer in &partition.committed[..69] {
+        let (key, end) = (footer.object().key.to_string(), footer.end().get());
+        let expected: Vec<_> = [(end, 70), (0, end - 1)].into_iter().filter(|(start, end)| start < end).collect();
         let object = bucket.with_objects(|objects| objects.remove(&key).unwrap());
-        assert_eq!((lost_end(Offset::ZERO).await, lost_end(footer.end()).await), (Some(footer.end()), None));
+        assert_eq!(intact_ranges(&partition, 0).await, expected);
+        assert_eq!(intact_ranges(&partition, end).await, [(end, 70)]);
         bucket.with_objects(|objects| objects.insert(key.clone(), object.slice(1..)));
-        assert_eq!(lost_end(Offset::ZERO).await, Some(footer.end()));
+        assert_eq!(intact_ranges(&partition, 0).await, expected);
         bucket.with_objects(|objects| objects.insert(key, object));
     }
-    assert_eq!(lost_end(Offset::ZERO).await, None);
+    assert_eq!(intact_ranges(&partition, 0).await, [(0, 70)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_newest_object_leads_to_expired_ones() {
+    let (_, mut partition) = simulated();
+    for _ in 0..40 {
+        partition.start = partition.log_end();
+        partition.upload_small_objects(1).await;
+    }
+    assert_eq!(intact_ranges(&partition, 0).await, [(0, 40)]);
+    partition.start = Offset::ZERO;
+    partition.check_reads(&new_reader(&partition), 0).await.unwrap();
+
+    // A new leader does not know the last object of a tier that has expired.
+    (partition.start, partition.committed) = (partition.log_end(), Vec::new());
+    partition.upload_small_objects(2).await;
+    assert_eq!(intact_ranges(&partition, 0).await, [(40, 42), (0, 40)]);
 }

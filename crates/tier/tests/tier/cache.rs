@@ -8,7 +8,7 @@ use highwater_tier::*;
 use highwater_types::Offset;
 use tokio::time::{Instant, timeout};
 
-use crate::partition::Partition;
+use crate::partition::{Partition, new_reader, simulated};
 
 const BLOCK_BYTES: u64 = 128 << 10;
 
@@ -80,10 +80,21 @@ async fn readers_with_small_fetches_do_not_evict_each_other() {
         partition.upload(10).await;
         let footer = reader.load(&partition.tier(), Offset::ZERO).await.unwrap();
         for offset in 0..10 {
-            reader.read_in(&footer, Offset::new(offset), 0).await.unwrap();
+            reader.read_in(&partition.tier(), &footer, Offset::new(offset), 0).await.unwrap();
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
     join_all(reads).await;
     assert_eq!(bucket.calls(Operation::GetObject), 12 * 2, "a footer and a block each");
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_objects_are_loaded_once_and_ahead() {
+    let ((bucket, mut partition), latency) = (simulated(), Duration::from_millis(30));
+    partition.upload_small_objects(300).await;
+    bucket.set_faults(BucketFaults { latency, ..BucketFaults::default() });
+    let began = Instant::now();
+    partition.check_reads(&new_reader(&partition), usize::MAX).await.unwrap();
+    assert_eq!(bucket.calls(Operation::GetObject), 2 * 300);
+    assert!(began.elapsed() <= latency * 60, "{:?}", began.elapsed());
 }

@@ -68,7 +68,7 @@ async fn a_tier_is_read_as_it_was_written(bucket: Arc<dyn Bucket>) {
     partition.check_reads(&new_reader(&partition), 1 << 20).await.unwrap();
     assert_eq!(list_directory(&*bucket, &partition.directory).await.unwrap().objects[0], partition.tier().newest);
     partition.start = partition.committed[0].end();
-    assert_eq!(delete_expired(&*bucket, &partition.directory, partition.start).await.unwrap(), 1);
+    assert_eq!(partition.delete_expired().await.unwrap(), 1);
     partition.check_reads(&new_reader(&partition), 1 << 20).await.unwrap();
 }
 

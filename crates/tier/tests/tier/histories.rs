@@ -55,7 +55,7 @@ async fn run(steps: Vec<Step>) {
             Step::Elect => partition.elect(),
             Step::Expire(offsets) => {
                 partition.start = partition.start.plus(offsets).min(partition.log_end());
-                let _ = delete_expired(&bucket, &partition.directory, partition.start).await;
+                let _ = partition.delete_expired().await;
             }
         }
     }
@@ -76,10 +76,10 @@ async fn run(steps: Vec<Step>) {
 
     // When all has expired, only the start is left.
     partition.start = partition.log_end();
-    delete_expired(&bucket, &partition.directory, partition.start).await.unwrap();
+    partition.delete_expired().await.unwrap();
     assert_eq!(bucket.with_objects(|objects| objects.len()), 1);
     let listing = list_directory(&bucket, &partition.directory).await.unwrap();
-    assert_eq!(listing, Listing { start: partition.start, objects: Vec::new() });
+    assert_eq!(listing, Listing { start: partition.start, objects: Vec::new(), expired: Vec::new() });
 }
 
 async fn check(partition: &Partition) {
@@ -146,17 +146,14 @@ proptest! {
 #[tokio::test(start_paused = true)]
 async fn a_thousand_objects_need_small_footers_and_few_requests() {
     let (bucket, mut partition) = simulated();
-    for time in 0..1_060 {
-        partition.append(1, 10, time);
-        partition.upload(1).await;
-    }
+    partition.upload_small_objects(1_060).await;
     assert!(partition.committed.iter().all(|footer| footer.object().bytes < 16 << 10));
     for offset in [0, 31, 32, 500, 1_023, 1_024, 1_059].map(Offset::new) {
         let before = bucket.calls(Operation::GetObject);
-        assert_eq!(new_reader(&partition).read(&partition.tier(), offset, 1).await.unwrap().end, offset.next());
+        assert_eq!(new_reader(&partition).load(&partition.tier(), offset).await.unwrap().end(), offset.next());
         assert!(bucket.calls(Operation::GetObject) - before <= 5, "four footers and a block");
     }
     partition.start = Offset::new(1_000);
-    assert_eq!(delete_expired(&bucket, &partition.directory, partition.start).await.unwrap(), 1_000);
+    assert_eq!(partition.delete_expired().await.unwrap(), 1_000);
     check(&partition).await;
 }

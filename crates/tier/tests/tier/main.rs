@@ -7,6 +7,7 @@ mod cache;
 mod conformance;
 mod corruption;
 mod histories;
+mod links;
 mod partition;
 mod s3;
 mod uploads;

@@ -104,6 +104,19 @@ impl Partition {
         self.committed.push(footer);
     }
 
+    /// Deletes the objects before the start, as a new leader would. Returns their number.
+    pub async fn delete_expired(&self) -> Result<usize, BucketError> {
+        Expiry::new(self.directory.clone()).delete(&*self.bucket, self.start..self.start, &[]).await
+    }
+
+    /// Uploads `count` objects with one record each.
+    pub async fn upload_small_objects(&mut self, count: i64) {
+        for time in 0..count {
+            self.append(1, 10, time);
+            self.upload(1).await;
+        }
+    }
+
     /// Reads the whole tier, and checks each response against the log.
     pub async fn check_reads(&self, reader: &TierReader, bytes_max: usize) -> Result<(), TierError> {
         let mut offset = self.start;

@@ -81,7 +81,7 @@ async fn a_store_that_hangs_causes_a_timeout() {
         let options = server_that_responds(response.to_owned()).await;
         let bucket = StoreBucket::open(&"s3://tier".parse().unwrap(), options, Duration::from_millis(300)).unwrap();
         let error = bucket.get("a", 0..10).await.unwrap_err();
-        assert_eq!(error.to_string(), "GetObject of s3://tier/a has failed: timeout after 300ms");
+        assert_eq!(error.to_string(), "GetObject of s3://tier/a has failed: timeout after 300ms without progress");
     }
 }
 
@@ -118,7 +118,8 @@ async fn a_rejected_listing_is_told_from_a_store_that_is_busy() {
     ] {
         let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
         let bucket =
-            StoreBucket::open(&"s3://tier".parse().unwrap(), server_that_responds(response).await, TIMEOUT).unwrap();
+            StoreBucket::open(&"s3://tier".parse().unwrap(), server_that_responds(response).await, TIMEOUT / 20)
+                .unwrap();
         assert_eq!(bucket.list("a").await.unwrap_err().kind, kind, "{status}");
     }
 }

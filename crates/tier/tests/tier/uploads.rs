@@ -60,10 +60,11 @@ async fn an_old_leader_deletes_nothing_that_a_new_one_needs() {
         partition.append(2, 5, 0);
         partition.upload(1).await;
     }
-    write_start(&bucket, &partition.directory, Offset::new(3)).await.unwrap();
-    assert_eq!(delete_expired(&bucket, &partition.directory, Offset::new(2)).await.unwrap(), 1);
+    Expiry::new(partition.directory.clone()).write_start(&bucket, Offset::new(3)).await.unwrap();
+    partition.start = Offset::new(2);
+    assert_eq!(partition.delete_expired().await.unwrap(), 1);
     let listing = list_directory(&bucket, &partition.directory).await.unwrap();
-    assert_eq!(listing, Listing { start: Offset::new(3), objects: vec![partition.tier().newest] });
+    assert_eq!(listing, Listing { start: Offset::new(3), objects: vec![partition.tier().newest], expired: Vec::new() });
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +96,7 @@ async fn a_tier_continues_in_another_directory_and_deletes_only_its_own_objects(
     }
     restored.check_reads(&new_reader(&restored), 0).await.unwrap();
     restored.start = restored.log_end();
-    assert_eq!(delete_expired(&bucket, &restored.directory, restored.start).await.unwrap(), 2);
+    assert_eq!(restored.delete_expired().await.unwrap(), 2);
     assert_eq!(bucket.with_objects(|objects| objects.len()), 4);
     original.check_reads(&new_reader(&original), 0).await.unwrap();
 }

@@ -98,7 +98,7 @@ impl Partition {
         }
         let records = async {
             match &footer {
-                Some(footer) => tiering.reader.read_in(footer, from.offset, bounds.max_bytes).await,
+                Some(footer) => tiering.reader.read_in(&tier, footer, from.offset, bounds.max_bytes).await,
                 None => tiering.reader.read(&tier, from.offset, bounds.max_bytes).await,
             }
         };

@@ -88,7 +88,7 @@ impl Partition {
             waiting_bytes: log.estimate_bytes(end, committed),
             waiting_for: tier.waiting_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
             is_held_by_transaction: end < committed && last_stable(log, committed) <= end,
-            is_paused: state.config.tier.is_paused,
+            is_paused: state.config.tier.is_paused || self.tiering().is_ok_and(|tiering| tiering.settings.read_only),
             problem: no_bucket.or_else(|| tier.problems.worst(now)),
         })
     }

@@ -37,7 +37,9 @@ fn upload_limits(settings: &TierSettings, config: &TopicConfig) -> (u64, u64) {
 
 impl Partition {
     /// Returns the next object, if it is due.
-    pub(crate) fn plan_upload(&self, term: TierTerm, settings: &TierSettings) -> Option<UploadPlan> {
+    pub(crate) fn plan_upload(&self, term: TierTerm) -> Option<UploadPlan> {
+        let tiering = self.tiering().ok().filter(|tiering| !tiering.settings.read_only)?;
+        let settings = &tiering.settings;
         let state = &mut *self.lock();
         state.tier_in(term).filter(|tier| !tier.view.is_in_doubt)?;
         let (start, committed) = (state.log_start(), state.role.leader()?.high_watermark());
@@ -53,7 +55,8 @@ impl Partition {
         let newest = tier.view.state.newest.as_ref();
         let is_time = newest.is_none_or(|newest| now.get().abs_diff(newest.uploaded_at.get()) >= interval_ms);
         let is_backlog = waiting / 2 > settings.object_bytes;
-        (from < stable && state.config.tier.uploads() && (is_time || waiting >= bytes)).then(|| {
+        let is_due = tiering.is_flush_pending(self.tp, from) || is_time || waiting >= bytes;
+        (from < stable && state.config.tier.uploads() && is_due).then(|| {
             let end = if is_backlog { log.segment_end_after(from, settings.object_bytes).min(stable) } else { stable };
             UploadPlan { view: tier.view.clone(), start, from, end }
         })
