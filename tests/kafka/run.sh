@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests a real cluster with Kafka's own clients.
 # Usage: run.sh path/to/highwater [pytest's arguments]
-# Needs kcat, and Python with venv. If there is a JDK, the Java client is downloaded, unless HIGHWATER_KAFKA_CLIENTS_JARS
+# Needs kcat, curl, and Python with venv. If there is a JDK, the Java client is downloaded, unless HIGHWATER_KAFKA_CLIENTS_JARS
 # is its class path.
 set -euo pipefail
 binary=$(realpath "$1"); shift

@@ -1,15 +1,20 @@
 """MinIO on loopback, behind a proxy that can stop an upload half way."""
 
+import base64
 import contextlib
+import hashlib
 import os
+import re
 import socket
 import socketserver
 import subprocess
 import threading
+import urllib.parse
 import urllib.request
 from pathlib import Path
+from xml.etree import ElementTree
 
-from cluster import until
+from cluster import SOON_S, until
 
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "testkey", "AWS_SECRET_ACCESS_KEY": "testsecret"}
 BUCKET = "tier"
@@ -35,6 +40,40 @@ def minio(directory, port):
             yield
         finally:
             server.kill()
+
+
+class LockedBucket:
+    """Creates a bucket with versioning, in which Object Lock keeps each version for a day."""
+
+    def __init__(self, port, name):
+        self.endpoint, self.name = f"http://127.0.0.1:{port}", name
+        self.request("PUT", "", headers=["x-amz-bucket-object-lock-enabled: true"])
+        rule = b"<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>"
+        body = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>%s</ObjectLockConfiguration>" % rule
+        self.request("PUT", "?object-lock=", body, [f"content-md5: {base64.b64encode(hashlib.md5(body).digest()).decode()}"])
+
+    def request(self, method, path, body=b"", headers=()):
+        """Older versions of curl sign a query as it is, so its parameters must be sorted and encoded, and each must have a `=`."""
+        command = ["curl", "-sS", "--fail-with-body", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", ":".join(CREDENTIALS.values())]
+        command += [f"-H{header}" for header in [*headers, f"x-amz-content-sha256: {hashlib.sha256(body).hexdigest()}"]]
+        command += ["-X", method, "--data-binary", body, f"{self.endpoint}/{self.name}{path}"]
+        done = subprocess.run(command, capture_output=True, timeout=SOON_S)
+        assert done.returncode == 0, done
+        return done.stdout
+
+    def versions(self, prefix, kind):
+        """Returns the entries of ListObjectVersions whose kind is `Version` or `DeleteMarker`."""
+        listing = ElementTree.fromstring(self.request("GET", f"?prefix={urllib.parse.quote(prefix, safe='')}&versions="))
+        return [{field.tag.split("}")[1]: field.text for field in entry} for entry in listing.findall("{*}" + kind)]
+
+    def tier_objects(self, prefix):
+        """Returns the keys of the objects with records that are not deleted."""
+        keys = [version["Key"] for version in self.versions(prefix, "Version") if version["IsLatest"] == "true"]
+        return {key for key in keys if re.search(r"/\d{20}-.*-[0-9a-f]{16}$", key)}
+
+    def remove_delete_markers(self, prefix):
+        for marker in self.versions(prefix, "DeleteMarker"):
+            self.request("DELETE", f"/{marker['Key']}?versionId={marker['VersionId']}")
 
 
 class Hold:

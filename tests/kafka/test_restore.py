@@ -2,59 +2,21 @@
 
 import contextlib
 import json
+import re
 import shutil
-import subprocess
 
 import confluent_kafka
 import pytest
 
+from backups import (
+    CLONE_WARNING, TIERED, attempt, committed, create, delete_topic, next_catalog, ranges, rejection, restore, running, tier_status, upload,
+    uploaded, values,
+)
 from clients import Confluent, KafkaPython, Record
-from cluster import SOON_S, Cluster, until
-from conftest import NOTHING_MOVES_BY_ITSELF
+from cluster import SOON_S, until
 
-TIERED = ["-c", "remote.storage.enable=true"]
 # These records fill several blocks of a snapshot.
 STATES = [Record(b"%09d," % number * 1000, key=b"%d" % number) for number in range(300)]
-
-
-@contextlib.contextmanager
-def running(binary, directory, brokers, bucket):
-    """Runs a cluster with the id "prod"."""
-    cluster = Cluster(binary, directory, brokers, [*NOTHING_MOVES_BY_ITSELF, "controller.cluster_id=prod"])
-    for broker in cluster.brokers.values():
-        intervals = {f"{name}_interval_ms": 300 for name in ("upload", "catalog", "snapshot")}
-        broker.configure("tier", bucket=f"file://{bucket}", catalog_credentials=True, **intervals)
-        broker.configure("security", super_users=["User:ANONYMOUS"])
-        broker.configure("broker", offsets_topic_partitions=3, transaction_topic_partitions=1)
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        for node in [*cluster.brokers.values(), cluster.controller]:
-            node.kill()
-
-
-def restore(cluster, *arguments):
-    return json.loads(cluster.command("restore", *arguments, "-o", "json"))
-
-
-def rejection(cluster, *arguments):
-    done = subprocess.run([cluster.binary, "restore", *arguments, "-b", cluster.bootstrap], capture_output=True, text=True)
-    assert done.returncode == 1, done
-    return done.stderr
-
-
-def uploaded(cluster, bucket, topic, end, directory="0"):
-    """Waits for the object that ends at `end`, and returns its file."""
-    directory = bucket / "prod" / cluster.describe(topic)["topic_id"] / directory
-    return until(f"{topic} uploaded", lambda: next(directory.glob(f"{end:020}-*-{'[0-9a-f]' * 16}"), None))
-
-
-def committed(cluster, group, topic, new_offset=None):
-    with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": group})) as consumer:
-        if new_offset is not None:
-            consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, new_offset)], asynchronous=False)
-        return consumer.committed([confluent_kafka.TopicPartition(topic, 0)], timeout=SOON_S)[0].offset
 
 
 def read(client, topic, count, start=0, committed_only=False):
@@ -123,10 +85,32 @@ def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
 
     committed(new, "behind", "orders", 5)
     until("a backup of each cluster", lambda: len(restore(new, "list", "--from", "prod")) == 2)
+    owners = restore(new, "take-over", "--force")
+    assert {it["topic"]: it["state"] for it in owners} == dict.fromkeys(["clicks", "orders", "states"], "owner")
     again = restore(new, "cluster", "--own", "--force")
     assert all(it["existed"] for it in again["topics"]) and again["groups"] == 0
     assert committed(new, "behind", "orders") == 5
     assert "topic orders owns its objects" in rejection(new, "topic", "orders", "--as", "second", "--own", "--force")
+
+
+def test_a_repeated_restore_warns_of_a_group_that_is_ahead_and_the_advice_rewinds_it(new):
+    def warnings():
+        done = attempt(new, "restore", "cluster")
+        assert done.returncode == 0, done
+        return done.stderr
+
+    restore(new, "cluster")
+    new.command("group", "delete", "behind", "--yes")
+    with contextlib.closing(Confluent(new.kafka).consumer(**{"group.id": "behind", "auto.offset.reset": "latest"})) as member:
+        member.subscribe(["orders"])
+        until("the member has joined", lambda: member.poll(0.05) or member.assignment())
+        assert "the offsets of group behind are not restored" in warnings()
+        member.commit(offsets=[confluent_kafka.TopicPartition("orders", 0, 4)], asynchronous=False)
+    advice = re.search(r"group behind .* orders-0 is at 4 instead of 2\..*`highwater (.*)`, and repeat the restore", warnings())
+    assert advice and committed(new, "behind", "orders") == 4
+    until("the group is deleted", lambda: attempt(new, *advice[1].split(), "--yes").returncode == 0)
+    assert "group behind" not in warnings()
+    assert committed(new, "behind", "orders") == 2
 
 
 def test_a_snapshot_is_not_served_in_part_and_its_load_survives_kill_9(new, objects):
@@ -154,22 +138,23 @@ def test_a_missing_object_fails_the_restore_unless_the_loss_is_accepted(new, obj
     assert file.name in rejection(new, *command)
     restored = restore(new, *command, "--accept-loss")
     away.rename(file)
-    assert [(it["start"], it["end"]) for it in restored["partitions"]] == [left]
+    assert ranges(restored) == [left]
     assert file.name in restored["warnings"][-1]
     if lost == 2:
         assert "without the offsets 1..2" in rejection(new, *command, "--own", "--force")
+        assert "without the offsets 1..2" in rejection(new, "take-over", "without-2", "--force")
 
 
 def test_records_that_expire_at_once_give_a_warning_and_stop_a_later_takeover(new):
     restored = restore(new, "topic", "clicks", "--as", "expiring", "-r", 1, "-c", "retention.ms=1")
     assert "the offsets 0..2 of expiring-0 expire at once by retention.ms=1" in restored["warnings"]
     again = ["topic", "clicks", "--as", "expiring", "--own", "--force"]
-    assert "would be deleted from the bucket" in rejection(new, *again)
     assert "without retention.ms=-1" in rejection(new, *again, "-c", "retention.ms=-1")
     assert "without replication factor 2" in rejection(new, *again, "-r", "2")
-    until("the records expire", lambda: json.loads(new.command("tier", "status", "expiring", "-o", "json"))[0]["start_offset"] == 2)
+    until("the records expire", lambda: tier_status(new, "expiring")["start_offset"] == 2)
     new.command("topic", "alter", "expiring", "-c", "retention.ms=-1")
-    until("the loss is noticed", lambda: "has dropped the offsets 0..2" in rejection(new, *again))
+    for takeover in (again, ["take-over", "expiring", "--force"]):
+        until("the loss is noticed", lambda: "lacks the offsets 0..2" in rejection(new, *takeover))
 
 
 def test_the_times_of_backups_are_shown_and_checked(new):
@@ -203,20 +188,19 @@ def test_the_deletion_of_a_topic_is_undone(new, bucket):
     client = Confluent(new.kafka)
     client.produce("oops", [Record(b"kept")])
     uploaded(new, bucket, "oops", 1)
-    until("the topic is in the catalog", deletions)
-    new.command("topic", "delete", "oops", "--yes")
-    until("the catalog has the deletion", lambda: any(deletions()))
+    delete_topic(new, "oops")
     restore(new, "topic", "oops", "--own")
     assert read(client, "oops", 1) == [(0, b"kept")]
     until("the purge is cancelled", lambda: deletions() == [None])
 
 
-def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objects(binary, tmp_path):
+def test_restored_metadata_gets_its_newer_configs_partitions_and_topics_back(binary, tmp_path):
     (bucket := tmp_path / "bucket").mkdir()
     with running(binary, tmp_path / "cluster", 1, bucket) as cluster:
         data = cluster.controller.directory / "data"
         cluster.command("topic", "create", "raised", "-r", 1, *TIERED, "-c", "retention.ms=1000")
         cluster.command("topic", "create", "enabled", "-r", 1, "-c", "retention.ms=-1")
+        create(cluster, "grown", *TIERED)
         until("a catalog", lambda: restore(cluster, "list"))
         cluster.end()
         shutil.copytree(data, tmp_path / "copy")
@@ -228,8 +212,11 @@ def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objec
         for topic in ["raised", "enabled"]:
             Confluent(cluster.kafka).produce(topic, records)
             uploaded(cluster, bucket, topic, 10)
-        cluster.command("topic", "create", "last", "-r", 1)
-        until("a newer catalog", lambda: len(restore(cluster, "list")[0]["topics"]) == 3)
+        cluster.command("topic", "alter", "grown", "--partitions", 2, "--yes")
+        upload(cluster, "grown", "added", partition=1)
+        create(cluster, "last", *TIERED)
+        upload(cluster, "last", "created")
+        next_catalog(cluster)
         cluster.end()
         shutil.rmtree(data)
         shutil.copytree(tmp_path / "copy", data)
@@ -239,6 +226,15 @@ def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objec
             rows = json.loads(cluster.command("tier", "status", "-o", "json"))
             return {row["topic"]: (row.get("start_offset"), row.get("end_offset")) for row in rows}
 
-        until("both tiers are found", lambda: tiers() == {"raised": (0, 10), "enabled": (0, 10)})
+        until("both tiers are found", lambda: tiers() == {"raised": (0, 10), "enabled": (0, 10), "grown": (0, 0)})
         until("the newer retention", lambda: {it["name"]: it["value"] for it in cluster.describe("raised")["configs"]}["retention.ms"] == "-1")
         assert read(Confluent(cluster.kafka), "raised", 10) == [(number, b"%d" % number) for number in range(10)]
+
+        cluster.command("topic", "alter", "grown", "--partitions", 2, "--yes")
+        until("the added partition finds its tier", lambda: tier_status(cluster, "grown", 1).get("end_offset") == 1)
+        assert values(cluster, "grown", 1) == ["added"]
+        catalog = re.search(r"lacks partitions.* topic=last .*catalog=(\S+)", cluster.brokers[1].log())[1]
+        restore(cluster, "topic", "last", "--own", "--from", catalog)
+        assert values(cluster, "last") == ["created"]
+        next_catalog(cluster)
+        assert CLONE_WARNING not in cluster.brokers[1].log()

@@ -1,6 +1,5 @@
 """Stock clients read records that are only in the bucket of a real S3 server."""
 
-import json
 import os
 import socket
 import subprocess
@@ -9,11 +8,13 @@ import time
 import confluent_kafka
 import pytest
 
+import backups
+from backups import create, delete_records, finding, ranges, restart, restore, restore_point, tier_status, upload, values
 from clients import Confluent, KafkaPython, Record
 from cluster import SOON_S, Cluster, reserve_ports, until
 from conftest import NOTHING_MOVES_BY_ITSELF
 from jvm import JARS, compiled
-from s3 import BUCKET, CREDENTIALS, Hold, Proxy, minio
+from s3 import BUCKET, CREDENTIALS, Hold, LockedBucket, Proxy, minio
 
 # Record N has this timestamp plus N. It is in the future, because a search by time also finds transaction markers.
 FIRST_TIMESTAMP = int(time.time() + 86_400) * 1000
@@ -44,6 +45,19 @@ def cluster(binary, store, tmp_path_factory):
         yield running
 
 
+@pytest.fixture(scope="module")
+def locked(store):
+    return LockedBucket(store.store_port, "locked")
+
+
+@pytest.fixture(scope="module")
+def single(binary, locked, tmp_path_factory):
+    """One broker that uses the locked bucket, and deletes expired objects at once."""
+    directory = tmp_path_factory.mktemp("single")
+    with backups.running(binary, directory, 1, "s3://locked/test", endpoint=locked.endpoint, delete_delay_ms=0) as running:
+        yield running
+
+
 def value(number):
     return b"%09d," % number * 1000
 
@@ -57,7 +71,7 @@ def wait_for_tier(cluster, topic, end, local_start):
     """Waits until the tier reaches `end`, and the leader's disk has nothing below `local_start`. Returns the status."""
 
     def status():
-        [found] = json.loads(cluster.command("tier", "status", topic, "--output", "json"))
+        found = tier_status(cluster, topic)
         return found.get("end_offset") == end and found["local_start_offset"] >= local_start and found
 
     return until("records are only in the bucket", status)
@@ -75,11 +89,11 @@ def assert_all_clients_read(cluster, topic, numbers, status, searched):
         assert [record.value for record in read] == expected, client.name
     if JARS:
         command = compiled("TierClient").command(cluster.kafka, topic, str(timestamp))
-        offsets, *values = subprocess.check_output(command, timeout=2 * SOON_S).splitlines()
+        offsets, *lines = subprocess.check_output(command, timeout=2 * SOON_S).splitlines()
         earliest, earliest_local, latest_tiered, found = map(int, offsets.split())
         assert (earliest, latest_tiered, found) == (start, end - 1, searched[1])
         assert status["local_start_offset"] <= earliest_local <= end
-        assert values == expected
+        assert lines == expected
 
 
 def test_aborted_and_deleted_records_in_the_bucket_are_not_read(cluster, new_topic):
@@ -165,3 +179,53 @@ def test_a_rejection_fails_the_check_and_the_start_and_names_the_call(binary, st
     with socket.create_server(("127.0.0.1", 0)) as silent:
         code, message = run("config", "check", "--tier-timeout-ms=100", endpoint=f"http://127.0.0.1:{silent.getsockname()[1]}")
     assert code == 1 and "timeout" in message, message
+
+
+def test_versioning_undoes_a_wrong_retention(single, locked):
+    def directory(topic):
+        return f"test/prod/{single.describe(topic)['topic_id']}/"
+
+    def wait_for_a_deletion():
+        upload(single, "canary", "old", "new")
+        delete_records(single, "canary", tier_status(single, "canary")["end_offset"] - 1)
+        until("the canary's old objects are deleted", lambda: len(locked.tier_objects(canary)) == 1)
+
+    for topic in ("orders", "canary"):
+        create(single, topic, *backups.TIERED)
+    orders, canary = directory("orders"), directory("canary")
+    upload(single, "orders", "a", "b", "c")
+    objects, before = locked.tier_objects(orders), restore_point(single)
+    assert len(objects) == 3
+    single.command("topic", "alter", "orders", "-c", "retention.ms=1", "--yes")
+    until("the objects are deleted", lambda: not locked.tier_objects(orders))
+
+    single.command("topic", "alter", "orders", "-c", "retention.ms=7d", "--yes")
+    wait_for_a_deletion()
+    options = ["--before", before, "-c", "retention.ms=-1"]
+    too_early = restore(single, "topic", "orders", "--as", "too-early", *options)
+    locked.remove_delete_markers(orders)
+    restart(single)
+    wait_for_a_deletion()
+    assert locked.tier_objects(orders) == objects
+    assert ranges(restore(single, "topic", "orders", "--as", "orders-old", *options)) == [(0, 3)]
+    assert "lacks the offsets 0..3" in str(too_early["warnings"])
+
+    # The source deletes a later object, and leaves those that the copy reads.
+    upload(single, "orders", "d")
+    [later] = locked.tier_objects(orders) - objects
+    upload(single, "orders", "e")
+    delete_records(single, "orders", 4)
+    until("the later object is deleted", lambda: later not in locked.tier_objects(orders))
+    assert locked.tier_objects(orders) > objects
+    assert values(single, "orders-old") == ["a", "b", "c"]
+
+
+def test_a_broker_that_has_used_the_bucket_restarts_although_the_store_denies_access(single):
+    create(single, "denied", *backups.TIERED)
+    upload(single, "denied", "before")
+    restart(single, variables={"AWS_SECRET_ACCESS_KEY": "wrong"})
+    single.command("produce", "denied", "--value", "during")
+    assert values(single, "denied") == ["before", "during"]
+    until("a finding names the cause", lambda: "SignatureDoesNotMatch" in finding(single, "tier_unreachable"))
+    restart(single)
+    upload(single, "denied", "after")
