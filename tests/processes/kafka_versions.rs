@@ -161,7 +161,12 @@ impl Aged {
                 None => (response.error_code, response.node_id),
             };
             match ResponseError::try_from_code(code) {
-                None => return Kafka::connect(scene, BrokerId::new(id.0 as u32)).await,
+                None => {
+                    let message =
+                        response.coordinators.first().map_or(&response.error_message, |found| &found.error_message);
+                    assert!(version == 0 || message.is_none(), "a success has the error message {message:?}");
+                    return Kafka::connect(scene, BrokerId::new(id.0 as u32)).await;
+                }
                 Some(error) => assert!(error.is_retriable() && Instant::now() < deadline, "{error:?}"),
             }
             sleep(Duration::from_millis(20)).await;

@@ -409,3 +409,16 @@ fn access() -> Vec<Row> {
         kafka(1, alter_quotas).needs(&[Requirement::cluster(AlterConfigs)]),
     ]
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn items_without_an_error_have_a_null_message() {
+    let guarded = super::GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
+    guarded.add_acl(super::Permission::Allow, Requirement::cluster(super::Operation::Alter)).await;
+    let mut kafka = guarded.target.kafka().await;
+    let quorum = kafka.call(2, &DescribeQuorumRequest::default()).await;
+    assert_eq!(quorum.topics[0].partitions[0].error_message, None);
+    let any = delete_acls_request::DeleteAclsFilter::default().with_resource_type_filter(1).with_pattern_type_filter(1);
+    let any = any.with_resource_name_filter(None).with_principal_filter(None).with_host_filter(None);
+    let request = DeleteAclsRequest::default().with_filters(vec![any.with_operation(1).with_permission_type(1)]);
+    assert_eq!(kafka.call(3, &request).await.filter_results[0].matching_acls[0].error_message, None);
+}

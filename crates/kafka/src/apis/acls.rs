@@ -192,6 +192,7 @@ fn decode_filter(filter: &DeleteAclsFilter) -> Result<AclFilter, ItemError> {
 
 fn deleted_acl(acl: &Acl) -> DeleteAclsMatchingAcl {
     DeleteAclsMatchingAcl::default()
+        .with_error_message(None)
         .with_error_code(error::NONE)
         .with_resource_type(acl.resource_type.code())
         .with_resource_name(str_bytes(&acl.name))

@@ -43,6 +43,7 @@ fn response(quorum: &Quorum) -> DescribeQuorumResponse {
         members.map(replica_state).collect()
     };
     let partition = PartitionData::default()
+        .with_error_message(None)
         .with_leader_id(node_id(quorum.active))
         .with_leader_epoch(i32::try_from(quorum.term).unwrap_or(i32::MAX))
         .with_high_watermark(offset(quorum.last_applied))

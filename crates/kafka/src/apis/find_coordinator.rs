@@ -42,7 +42,8 @@ impl Handler for FindCoordinator {
 }
 
 async fn find_coordinator(call: &Call, key_type: i8, key: StrBytes) -> Coordinator {
-    let response = Coordinator::default().with_key(key.clone()).with_node_id((-1).into()).with_port(-1);
+    let response =
+        Coordinator::default().with_error_message(None).with_key(key.clone()).with_node_id((-1).into()).with_port(-1);
     let reject = |error: ResponseError, message: String| {
         response.clone().with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(message)))
     };

@@ -49,6 +49,7 @@ fn describe(user: &DescribedUser) -> DescribeUserScramCredentialsResult {
         CredentialInfo::default().with_mechanism(mechanism.code()).with_iterations(iterations)
     };
     DescribeUserScramCredentialsResult::default()
+        .with_error_message(None)
         .with_user(StrBytes::from_string(user.name.clone()))
         .with_credential_infos(user.credentials.iter().map(info).collect())
 }
