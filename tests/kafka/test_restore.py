@@ -57,7 +57,9 @@ def objects(binary, bucket, tmp_path_factory):
         old.command("user", "create", "alice", stdin=b"a long password\n")
         old.command("acl", "create", "--allow", "User:alice", "--operation", "read", "--topic", "orders")
         old.command("quota", "set", "--for-user", "alice", "producer_byte_rate=1MiB")
-        old.command("queue", "create", "workers", "--topic", "clicks", "--from", "end", "--attempts", 7)
+        old.command("queue", "create", "workers", "--topic", "clicks", "--from", "offset:1", "--attempts", 7)
+        old.command("queue", "work", "workers", "--until-empty", "--", "sh", "-c", "exit 65")
+        uploaded(old, bucket, "dlq.workers", 1)
         committed(old, "behind", "orders", 2)
         committed(old, "ahead", "orders", 5)
         until("a catalog with all groups", lambda: [it["groups"] for it in restore(old, "list")] == [3])
@@ -72,12 +74,15 @@ def new(binary, bucket, objects, tmp_path_factory):
 
 def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
     restored = restore(new, "cluster")
-    assert {it["name"]: it["partitions"][0]["end"] for it in restored["topics"]} == {"clicks": 2, "orders": 4, "plain": 0, "states": 304}
+    assert {it["name"]: it["partitions"][0]["end"] for it in restored["topics"]} == {
+        "clicks": 2, "dlq.workers": 1, "orders": 4, "plain": 0, "states": 304}
     assert [restored[it] for it in ("groups", "acls", "users", "quotas")] == [3, 1, 1, 1]
     assert (committed(new, "behind", "orders"), committed(new, "ahead", "orders")) == (2, 4)
     queue = json.loads(new.command("queue", "describe", "workers", "-o", "json"))
     assert queue["partitions"][0]["start"] == 2
     assert '"7"' in new.command("queue", "describe", "workers", "--configs", "-o", "json")
+    assert json.loads(new.command("queue", "redrive", "workers", "-o", "json"))["redriven"] == 1
+    assert new.command("queue", "work", "workers", "--until-empty", "--format", "%o").strip() == "1"
     client = Confluent(new.kafka)
     assert client.produce("orders", [Record(b"new")]) == [(0, 4)]
     assert read(client, "orders", 2, committed_only=True) == [(2, b"committed"), (4, b"new")]
@@ -159,7 +164,7 @@ def test_records_that_expire_at_once_give_a_warning_and_stop_a_later_takeover(ne
 
 def test_the_times_of_backups_are_shown_and_checked(new):
     [old] = [it for it in restore(new, "list") if not it["is_own"]]
-    assert {it["name"] for it in old["topics"] if it["uploaded_at"]} == {"clicks", "orders", "states"}
+    assert {it["name"] for it in old["topics"] if it["uploaded_at"]} == {"clicks", "dlq.workers", "orders", "states"}
     too_early = ["--as", "early", "--before", "2020-01-01T00:00:00Z"]
     assert "state a later time" in rejection(new, "topic", "clicks", *too_early)
     assert "has no snapshot from before 2020" in rejection(new, "topic", "states", *too_early)

@@ -14,6 +14,9 @@ async fn queues_work_from_the_command_line() {
     let at = scene.cluster.bootstrap();
     let directory = tempfile::tempdir().expect("a directory");
     create_can_be_repeated_and_takes_nothing_over(&at);
+    input_without_an_effect_is_reported(&at);
+    a_hung_command_is_ended_by_its_timeout_or_by_an_operator(&at, directory.path()).await;
+    a_redrive_that_fails_half_way_reports_and_stores_its_progress(&at, directory.path()).await;
     exit_codes_decide_and_dead_letters_are_redriven_once(&at, directory.path()).await;
     a_missing_original_stops_the_redrive_until_it_is_republished(&at, directory.path()).await;
     a_long_command_keeps_its_lock_and_survives_ctrl_c(&at, directory.path()).await;
@@ -102,13 +105,69 @@ fn create_can_be_repeated_and_takes_nothing_over(at: &str) {
     succeeds(at, "queue delete plain", "");
     fails(at, "queue describe plain", "", 1);
     let created = json(&succeeds(at, "queue create plain --topic jobs -o json", ""));
-    assert_eq!(created["configs"], json(r#"{"share.auto.offset.reset":"earliest"}"#));
+    let defaults = r#"{"share.auto.offset.reset": "earliest", "share.redelivery.backoff.ms": "1000",
+        "errors.deadletterqueue.topic.name": "dlq.plain", "errors.deadletterqueue.copy.record.enable": "true"}"#;
+    assert_eq!(created["configs"], json(defaults));
+}
+
+fn input_without_an_effect_is_reported(at: &str) {
+    for (args, code, expected) in [
+        ("queue create plain -t jobs --from end", 0, "--from is ignored"),
+        ("queue create late -t jobs --from offset:99 --dry-run", 0, "has no offset 99"),
+        ("queue alter plain --backoff 0 --backoff-max 5s", 0, "has no effect without --backoff"),
+        ("queue alter plain --ordered --unset share.ordering", 2, "both set and unset"),
+        ("queue alter plain --unset share.order", 1, "there is no group config"),
+        ("produce jobs --value late --deliver-in 200h", 0, "before they are due"),
+    ] {
+        let output = Command::new(BINARY).args(args.split(' ')).args(["-b", at]).output().expect("the binary runs");
+        let messages = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && messages.contains(expected), "{args}: {output:?}");
+    }
+}
+
+async fn a_hung_command_is_ended_by_its_timeout_or_by_an_operator(at: &str, directory: &Path) {
+    succeeds(at, "topic create calls -p 1", "");
+    succeeds(at, "queue create caller -t calls --ordered --backoff 1h --lock-duration 1h", "");
+    succeeds(at, "produce calls --key k", "1\n2\n");
+    let worker = Worker::start(at, directory, "caller --max 1 --command-timeout 50ms", "exec sleep 600");
+    assert!(worker.end(0).await.contains("killed at --command-timeout"));
+    assert!(fails(at, "queue release caller calls/0@1", "", 1).contains("another record of its key"));
+    succeeds(at, "queue release caller calls/0@0", "");
+    let script = r#"[ "$HIGHWATER_DELIVERY_COUNT" = 2 ] && echo begun && exec sleep 600"#;
+    let worker = Worker::start(at, directory, "caller --workers 2 --max 2", script);
+    worker.wait_for_output("begun").await;
+    succeeds(at, "queue release caller calls/0@0", "");
+    assert!(worker.end(0).await.contains("the record was delivered again"), "a record has one command");
+    succeeds(at, "queue reject caller calls/0@0", "");
+    assert_eq!(succeeds(at, "queue work caller --until-empty", ""), "2\n");
+}
+
+async fn a_redrive_that_fails_half_way_reports_and_stores_its_progress(at: &str, directory: &Path) {
+    succeeds(at, "topic create bills -p 2", "");
+    succeeds(at, "queue create payer -t bills --config share.partition.max.pending.records=4", "");
+    for partition in 0..2 {
+        succeeds(at, &format!("produce bills --partition {partition}"), "1\n");
+        Worker::start(at, directory, "payer --until-empty", "exit 65").end(0).await;
+    }
+    // These records fill the window of the second partition, so that its leader rejects the redrive.
+    succeeds(at, "produce bills --partition 1", "1\n2\n3\n4\n");
+    Worker::start(at, directory, "payer --max 1", "exit 1").end(0).await;
+    let args = ["queue", "redrive", "payer", "--timeout", "2", "-o", "json", "-b", at];
+    // On a busy machine, the short timeout can end the command before it has done anything.
+    let mut outputs = (0..10).map(|_| Command::new(BINARY).args(args).output().expect("the binary runs").stdout);
+    let report = String::from_utf8(outputs.find(|output| !output.is_empty()).expect("a report")).expect("text");
+    assert_eq!(json(&report)["redriven"], 1);
+    assert_eq!(json(&succeeds(at, "queue redrive payer --dry-run -o json", ""))["redriven"], 1);
 }
 
 async fn exit_codes_decide_and_dead_letters_are_redriven_once(at: &str, directory: &Path) {
     succeeds(at, "topic create orders -p 1", "");
     for queue in ["billing", "other"] {
-        succeeds(at, &format!("queue create {queue} -t orders --ordered --attempts 2 --dead-letters dlq.orders"), "");
+        succeeds(
+            at,
+            &format!("queue create {queue} -t orders --ordered --backoff 0 --attempts 2 --dead-letters dlq.orders"),
+            "",
+        );
     }
     succeeds(at, "produce orders --key a", "1\n65\n0\n");
     let script = r#"code=$(cat); echo "ran $HIGHWATER_KEY@$HIGHWATER_OFFSET#$HIGHWATER_DELIVERY_COUNT"; exit $code"#;
@@ -169,7 +228,11 @@ async fn a_command_whose_lock_expires_is_killed(at: &str, directory: &Path) {
 
 async fn a_second_ctrl_c_names_the_record_that_it_makes_the_queue_skip(at: &str, directory: &Path) {
     succeeds(at, "topic create scans -p 1", "");
-    succeeds(at, "queue create scanner -t scans --config share.delivery.count.limit=2", "");
+    succeeds(
+        at,
+        "queue create scanner -t scans --backoff 0 --no-dead-letters --config share.delivery.count.limit=2",
+        "",
+    );
     succeeds(at, "produce scans", "1\n");
     Worker::start(at, directory, "scanner --max 1", "exit 1").end(0).await;
     let worker = Worker::start(at, directory, "scanner", "echo begun; exec sleep 600");

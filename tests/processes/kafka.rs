@@ -113,7 +113,7 @@ impl Kafka {
     }
 
     /// Whether the broker closes the connection.
-    async fn is_closed(&mut self) -> bool {
+    pub(crate) async fn is_closed(&mut self) -> bool {
         let mut rest = Vec::new();
         matches!(timeout(SOON, self.io.read_to_end(&mut rest)).await, Ok(Ok(0) | Err(_)))
     }

@@ -1,6 +1,8 @@
 //! The responses of the APIs of share groups to requests that stock clients do not send, or that they send only after
 //! a failure. `tests/kafka/test_queues.py` has the stock clients.
 
+mod sessions;
+
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -312,7 +314,7 @@ async fn a_rejected_request_does_not_advance_the_session(member: &mut Member) {
     ] {
         assert_eq!(error(kafka.call(1, &request).await.error_code), Some(expected), "{request:?}");
     }
-    let opening = member.next_fetch().with_max_records(0);
+    let opening = member.next_fetch().with_max_bytes(0).with_max_wait_ms(10_000);
     let opened = member.kafka.call(1, &opening).await;
     assert_eq!((error(opened.error_code), opened.responses), (None, Vec::new()));
     for epoch in [0, 2] {
@@ -348,7 +350,11 @@ async fn wrong_acknowledgements_change_nothing(member: &mut Member) {
         (None, Some(InvalidRecordState))
     );
     assert_eq!((member.renew(2, false).await, member.renew(2, true).await), (Some(InvalidRequest), None));
-    assert_eq!(member.acknowledge(&[(0, 1, ACCEPT)]).await, None, "these are below the start offset");
+    assert_eq!(
+        member.acknowledge(&[(0, 1, ACCEPT)]).await,
+        Some(InvalidRecordState),
+        "these are below the start offset"
+    );
     // A new session keeps the member's locks.
     member.epoch = 0;
     let reopening = member.next_fetch().with_max_records(0);

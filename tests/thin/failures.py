@@ -137,10 +137,7 @@ def worker_follows_the_leader(survivor, name, ordering):
     result = worker.acknowledge(held, "ACCEPT")
     worker.ask(credit={"records": 1})
     delivery = worker.take(worker.deliveries)
-    if ordering == "key":
-        assert not result.HasField("error") and delivery.record.value == b"next", (result, delivery)
-    else:
-        assert result.error.code == common_pb2.ERROR_CODE_INVALID_RECORD_STATE and delivery.record == held.record, (result, delivery)
+    assert not result.HasField("error") and delivery.record.value == b"next", (result, delivery)
     worker.decide(delivery, "ACCEPT")
     worker.leave()
 

@@ -2,7 +2,8 @@
 //!
 //! The dead-letter topic is read as the consumer group `GROUP.redrive`, up to the end that it has at the start. So a
 //! record that fails again is not redriven in a loop. Offsets are committed only after the partitions' leaders have
-//! confirmed the redrive. An interrupted redrive thus loses nothing, but the next one may repeat its last batch.
+//! confirmed the redrive. An interrupted redrive thus loses nothing, but the next one may repeat its last batch. The
+//! leaders are asked in the order of the dead letters. So after a failure, one offset says exactly which ones are done.
 //!
 //! No dead letter is passed over silently. Example: the dead letters 0 to 4 are in one partition, and retention has
 //! deleted the original of 2. The redrive delivers 0 and 1 again, commits offset 2, and reports that 3 and 4 wait. The
@@ -89,6 +90,8 @@ pub enum MissingReason {
     RecordDeleted,
     /// The topic was deleted and created again, so the offset is that of another record.
     OtherTopicId,
+    /// The topic was restored from a backup that ends before the record.
+    NotRestored,
     /// The queue has no start offset in a topic of that name.
     TopicNotRead,
     /// The user may not ask about the topic, so the original may be intact. Such a dead letter is never passed over.
@@ -100,6 +103,7 @@ impl std::fmt::Display for MissingReason {
         f.write_str(match self {
             Self::RecordDeleted => "the log does not have it any more",
             Self::OtherTopicId => "its topic was deleted and created again",
+            Self::NotRestored => "its topic was restored from a backup that ends before it",
             Self::TopicNotRead => "its topic was deleted, or the queue does not read it",
             Self::TopicNotAuthorized => "you are not authorized to describe its topic",
         })
@@ -131,6 +135,21 @@ struct SourceTopic {
     /// False if the topic is compacted, where a copy would replace the newer record of its key.
     takes_copies: bool,
     ranges: BTreeMap<PartitionId, OffsetRange>,
+    /// The ends of the restored offsets, by the partition and the id that the topic had in its backup.
+    restored_ends: BTreeMap<(PartitionId, TopicId), Offset>,
+}
+
+impl SourceTopic {
+    /// Returns why this topic lacks an original, as far as that is known without asking its leader.
+    fn missing_reason(&self, id: Option<TopicId>, partition: PartitionId, offset: Offset) -> Option<MissingReason> {
+        let restored_end = id.and_then(|id| self.restored_ends.get(&(partition, id)));
+        match self.ranges.get(&partition).filter(|_| id == Some(self.id) || restored_end.is_some()) {
+            None => Some(MissingReason::OtherTopicId),
+            // A newer record may have got the offset.
+            Some(_) if restored_end.is_some_and(|end| offset >= *end) => Some(MissingReason::NotRestored),
+            Some(range) => (offset < range.start).then_some(MissingReason::RecordDeleted),
+        }
+    }
 }
 
 /// The partition and the offset of an original.
@@ -163,7 +182,8 @@ impl Redrive {
         let ranges = dead_letters_to_redrive(&admin, &self.group, &self.dead_letter_topic).await?;
         let mut sources = BTreeMap::new();
         let partitions = admin.describe_queue(&self.group).await?;
-        for topic in partitions.into_iter().map(|partition| partition.topic).collect::<BTreeSet<_>>() {
+        for of_topic in partitions.chunk_by(|one, next| one.topic == next.topic) {
+            let topic = of_topic[0].topic.clone();
             let id = admin.describe_topic(topic.as_str()).await?.id;
             let ranges = offset_ranges(&admin, topic.as_str(), &[], IsolationLevel::ReadUncommitted).await?;
             let takes_copies = match admin.describe_topic_configs(topic.as_str()).await {
@@ -173,7 +193,9 @@ impl Redrive {
                 Err(error) if self.republishes => return Err(error.into()),
                 Err(_) => false,
             };
-            sources.insert(topic, SourceTopic { id, takes_copies, ranges });
+            let ends =
+                of_topic.iter().flat_map(|of| of.restored_from.iter().map(|(id, end)| ((of.partition, *id), *end)));
+            sources.insert(topic, SourceTopic { id, takes_copies, ranges, restored_ends: ends.collect() });
         }
         let config = ProducerConfig::default().delivery_timeout(self.timeout).request_timeout(self.timeout);
         let producer = (self.republishes && !self.is_dry_run).then(|| client.producer(config)).transpose()?;
@@ -182,6 +204,7 @@ impl Redrive {
             client,
             sources,
             other_topics: BTreeMap::new(),
+            deleted: BTreeSet::new(),
             producer,
             progress,
             report,
@@ -200,6 +223,8 @@ struct RedriveRun<'a> {
     sources: BTreeMap<TopicName, SourceTopic>,
     /// The other topics that dead letters have named, and why their originals are missing.
     other_topics: BTreeMap<TopicName, MissingReason>,
+    /// The originals of the current batch that their leaders have reported as missing, for example after compaction.
+    deleted: BTreeSet<Place>,
     producer: Option<Producer>,
     /// `None` in a dry run.
     progress: Option<&'a Progress>,
@@ -232,16 +257,15 @@ impl RedriveRun<'_> {
                 continue;
             };
             self.look_up_other_topics(&letters).await?;
-            let done = if is_stopped { 0 } else { self.redrive_batch(&letters).await? };
+            let mut rest = &letters[..];
             if !is_stopped {
-                self.store_progress(partition, letters.get(done).map_or(read_to, |letter| letter.record.offset))
-                    .await?;
+                let redriven = self.redrive_batch(&mut rest).await;
+                let next = rest.first().map_or(read_to, |letter| letter.record.offset);
+                self.store_progress(partition, next).await.and(redriven)?;
             }
-            for letter in &letters[done..] {
-                // Only the leader knows that compaction has removed an original. Such a letter is the first one here.
-                let reason = self.missing_reason(letter).or((!is_stopped).then_some(MissingReason::RecordDeleted));
+            for letter in rest {
                 is_stopped = true;
-                match reason.filter(|_| !self.can_pass_missing(letter)) {
+                match self.missing_reason(letter).filter(|_| !self.can_pass_missing(letter)) {
                     Some(reason) => {
                         self.report.missing += 1;
                         self.list_missing(letter, reason);
@@ -300,55 +324,61 @@ impl RedriveRun<'_> {
         (letters, read_to)
     }
 
-    /// Handles the letters up to the first one whose original is missing and can't be passed. Returns their number.
-    async fn redrive_batch(&mut self, letters: &[DeadLetter<'_>]) -> Result<usize, RedriveError> {
-        let is_obstacle =
-            |letter: &DeadLetter<'_>| self.missing_reason(letter).is_some() && !self.can_pass_missing(letter);
-        let letters = &letters[..letters.iter().position(is_obstacle).unwrap_or(letters.len())];
-        let deleted = self.ask_leaders(letters).await?;
-        let mut republished = BTreeSet::new();
-        for (index, letter) in letters.iter().enumerate() {
-            let is_deleted = deleted.contains(&place_of(letter));
-            let Some(reason) = self.missing_reason(letter).or(is_deleted.then_some(MissingReason::RecordDeleted))
-            else {
-                self.report.redriven += 1;
-                continue;
-            };
-            match self.copy_to_republish(letter).filter(|_| self.options.republishes) {
-                Some(copy) => {
-                    // A broker can write a dead letter twice.
-                    if republished.insert((letter.topic_id, place_of(letter))) {
-                        self.republish(letter, copy, reason).await?;
-                    }
-                    self.report.republished += 1;
-                }
-                None if self.options.skips_missing => self.report.skipped += 1,
-                None => return Ok(index),
+    /// Handles the letters up to the first one whose original is missing and can't be passed. Leaves those that are not
+    /// done in `letters`, also if it fails.
+    async fn redrive_batch(&mut self, letters: &mut &[DeadLetter<'_>]) -> Result<(), RedriveError> {
+        self.deleted.clear();
+        // A broker can write a dead letter twice.
+        let (mut redriven, mut republished) = (BTreeSet::new(), BTreeSet::new());
+        while let [letter, rest @ ..] = *letters {
+            if !self.options.is_dry_run {
+                self.ask_leader(letters, &mut redriven).await?;
             }
-            self.list_missing(letter, reason);
+            if let Some(reason) = self.missing_reason(letter) {
+                match self.copy_to_republish(letter).filter(|_| self.options.republishes) {
+                    Some(copy) => {
+                        if republished.insert((letter.topic_id, place_of(letter))) {
+                            self.republish(letter, copy, reason).await?;
+                        }
+                        self.report.republished += 1;
+                    }
+                    None if self.can_pass_missing(letter) => self.report.skipped += 1,
+                    None => break,
+                }
+                self.list_missing(letter, reason);
+            } else {
+                self.report.redriven += 1;
+            }
+            *letters = rest;
         }
-        Ok(letters.len())
+        Ok(())
     }
 
-    /// Asks the leaders to deliver the originals again that are not known to be missing. Returns those that are gone.
-    async fn ask_leaders(&self, letters: &[DeadLetter<'_>]) -> Result<BTreeSet<Place>, AdminError> {
-        let mut by_partition: BTreeMap<(TopicName, PartitionId), BTreeSet<Offset>> = BTreeMap::new();
-        for letter in letters.iter().filter(|letter| !self.options.is_dry_run && self.missing_reason(letter).is_none())
-        {
-            let (partition, offset) = place_of(letter);
-            by_partition.entry(partition).or_default().insert(offset);
+    /// Redrives the first letters, as far as their originals are in one partition, and are neither missing nor in
+    /// `redriven`. Adds them to that set.
+    async fn ask_leader(
+        &mut self,
+        letters: &[DeadLetter<'_>],
+        redriven: &mut BTreeSet<Place>,
+    ) -> Result<(), AdminError> {
+        let DeadLetter { topic, partition, .. } = &letters[0];
+        let is_included = |letter: &&DeadLetter<'_>| {
+            (&letter.topic, &letter.partition) == (topic, partition)
+                && self.missing_reason(letter).is_none()
+                && !redriven.contains(&place_of(letter))
+        };
+        let offsets: Vec<Offset> = letters.iter().take_while(is_included).map(|letter| letter.offset).collect();
+        if offsets.is_empty() {
+            return Ok(());
         }
-        let mut deleted = BTreeSet::new();
-        for ((topic, partition), offsets) in by_partition {
-            let offsets: Vec<Offset> = offsets.into_iter().collect();
-            let missing = self
-                .client
-                .admin()
-                .redrive(&self.options.group, topic.as_str(), self.sources[&topic].id, partition, &offsets)
-                .await?;
-            deleted.extend(missing.into_iter().map(|offset| ((topic.clone(), partition), offset)));
-        }
-        Ok(deleted)
+        // The redrive can also end at a missing original because republishing it fails.
+        let may_stop = !self.options.skips_missing || self.options.republishes;
+        let (admin, id) = (self.client.admin(), self.sources[topic].id);
+        let missing = admin.redrive(&self.options.group, topic.as_str(), id, *partition, &offsets, may_stop).await?;
+        let place = |offset: &Offset| ((topic.clone(), *partition), *offset);
+        redriven.extend(offsets.iter().take_while(|offset| !(may_stop && missing.contains(offset))).map(place));
+        self.deleted.extend(missing.iter().map(place));
+        Ok(())
     }
 
     /// Produces a copy, and waits until it is acknowledged. Does nothing in a dry run.
@@ -360,19 +390,17 @@ impl RedriveRun<'_> {
     ) -> Result<(), ProduceError> {
         let Some(producer) = &self.producer else { return Ok(()) };
         // The original's producer may hash keys in another way. A new topic may have other partitions.
-        copy.partition = (reason == MissingReason::RecordDeleted).then_some(letter.partition.get());
+        copy.partition = (reason != MissingReason::OtherTopicId).then_some(letter.partition.get());
         producer.send(copy.into_record(&TopicRef::from(&letter.topic))).await?.await.map(drop)
     }
 
-    /// Returns why an original is missing, as far as that is known without asking its leader.
+    /// Returns why an original is missing, as far as that is known yet.
     fn missing_reason(&self, letter: &DeadLetter<'_>) -> Option<MissingReason> {
         let Some(source) = self.sources.get(&letter.topic) else {
             return self.other_topics.get(&letter.topic).copied();
         };
-        match source.ranges.get(&letter.partition).filter(|_| letter.topic_id == Some(source.id)) {
-            None => Some(MissingReason::OtherTopicId),
-            Some(range) => (letter.offset < range.start).then_some(MissingReason::RecordDeleted),
-        }
+        let reason = source.missing_reason(letter.topic_id, letter.partition, letter.offset);
+        reason.or_else(|| self.deleted.contains(&place_of(letter)).then_some(MissingReason::RecordDeleted))
     }
 
     /// Returns the copy in a dead letter, if the queue reads its topic. Otherwise, whoever may write dead letters could
@@ -398,5 +426,24 @@ impl RedriveRun<'_> {
                 can_be_republished: self.copy_to_republish(letter).is_some(),
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_topic_has_the_originals_of_its_source_up_to_the_end_of_the_backup() {
+        let ([current, source, other], partition) = ([1, 2, 3].map(TopicId::from_u128), PartitionId::new(0));
+        let topic = SourceTopic {
+            id: current,
+            takes_copies: true,
+            ranges: [(partition, OffsetRange { start: Offset::ZERO, end: Offset::new(20) })].into(),
+            restored_ends: [((partition, source), Offset::new(10))].into(),
+        };
+        let reasons = [(source, 9), (source, 10), (current, 10), (other, 9)]
+            .map(|(id, offset)| topic.missing_reason(Some(id), partition, Offset::new(offset)));
+        assert_eq!(reasons, [None, Some(MissingReason::NotRestored), None, Some(MissingReason::OtherTopicId)]);
     }
 }

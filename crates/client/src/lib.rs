@@ -79,7 +79,7 @@ pub use highwater_types::backup::{
     BackedUpRecords, BackedUpTopic, Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredPartition,
     RestoredTopic, TakeOverOptions,
 };
-pub use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
+pub use highwater_types::share::{Intervention, QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 pub use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
     PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,

@@ -129,6 +129,8 @@ pub fn queue() -> QueueReport {
             status,
             full_for: None,
             dead_letters_fail_for: None,
+            long_lock: None,
+            longest_delay: None,
             deleted: None,
         }],
         recent: QueueCounters::default(),

@@ -97,9 +97,24 @@ pub fn describe_queue(group: &GroupId) -> String {
     format!("highwater queue describe {}", quote(group.as_str()))
 }
 
+/// Ends the lock or the delay of one record of a queue.
+pub fn release_record(group: &GroupId, topic: &TopicName, partition: PartitionId, offset: Offset) -> String {
+    format!("highwater queue release {} {topic}/{partition}@{offset}", quote(group.as_str()))
+}
+
+/// Lets a queue give up on one record.
+pub fn reject_record(group: &GroupId, topic: &TopicName, partition: PartitionId, offset: Offset) -> String {
+    format!("highwater queue reject {} {topic}/{partition}@{offset}", quote(group.as_str()))
+}
+
+/// Uploads the records of a topic to the bucket.
+pub fn enable_tiering(topic: &TopicName) -> String {
+    format!("highwater topic alter {topic} --config remote.storage.enable=true")
+}
+
 /// Creates a dead-letter topic for a queue, and makes the queue use it.
 pub fn add_dead_letter_topic(group: &GroupId) -> String {
-    let name: String = format!("dlq.{group}").replace(|c: char| !c.is_ascii_alphanumeric() && !".-_".contains(c), "-");
+    let name = highwater_types::share::dead_letter::default_topic(group.as_str());
     format!("highwater queue alter {} --dead-letters {name}", quote(group.as_str()))
 }
 

@@ -213,6 +213,10 @@ finding_kinds! {
         "The workers of a queue finish fewer records than producers write, or records wait and the queue has no workers. \
          Delayed records do not count.",
         "Start more workers. Delete the queue if nobody needs it any more.";
+    QUEUE_DELAY_TOO_LONG = Risk, "queue_delay_too_long",
+        "A record of a queue is due after its retention ends, or in more than ten years. In an ordered queue, its key \
+         waits too.",
+        "Raise the retention, or release or reject the record. Write `highwater-deliver-at` in milliseconds.";
     QUEUE_RECORDS_DELETED = Risk, "queue_records_deleted",
         "Records were deleted in the last 24 hours before a queue had finished them. Compacted topics do not count.",
         "Write the records again, if their producers still have them. Keep records for longer.";
@@ -264,7 +268,15 @@ finding_kinds! {
     QUEUE_LOCKS_EXPIRE = Notice, "queue_locks_expire",
         "The locks of at least 5 % of a queue's deliveries have expired in the last minutes. Workers crash or are too slow, \
          and records may be processed twice.",
-        "Let workers fetch fewer records or renew their locks, or raise `share.record.lock.duration.ms`.";
+        "Let workers fetch fewer records or renew their locks, or raise `share.record.lock.duration.ms`. Java workers need \
+         `share.acquire.mode=record_limit`.";
+    QUEUE_RECORD_HELD = Notice, "queue_record_held",
+        "A record is locked by a worker that has left its queue. Or a worker has held it for \
+         `broker.progress_time_max_ms`, while records of the partition wait for their keys.",
+        "Look at the worker. Release or reject the record, and give jobs a timeout.";
+    DEAD_LETTERS_NOT_BACKED_UP = Notice, "dead_letters_not_backed_up",
+        "A topic of a queue is in the bucket, and its dead-letter topic is not. A restore would lose the dead letters.",
+        "Set `remote.storage.enable=true` on the dead-letter topic.";
     QUEUE_RECORDS_SKIPPED = Notice, "queue_records_skipped",
         "Records have used up their deliveries in the last minutes, and their queue has no dead-letter topic. Nobody has \
          processed them, and nothing says which they were.",

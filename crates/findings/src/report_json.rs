@@ -198,6 +198,8 @@ mod tests {
                 status: highwater_types::share::QueueStatus { ready: 5, counters, ..Default::default() },
                 full_for: Some(Duration::from_secs(6)),
                 dead_letters_fail_for: None,
+                long_lock: None,
+                longest_delay: None,
                 deleted: Some(DeletedRecords { records: 7, noticed_at: TimestampMs::new(8) }),
             }],
             recent: counters,

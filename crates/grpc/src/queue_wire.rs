@@ -27,7 +27,7 @@ pub(super) struct ShareRequest {
 pub(super) enum NextStep {
     Nothing,
     Fetch(ShareFetch),
-    Close,
+    Close { discarded_fetch: Option<u64> },
 }
 
 /// Decodes a whole request, so that a malformed one is rejected before any part of it is applied.
@@ -38,16 +38,19 @@ pub(super) fn share_request(request: v1::ShareRequest, limits: &Limits) -> Resul
         return Err(RequestError::invalid(format!("{count} partitions in one request; at most {max} are allowed")));
     }
     let next_step = match (request.fetch, request.close) {
+        (_, false) if request.discarded_fetch_id.is_some() => {
+            return Err(RequestError::invalid("only a request that closes its session can discard a fetch"));
+        }
         (None, false) => NextStep::Nothing,
-        (None, true) => NextStep::Close,
-        (Some(fetch), false) => NextStep::Fetch(share_fetch(fetch, limits)?),
+        (None, true) => NextStep::Close { discarded_fetch: request.discarded_fetch_id },
+        (Some(fetch), false) => NextStep::Fetch(share_fetch(request.request_id, fetch, limits)?),
         (Some(_), true) => return Err(RequestError::invalid("a request that closes its session can't fetch")),
     };
     let acknowledgements = request.acknowledgements.iter().map(acknowledgements).collect::<Result<_, _>>()?;
     Ok(ShareRequest { id: request.request_id, open: request.open, acknowledgements, next_step })
 }
 
-fn share_fetch(fetch: v1::AcquireRecords, limits: &Limits) -> Result<ShareFetch, RequestError> {
+fn share_fetch(id: u64, fetch: v1::AcquireRecords, limits: &Limits) -> Result<ShareFetch, RequestError> {
     let held: usize = fetch.partitions.iter().map(|from| from.held_offsets.len()).sum();
     if held > HELD_OFFSETS_MAX {
         return Err(RequestError::invalid(format!(
@@ -59,6 +62,7 @@ fn share_fetch(fetch: v1::AcquireRecords, limits: &Limits) -> Result<ShareFetch,
         Ok(ShareFetchFrom { partition, held: from.held_offsets.into_iter().map(Offset::new).collect() })
     };
     Ok(ShareFetch {
+        id,
         partitions: fetch.partitions.into_iter().map(decode).collect::<Result<_, RequestError>>()?,
         max_records: fetch.max_records as usize,
         max_bytes: if fetch.max_bytes == 0 { MAX_BYTES_DEFAULT } else { fetch.max_bytes as usize },
@@ -74,6 +78,8 @@ fn acknowledgements(wire: &v1::PartitionAcknowledgements) -> Result<PartitionAck
 
 fn acknowledgement(range: &v1::AcknowledgedRange) -> Result<Acknowledgement, RequestError> {
     let kind = match (range.r#type(), range.delay_ms) {
+        (v1::AcknowledgeType::Release, Some(0)) if range.refund => AcknowledgeType::Refund,
+        _ if range.refund => return Err(RequestError::invalid("only a release with a delay of 0 can be a refund")),
         (v1::AcknowledgeType::Accept, None) => AcknowledgeType::Accept,
         (v1::AcknowledgeType::Release, None) => AcknowledgeType::Release,
         (v1::AcknowledgeType::Release, Some(ms)) => AcknowledgeType::ReleaseAfter(Duration::from_millis(ms.into())),
@@ -122,6 +128,7 @@ mod tests {
                 held_offsets: vec![0; each],
             };
             share_fetch(
+                1,
                 v1::AcquireRecords { partitions: vec![from(0), from(1)], ..Default::default() },
                 &Limits::default(),
             )

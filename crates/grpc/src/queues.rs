@@ -9,9 +9,9 @@ use highwater_broker::requests::{AdminRequests, AlterGroupConfigs, Caller, Coord
 use highwater_broker::share::ShareRequests;
 use highwater_broker::{BrokerApi, BrokerParts};
 use highwater_protocol::queue::queue_partition;
-use highwater_protocol::{Inbound, PartitionKey, status_from_error, v1, vectored};
-use highwater_types::share::describe_group_configs;
-use highwater_types::{Offset, RequestError};
+use highwater_protocol::{Inbound, PartitionKey, status_from_error, topic_id_bytes, v1, vectored};
+use highwater_types::share::{Intervention, describe_group_configs};
+use highwater_types::{Offset, RequestError, TopicPartition};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
@@ -60,6 +60,7 @@ impl Service<http::Request<Body>> for QueuesService {
             "ResetQueueOffsets" => self.unary(request, Self::reset_offsets),
             "DeleteQueueOffsets" => self.unary(request, Self::delete_offsets),
             "Redrive" => self.unary(request, Self::redrive),
+            "Intervene" => self.unary(request, Self::intervene),
             "DescribeGroupConfigs" => self.unary(request, Self::describe_configs),
             "AlterGroupConfigs" => self.unary(request, Self::alter_configs),
             _ => Box::pin(async { Ok(Status::unimplemented("the Queues service has no such method").into_http()) }),
@@ -117,8 +118,21 @@ impl QueuesService {
         request: v1::DescribeQueueRequest,
     ) -> Result<v1::DescribeQueueResponse, RequestError> {
         let statuses = self.coordinator.describe_queue(&caller, &names::group_id(&request.group_id)?).await?;
-        let partitions = statuses.into_iter().map(|(tp, status)| queue_partition(tp, status)).collect();
-        Ok(v1::DescribeQueueResponse { partitions })
+        let encode = |(tp, status)| v1::QueuePartition {
+            restored_from: self.restore_sources(tp),
+            ..queue_partition(tp, status)
+        };
+        Ok(v1::DescribeQueueResponse { partitions: statuses.into_iter().map(encode).collect() })
+    }
+
+    /// Returns the topics whose records a restore has put into a partition.
+    fn restore_sources(&self, tp: TopicPartition) -> Vec<v1::RestoreSource> {
+        let image = self.data.partitions.image();
+        let source = image.backups.origins.get(&tp.topic).and_then(|origin| {
+            let end_offset = origin.partitions.get(tp.partition.get() as usize)?.end.get();
+            Some(v1::RestoreSource { topic_id: topic_id_bytes(origin.source), end_offset })
+        });
+        source.into_iter().collect()
     }
 
     async fn reset_offsets(
@@ -147,8 +161,25 @@ impl QueuesService {
     async fn redrive(self, caller: Caller, request: v1::RedriveRequest) -> Result<v1::RedriveResponse, RequestError> {
         let (group, partition) = (names::group_id(&request.group_id)?, request.topic_partition()?);
         let offsets = request.offsets.into_iter().map(Offset::new).collect();
-        let missing = self.shares.redrive(&caller, group, partition, offsets).await?;
+        let missing = self.shares.redrive(&caller, group, partition, offsets, request.stop_at_missing).await?;
         Ok(v1::RedriveResponse { missing_offsets: missing.into_iter().map(Offset::get).collect() })
+    }
+
+    async fn intervene(
+        self,
+        caller: Caller,
+        request: v1::InterveneRequest,
+    ) -> Result<v1::InterveneResponse, RequestError> {
+        let (group, partition) = (names::group_id(&request.group_id)?, request.topic_partition()?);
+        let intervention = match request.r#type() {
+            v1::AcknowledgeType::Release => Intervention::Release,
+            v1::AcknowledgeType::Reject => Intervention::Reject,
+            v1::AcknowledgeType::Unspecified | v1::AcknowledgeType::Accept | v1::AcknowledgeType::Renew => {
+                return Err(RequestError::invalid("without its lock, a record can only be released or rejected"));
+            }
+        };
+        self.shares.intervene(&caller, group, partition, Offset::new(request.offset), intervention).await?;
+        Ok(v1::InterveneResponse {})
     }
 
     async fn describe_configs(

@@ -210,10 +210,10 @@ impl ShareStream {
                 self.confirmations.push(Box::pin(confirmation));
                 self.start_fetch(session, id, fetch)
             }
-            NextStep::Close => {
+            NextStep::Close { discarded_fetch } => {
                 let cancelled_fetch = self.end();
                 // The task releases the records also if the client does not wait for the response.
-                let closed = tokio::spawn(async move { session.close().await });
+                let closed = tokio::spawn(async move { session.close(discarded_fetch).await });
                 self.last = Some(Box::pin(async move { Ok(tokio::join!(confirmation, closed).0) }));
                 cancelled_fetch
             }

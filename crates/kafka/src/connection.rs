@@ -193,7 +193,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             software: OnceLock::new(),
             activity: OnceLock::new(),
             throttled_until_ms: AtomicU64::new(0),
-            share_session: tokio::sync::Mutex::default(),
+            share_sessions: apis::share::OpenedSessions::default(),
         }),
         reader,
         writer,
@@ -297,7 +297,16 @@ impl Connection {
             return Some(self.login_deadline);
         }
         let handshake = Duration::from_millis(self.listener.api.config.limits.handshake_ms);
-        self.client.login.expires_at().filter(|_| self.is_idle()).map(|expires_at| expires_at + handshake)
+        self.client
+            .login
+            .expires_at()
+            .filter(|_| self.is_idle())
+            .map(|expires_at| self.after_locks(expires_at) + handshake)
+    }
+
+    /// Returns `time`, or the end of the client's record locks if that is later. Closing the connection would end them.
+    fn after_locks(&self, time: Instant) -> Instant {
+        self.client.share_sessions.locked_until().map_or(time, |until| time.max(until))
     }
 
     /// Waits until a client whose authentication has failed disconnects or sends a request, for at most
@@ -453,7 +462,7 @@ impl Connection {
 
     /// Returns when the client will have been silent for too long, and how long it may be silent.
     ///
-    /// - Between requests, it may be silent for `kafka.idle_ms`.
+    /// - Between requests, it may be silent for `kafka.idle_ms` after the end of its record locks.
     /// - In the middle of a request that it sends, or of a response that it reads, bytes have to move within
     ///   `limits.keepalive_ms`.
     /// - While this broker works on a request and the client has nothing to send or to read, time does not count.
@@ -465,7 +474,7 @@ impl Connection {
         // Nothing is read from a throttled client, so its silence begins afterwards.
         let last_read = self.throttled_until().map_or(last_read, |until| last_read.max(until));
         let after = |since: Instant, max: Duration| (since + max, max);
-        let mut deadline = after(last_read.max(self.writer.last_progress), idle_max);
+        let mut deadline = after(self.after_locks(last_read.max(self.writer.last_progress)), idle_max);
         if !self.writer.is_empty() {
             deadline = deadline.min(after(self.writer.last_progress, stall_max));
         }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::apis::fetch::session::FetchSessions;
+use crate::apis::share::ShareSessions;
 use crate::connection;
 use crate::metrics::KafkaMetrics;
 
@@ -32,6 +33,8 @@ pub(crate) struct KafkaListener {
     pub config: KafkaSettings,
     /// The fetch sessions of this broker. All listeners share them.
     pub fetch_sessions: Arc<FetchSessions>,
+    /// The share sessions of this broker. All listeners share them.
+    pub share_sessions: Arc<ShareSessions>,
     /// The metrics of this broker. All listeners share them.
     pub metrics: Arc<KafkaMetrics>,
     /// Limits the log lines about clients of this listener.
@@ -56,7 +59,7 @@ impl KafkaListener {
 /// response. If the future is dropped, all connections end at once.
 pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let fetch_sessions = Arc::default();
+        let (fetch_sessions, share_sessions) = (Arc::default(), Arc::default());
         let metrics = Arc::new(KafkaMetrics::new(listeners.iter().map(|listener| listener.name.as_str())));
         let scraped = Arc::clone(&metrics);
         // A broker calls `serve` once, so nothing is set yet.
@@ -69,6 +72,7 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
                 api: api.clone(),
                 config: api.config.kafka.clone(),
                 fetch_sessions: Arc::clone(&fetch_sessions),
+                share_sessions: Arc::clone(&share_sessions),
                 metrics: Arc::clone(&metrics),
                 client_warnings: LogLimiter::default(),
                 name: name.into(),

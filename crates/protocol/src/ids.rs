@@ -63,6 +63,7 @@ partition_key!(
     v1::QueuePartition,
     v1::QueueOffset,
     v1::RedriveRequest,
+    v1::InterveneRequest,
     internal::ReplicaFetchPartition,
     internal::ReplicaFetchPartitionResult,
     internal::ForgottenPartition,

@@ -25,6 +25,7 @@ pub fn queue_partition(tp: TopicPartition, status: QueueStatus) -> v1::QueuePart
         longest_key_queue_records: key_records,
         dead_letter_error: status.dead_letter_error.unwrap_or_default(),
         counters: Some(status.counters.into()),
+        restored_from: Vec::new(),
     }
 }
 

@@ -420,8 +420,9 @@ settings! {
         /// of further partitions, until others have been without workers for a minute.
         share_partitions_max: usize = 50_000, allowed 1..;
 
-        /// Memory for the unfinished records of queues, once for the partitions that a broker leads and once for the
-        /// groups that it coordinates. Beyond it, queues read no further ahead than their locks need.
+        /// Memory for the unfinished records of a queue, once for the partitions that a broker leads and once for the
+        /// groups that it coordinates. Half of what other queues use counts too, so all together get less than twice as
+        /// much. Beyond it, the queue reads no further ahead than its locks need.
         share_state_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// The longest time that a request may ask to wait.

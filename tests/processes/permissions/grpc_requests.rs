@@ -247,6 +247,9 @@ fn queues() -> Vec<Row> {
         }).needs(&reading),
         grpc!(QueuesClient.redrive, |target| message!(RedriveRequest { group_id: QUEUE.into(), topic_id: target.id() }))
             .needs(&reading),
+        grpc!(QueuesClient.intervene, |target| {
+            message!(InterveneRequest { group_id: QUEUE.into(), topic_id: target.id(), r#type: AcknowledgeType::Reject.into() })
+        }).needs(&reading),
         grpc!(QueuesClient.describe_queue, |target| DescribeQueueRequest { group_id: GROUP.into() })
             .needs(&[Requirement::group(Describe)]),
         grpc!(QueuesClient.delete_queue_offsets, |target| {

@@ -147,3 +147,19 @@ async fn an_old_client_waits_for_its_mutation_quota_on_a_new_connection() {
     create("second", 1).await;
     assert!(began.elapsed() >= Duration::from_secs(3), "{:?}", began.elapsed());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_user_can_not_use_close_or_replace_a_share_session() {
+    use kafka_protocol::error::ResponseError::ShareSessionNotFound;
+    let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
+    guarded.add_acl(Permission::Allow, Requirement::group(Read)).await;
+    let (certificates, target) = (&guarded.certificates, &guarded.target);
+    let other_net = certificates.net(Some(certificates.of_user(super::SUPER_USER)));
+    let (mut owner, mut other) = (target.kafka().await, super::Kafka::connect_by(&*other_net, target.port).await);
+    let request = |epoch| crate::kafka_share::fetch(super::GROUP, "m", epoch, target.uuid()).with_max_records(0);
+    assert_eq!(owner.call(1, &request(0)).await.error_code, 0);
+    for epoch in [1, -1, 0] {
+        assert_eq!(other.call(1, &request(epoch)).await.error_code, ShareSessionNotFound.code(), "epoch {epoch}");
+    }
+    assert_eq!(target.kafka().await.call(1, &request(1)).await.error_code, 0);
+}

@@ -7,10 +7,12 @@ use futures::future::join_all;
 use highwater_coordination::group::{
     Error, GroupKind, OpenSharePartition, Request, Response, ShareRequest, ShareResponse,
 };
-use highwater_coordination::share::{RECORD_STATE_BYTES, Save, StoredWindow};
+use highwater_coordination::share::{Save, StoredWindow, WindowUsage};
 use highwater_metadata::AdminCommand;
 use highwater_types::share::{QueueStatus, ShareOrdering};
-use highwater_types::{ErrorCode, FeatureLevel, GroupId, HostPort, PartitionId, RequestError, TopicPartition};
+use highwater_types::{
+    ErrorCode, FeatureLevel, GroupId, HostPort, MemberId, PartitionId, RequestError, TopicPartition,
+};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -25,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueProgress {
     pub group: GroupId,
-    pub members: usize,
+    pub members: Vec<MemberId>,
     /// The partitions in which the group has a start offset.
     pub partitions: BTreeMap<TopicPartition, QueueStatus>,
 }
@@ -36,12 +38,12 @@ type StoredQueue = (QueueProgress, BTreeMap<TopicPartition, Option<u64>>);
 /// Counts the records in the stored windows of this broker's coordinators.
 pub(super) struct StoredRecords {
     by_shard: Mutex<BTreeMap<PartitionId, usize>>,
-    max: usize,
+    bytes_max: usize,
 }
 
 impl StoredRecords {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { by_shard: Mutex::default(), max: bytes_max / RECORD_STATE_BYTES }
+        Self { by_shard: Mutex::default(), bytes_max }
     }
 }
 
@@ -73,7 +75,7 @@ impl Coordinators {
         }
     }
 
-    /// Returns the stored state, and whether this broker's memory for such states is full.
+    /// Returns the stored state, and whether the group has used up its memory at this broker.
     pub(crate) async fn open_share_partition(
         &self,
         group: &GroupId,
@@ -86,7 +88,7 @@ impl Coordinators {
             opened = self.ask_share(group, ShareRequest::Open(confirmed)).await;
         }
         match opened? {
-            ShareResponse::Opened { window, shard_records } => Ok((window, self.is_full(group, shard_records))),
+            ShareResponse::Opened { window, usage } => Ok((window, self.is_full(group, usage))),
             other => Err(unexpected_response(&other)),
         }
     }
@@ -100,7 +102,7 @@ impl Coordinators {
         has_epoch() && self.link.execute(AdminCommand::EnableQueues).await.is_ok() && has_epoch()
     }
 
-    /// Returns whether this broker's memory for the states of queues is full.
+    /// Returns whether the group has used up its memory at this broker.
     pub(crate) async fn save_share_partition(
         &self,
         group: &GroupId,
@@ -109,20 +111,21 @@ impl Coordinators {
         save: Save,
     ) -> Result<bool, RequestError> {
         match self.ask_share(group, ShareRequest::Save { partition, token, save }).await? {
-            ShareResponse::Saved { shard_records } => Ok(self.is_full(group, shard_records)),
+            ShareResponse::Saved { usage } => Ok(self.is_full(group, usage)),
             other => Err(unexpected_response(&other)),
         }
     }
 
-    fn is_full(&self, group: &GroupId, shard_records: usize) -> bool {
-        let StoredRecords { by_shard, max } = &self.stored_records;
+    fn is_full(&self, group: &GroupId, in_shard: WindowUsage) -> bool {
+        let StoredRecords { by_shard, bytes_max } = &self.stored_records;
+        let is_full = |total| WindowUsage { total, ..in_shard }.is_full(*bytes_max);
         let mut by_shard = by_shard.lock();
-        by_shard.extend(self.groups.partition_of(group.as_str()).map(|shard| (shard, shard_records)));
-        if by_shard.values().sum::<usize>() >= *max {
+        by_shard.extend(self.groups.partition_of(group.as_str()).map(|shard| (shard, in_shard.total)));
+        if is_full(by_shard.values().sum()) {
             let loaded = self.groups.loaded_partitions();
             by_shard.retain(|shard, _| loaded.contains(shard));
         }
-        by_shard.values().sum::<usize>() >= *max
+        is_full(by_shard.values().sum())
     }
 
     /// Describes a share group that this broker coordinates.

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_coordination::Now;
-use highwater_findings::{DeletedRecords, QueueBehind, QueuePartition, QueueReport};
-use highwater_types::share::{QueueCounters, QueueStatus};
-use highwater_types::{BrokerId, GroupId, TopicPartition};
+use highwater_findings::{DeletedRecords, LongLock, LongestDelay, QueueBehind, QueuePartition, QueueReport};
+use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
+use highwater_types::{BrokerId, GroupId, MemberId, TopicPartition};
 
 use super::gaps::Gaps;
 use super::{Observer, Window};
@@ -58,6 +58,9 @@ struct PartitionWatch {
     full_since: Option<Duration>,
     dead_letters_fail_since: Option<Duration>,
     deleted: Option<DeletedRecords>,
+    /// The oldest locked record, and the time of the first sample with this delivery of it.
+    oldest_lock: Option<(UnfinishedRecord, Duration)>,
+    longest_delay: Option<LongestDelay>,
 }
 
 impl QueueWatches {
@@ -108,14 +111,14 @@ impl QueueWatches {
             if is_newest && status.high_watermark.is_some() {
                 watch.total += partition.count(status.counters, now);
             }
-            partitions.push(partition.describe(tp, status, lasting, now));
+            partitions.push(partition.describe(tp, status, &queue.members, lasting, now));
         }
         watch.totals.push(now.elapsed, watch.total);
         let (since, before) = watch.totals.oldest();
         QueueReport {
             group: queue.group,
             coordinator,
-            workers: u32::try_from(queue.members).unwrap_or(u32::MAX),
+            workers: u32::try_from(queue.members.len()).unwrap_or(u32::MAX),
             partitions,
             recent: watch.total.since(*before),
             recent_time: now.elapsed.saturating_sub(since),
@@ -139,6 +142,7 @@ impl PartitionWatch {
         &mut self,
         partition: TopicPartition,
         mut status: QueueStatus,
+        members: &[MemberId],
         lasting: Duration,
         now: Now,
     ) -> QueuePartition {
@@ -150,10 +154,43 @@ impl PartitionWatch {
         let is_failing = status.dead_letter_error.is_some() && status.dead_letters_pending > 0;
         let dead_letters_fail_for = lasted(&mut self.dead_letters_fail_since, is_failing);
         self.deleted.take_if(|deleted| now.wall.get() - deleted.noticed_at.get() > DELETED_REMEMBERED_MS);
+        let is_long = |lock: &LongLock| lock.time >= if lock.is_orphaned { lasting } else { lasting * LASTING_DIVISOR };
+        let long_lock = self.watch_oldest_lock(&status, members, now).filter(is_long);
+        let longest_delay = self.watch_longest_delay(&status, now);
         if full_for.is_none() {
             status.oldest = Vec::new();
         }
-        QueuePartition { partition, status, full_for, dead_letters_fail_for, deleted: self.deleted }
+        QueuePartition {
+            partition,
+            status,
+            full_for,
+            dead_letters_fail_for,
+            deleted: self.deleted,
+            long_lock,
+            longest_delay,
+        }
+    }
+
+    fn watch_oldest_lock(&mut self, status: &QueueStatus, members: &[MemberId], now: Now) -> Option<LongLock> {
+        let known = self.oldest_lock.take();
+        let (record, member) = status.oldest.iter().find_map(|record| {
+            if let RecordState::Locked { member } = &record.state { Some((record, member.clone())) } else { None }
+        })?;
+        let since = known.filter(|(known, _)| known == record).map_or(now.elapsed, |(_, since)| since);
+        self.oldest_lock = Some((record.clone(), since));
+        let is_orphaned = members.iter().all(|id| id.as_str() != member);
+        Some(LongLock { offset: record.offset, member, is_orphaned, time: now.elapsed.saturating_sub(since) })
+    }
+
+    fn watch_longest_delay(&mut self, status: &QueueStatus, now: Now) -> Option<LongestDelay> {
+        let delays = status.oldest.iter().filter_map(|record| {
+            if let RecordState::Delayed { until } = record.state { Some((until, record.offset)) } else { None }
+        });
+        self.longest_delay = delays.max().map(|(due, offset)| {
+            let known = self.longest_delay.filter(|known| known.offset == offset);
+            LongestDelay { offset, due, noticed_at: known.map_or(now.wall, |known| known.noticed_at) }
+        });
+        self.longest_delay
     }
 }
 
@@ -181,6 +218,7 @@ mod tests {
         status: QueueStatus,
     ) -> QueueReport {
         let partitions = [(TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0)), status)].into();
+        let members = vec![MemberId::new("m").unwrap(); members];
         let queue = QueueProgress { group: GroupId::new("g").unwrap(), members, partitions };
         let now = Now { elapsed: Duration::from_secs(second), wall: TimestampMs::new(second as i64 * 1000) };
         watches.sample(vec![queue], BrokerId::new(1), Duration::from_secs(second - took), now).remove(0)
@@ -227,6 +265,19 @@ mod tests {
         assert_eq!(sample(watches, 180, 1, status(1120, 1800)).behind, Some(behind));
         assert_eq!(sample(watches, 181, 0, status(1120, 1800)).behind, None, "the last worker has only just left");
         assert!(sample(watches, 241, 0, status(1120, 1800)).behind.is_some());
+    }
+
+    #[test]
+    fn a_lock_is_reported_once_one_delivery_lasts_and_sooner_without_its_worker() {
+        let watches = &mut watches();
+        let mut lock_at = |second, members, delivery_count| {
+            let state = RecordState::Locked { member: "m".to_owned() };
+            let oldest = vec![UnfinishedRecord { offset: Offset::ZERO, delivery_count, state }];
+            let partition = sample(watches, second, members, QueueStatus { oldest, ..known() }).partitions.remove(0);
+            partition.long_lock.map(|lock| (lock.time.as_secs(), lock.is_orphaned))
+        };
+        assert_eq!([lock_at(0, 1, 1), lock_at(59, 1, 1), lock_at(60, 1, 1)], [None, None, Some((60, false))]);
+        assert_eq!([lock_at(70, 1, 2), lock_at(85, 0, 2)], [None, Some((15, true))]);
     }
 
     #[test]

@@ -59,8 +59,8 @@ impl QueueMetrics {
 
         let named: BTreeSet<&GroupId> = all.keys().map(|(group, _)| group).collect();
         let (own, others): (Vec<_>, Vec<_>) = queues.iter().partition(|queue| named.contains(&queue.group));
-        own.iter().for_each(|queue| page.add(&f::QUEUE_WORKERS, &[queue.group.as_str()], queue.members));
-        page.add(&f::QUEUE_WORKERS, &[Topics::OTHERS], others.iter().map(|queue| queue.members).sum::<usize>());
+        own.iter().for_each(|queue| page.add(&f::QUEUE_WORKERS, &[queue.group.as_str()], queue.members.len()));
+        page.add(&f::QUEUE_WORKERS, &[Topics::OTHERS], others.iter().map(|queue| queue.members.len()).sum::<usize>());
     }
 
     /// Writes the counters of this broker as a leader. `totals` is called under a lock, so that concurrent scrapes see
@@ -152,7 +152,11 @@ mod tests {
                 (TopicPartition::new(ORDERS, PartitionId::new(id)), status)
             };
             let partitions = [partition(0, Some(10)), partition(1, second_end)].into();
-            let queue = QueueProgress { group: GroupId::new("g").unwrap(), members: 7, partitions };
+            let queue = QueueProgress {
+                group: GroupId::new("g").unwrap(),
+                members: vec![highwater_types::MemberId::new("m").unwrap(); 7],
+                partitions,
+            };
             let found = scrape(|image, page| QueueMetrics::default().write_gauges(&[queue], image, page));
             [
                 found.value("highwater_queue_lag", &[("group", "g"), ("topic", "orders")]),

@@ -1,5 +1,6 @@
 //! Acquires the ready records of one share-partition for a fetch, and redrives records. Both read the log as they need.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -7,12 +8,13 @@ use bytes::Bytes;
 use highwater_coordination::Now;
 use highwater_coordination::share::{LockId, RedriveError, SaveNumber};
 use highwater_record::{HEADER_LEN, IndexedBatch};
-use highwater_types::share::AcquiredRange;
+use highwater_replica::partition::PartitionError;
+use highwater_types::share::{AcquiredRange, Intervention};
 use highwater_types::{ErrorCode, IsolationLevel, Offset, RequestError};
 use tokio::time::Instant;
 
 use super::batches::Span;
-use super::led::{FetchingSession, LedSharePartition, Loaded};
+use super::led::{FetchingSession, LedSharePartition, Loaded, unloaded};
 use super::session::SessionState;
 use super::{AcquiredRecords, SAVE_TIMEOUT};
 
@@ -61,12 +63,12 @@ impl LedSharePartition {
     /// [`ShareFetchFrom::held`](super::ShareFetchFrom::held).
     pub(super) async fn acquire(
         self: &Arc<Self>,
-        session: &SessionState,
+        session: &Arc<SessionState>,
         held: &[Offset],
         room: &mut ResponseRoom,
     ) -> Result<Option<Acquisition>, RequestError> {
         let _turn = self.read_turn.lock().await;
-        let mut uses_batches = None;
+        let (mut uses_batches, mut read_error) = (None, None);
         for reads in 0..READS_MAX {
             let step = self.serve(|loaded, now| {
                 if loaded.admit(session, held, now) {
@@ -79,7 +81,8 @@ impl LedSharePartition {
                 Step::Nothing => break,
                 Step::Read(offset, isolation) => {
                     uses_batches.get_or_insert_with(|| UsesBatches(self));
-                    self.read_into_cache(offset, isolation).await?;
+                    // The error is returned only if no other record can be delivered.
+                    read_error = self.read_into_cache(offset, isolation).await.err().or(read_error);
                 }
                 Step::Acquired { lock, ranges, save, picked } => {
                     let batches = picked.iter().map(|(batch, offsets)| batch.cut(offsets)).collect();
@@ -87,29 +90,48 @@ impl LedSharePartition {
                 }
             }
         }
-        Ok(None)
+        read_error.map_or(Ok(None), Err)
     }
 
     async fn read_into_cache(&self, offset: Offset, isolation: IsolationLevel) -> Result<(), RequestError> {
-        let (spans, result) = match self.read(offset, isolation, None).await {
-            Ok(spans) => (spans, Ok(())),
-            Err(error) => (Vec::new(), Err(self.shares.partition_error(&error))),
+        let (spans, error) = match self.read(offset, isolation, None).await {
+            Ok(spans) => (spans, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        let next_readable = match &error {
+            Some(PartitionError::Corrupt(range)) => range.end,
+            _ => self.positions()?.local_start,
         };
         let now = self.shares.clock.now();
         self.update(|loaded| {
-            if spans.is_empty() {
+            if !spans.is_empty() {
+                loaded.batches.add(spans, isolation, loaded.queue.start(), now);
+            } else if offset < next_readable.min(loaded.queue.end()) {
+                loaded.queue.set_readable_from(next_readable);
+            } else {
                 loaded.readable_end = loaded.readable_end.min(offset);
             }
-            loaded.batches.add(spans, isolation, loaded.queue.start(), now);
         });
-        result
+        error.map_or(Ok(()), |error| Err(self.shares.partition_error(&error)))
     }
 
-    /// Puts finished records back into the window. `offsets` ascend. Returns those that the log has no record for.
-    pub(super) async fn redrive(&self, offsets: &[Offset]) -> Result<Vec<Offset>, RequestError> {
+    /// Releases or rejects one record, and waits until that is durable.
+    pub(super) async fn intervene(&self, offset: Offset, intervention: Intervention) -> Result<(), RequestError> {
         self.wait_until_loaded(Instant::now() + SAVE_TIMEOUT).await?;
-        let log_end = self.positions()?.log_end;
-        let (in_log, beyond) = offsets.split_at(offsets.partition_point(|offset| *offset < log_end));
+        let save = self.serve(|loaded, _| loaded.queue.intervene(offset, intervention))?.ok_or_else(unloaded)?;
+        let save = save.map_err(|error| RequestError::new(ErrorCode::InvalidRecordState, error.to_string()))?;
+        self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await
+    }
+
+    /// Puts finished records back into the window: see [`ShareRequests::redrive`](super::ShareRequests::redrive).
+    pub(super) async fn redrive(
+        &self,
+        offsets: &[Offset],
+        stops_at_missing: bool,
+    ) -> Result<Vec<Offset>, RequestError> {
+        self.wait_until_loaded(Instant::now() + SAVE_TIMEOUT).await?;
+        let mut in_log: BTreeSet<Offset> = offsets.iter().copied().collect();
+        let beyond = in_log.split_off(&self.positions()?.log_end);
         let (mut records, mut missing) = (Vec::new(), Vec::new());
         let collect = |offset, span: Option<&Span>| {
             match span.and_then(|span| span.records_from(offset).next()).filter(|record| record.offset == offset) {
@@ -118,28 +140,32 @@ impl LedSharePartition {
             }
             ControlFlow::Continue(())
         };
-        let read = self.read_each(in_log.iter().copied(), self.config().isolation, collect).await;
+        let read = self.read_each(in_log.into_iter(), self.config().isolation, collect).await;
         read.map_err(|error| self.shares.partition_error(&error))?;
-        let save = self.serve(|loaded, _| loaded.queue.redrive(&records))?.unwrap_or(Ok(SaveNumber::NONE));
+        missing.extend(beyond);
+        if stops_at_missing && let Some(stop) = offsets.iter().position(|offset| missing.contains(offset)) {
+            records.retain(|record| offsets[..stop].contains(&record.offset));
+        }
+        let save = self.serve(|loaded, _| loaded.queue.redrive(&records))?.ok_or_else(unloaded)?;
         let save = save.map_err(|error| match error {
             RedriveError::WindowFull { .. } => RequestError::new(ErrorCode::Throttled, error.to_string()),
             RedriveError::DeadLetterPending(_) => RequestError::new(ErrorCode::Conflict, error.to_string()),
         })?;
         self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await?;
-        missing.extend(beyond);
         Ok(missing)
     }
 }
 
 impl Loaded {
     /// Notes a fetch of `session`, and returns whether it may get records.
-    fn admit(&mut self, session: &SessionState, held: &[Offset], now: Now) -> bool {
+    fn admit(&mut self, session: &Arc<SessionState>, held: &[Offset], now: Now) -> bool {
         if session.has_ended() {
             return false;
         }
         let fetching = self.sessions.entry(session.arrival).or_insert_with(|| {
             self.queue.begin_session(&session.member, held);
-            FetchingSession { served_after: self.queue.request_save(), fetched_at: None }
+            let served_after = self.queue.request_save();
+            FetchingSession { state: Arc::clone(session), last_delivery: None, served_after, fetched_at: None }
         });
         self.active_sessions += usize::from(fetching.fetched_at.replace(now.elapsed).is_none());
         fetching.served_after <= self.queue.committed_save()
@@ -149,6 +175,7 @@ impl Loaded {
     /// ahead only if `may_read_ahead`.
     fn step(&mut self, session: &SessionState, room: &mut ResponseRoom, may_read_ahead: bool, now: Now) -> Step {
         let isolation = self.queue.config().isolation;
+        room.records = room.records.min(session.fetch_limit.lock().records());
         loop {
             if let Some(offset) = self.fill_window(now)
                 && (may_read_ahead || self.queue.first_ready().is_none())
@@ -224,17 +251,20 @@ impl Acquisition {
         self.batches.iter().map(Bytes::len).sum()
     }
 
-    /// Waits until the records may go to their member. In an ordered group, that is when their lock is saved.
+    /// Waits until the lock is saved. Only then may the records go to their member.
     pub async fn wait_until_saved(&self, deadline: Instant) -> Result<(), RequestError> {
-        if self.save == SaveNumber::NONE { Ok(()) } else { self.led.wait_until_saved(self.save, deadline).await }
+        self.led.wait_until_saved(self.save, deadline).await
     }
 
     /// Starts the lock, and returns the records. `None`: the session has ended meanwhile.
-    pub fn hand_out(mut self, session: &SessionState) -> Option<AcquiredRecords> {
+    pub fn hand_out(mut self, session: &SessionState, fetch_id: u64) -> Option<AcquiredRecords> {
         let (lock, now) = (self.lock?, self.led.now());
-        if !self.led.update(|loaded| !session.has_ended() && loaded.queue.hand_out(lock, now))? {
-            return None;
-        }
+        self.led.update(|loaded| {
+            let fetching = loaded.sessions.get_mut(&session.arrival).filter(|_| !session.has_ended())?;
+            fetching.last_delivery = Some((fetch_id, lock));
+            session.fetch_limit.lock().on_delivery(now.elapsed, loaded.queue.config().lock_duration);
+            loaded.queue.hand_out(lock, now).then_some(())
+        })??;
         self.lock = None;
         self.led.partition.count_sent(&self.batches);
         let (batches, ranges) = (std::mem::take(&mut self.batches), std::mem::take(&mut self.ranges));

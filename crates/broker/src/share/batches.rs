@@ -209,12 +209,14 @@ impl LedSharePartition {
     }
 }
 
-/// Parses milliseconds since 1970. A fraction, as in Python's `time.time() * 1000`, is rounded up.
+/// Parses milliseconds since 1970. A fraction, as in Python's `time.time() * 1000`, is rounded up. A number with ten
+/// digits is rejected, because it is meant as seconds.
 fn parse_time(text: &[u8]) -> Option<TimestampMs> {
     let text = str::from_utf8(text).ok()?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let whole: i64 = whole.parse().ok().filter(|_| fraction.bytes().all(|byte| byte.is_ascii_digit()))?;
-    Some(TimestampMs::new(whole.saturating_add(fraction.bytes().any(|byte| byte != b'0').into())))
+    let time = TimestampMs::new(whole.saturating_add(fraction.bytes().any(|byte| byte != b'0').into()));
+    (whole.checked_ilog10() != Some(9)).then_some(time)
 }
 
 fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
@@ -258,8 +260,8 @@ mod tests {
 
     #[test]
     fn a_delivery_time_is_a_number_of_milliseconds_and_is_never_rounded_down() {
-        let parsed = ["1700", "1700.0", "1700.25", "", "1700.x", "2026-01-31T12:00:00Z"]
+        let parsed = ["1700", "1700.0", "1700.25", "", "1700.x", "2026-01-31T12:00:00Z", "1767225600"]
             .map(|text| parse_time(text.as_bytes()).map(TimestampMs::get));
-        assert_eq!(parsed, [Some(1700), Some(1700), Some(1701), None, None, None]);
+        assert_eq!(parsed, [Some(1700), Some(1700), Some(1701), None, None, None, None]);
     }
 }

@@ -117,7 +117,7 @@ impl LedSharePartition {
         original: Option<&Record>,
     ) -> Result<Bytes, BatchError> {
         let reason = match letter.reason {
-            DeadReason::Rejected => "a worker has rejected the record",
+            DeadReason::Rejected => "a worker or an operator has rejected the record",
             DeadReason::Exhausted => "the record has reached share.delivery.count.limit",
         };
         if original.is_none() {

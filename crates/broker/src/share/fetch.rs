@@ -83,7 +83,7 @@ impl ShareSession {
                 if attempt.acquired.is_empty() {
                     sleep_until(deadline.min(began + ONLY_ERRORS_DELAY)).await;
                 }
-                return Ok(self.respond(attempt, share).await);
+                return Ok(self.respond(fetch.id, attempt, share).await);
             }
             drop(share);
             waiting.at = found.into_iter().flatten().collect();
@@ -140,7 +140,7 @@ impl ShareSession {
     }
 
     /// Waits for the saves of the locks, and hands the records out. Takes back those whose lock is not saved in time.
-    async fn respond(&self, attempt: Attempt, share: ResponseShare) -> ShareFetchReply {
+    async fn respond(&self, id: u64, attempt: Attempt, share: ResponseShare) -> ShareFetchReply {
         let Attempt { acquired, mut errors } = attempt;
         let deadline = Instant::now() + SAVE_TIMEOUT;
         let mut saved = Vec::with_capacity(acquired.len());
@@ -151,7 +151,8 @@ impl ShareSession {
                 Err(error) => errors.push((tp, error)),
             }
         }
-        let records = saved.into_iter().filter_map(|(tp, acquired)| Some((tp, Ok(acquired.hand_out(&self.state)?))));
+        let records =
+            saved.into_iter().filter_map(|(tp, acquired)| Some((tp, Ok(acquired.hand_out(&self.state, id)?))));
         let errors = errors.into_iter().map(|(tp, error)| match error.code {
             // Java's `poll` throws the errors of coordinators.
             ErrorCode::GroupIdNotFound => (tp, Err(RequestError { code: ErrorCode::UnknownPartition, ..error })),

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use highwater_coordination::Now;
-use highwater_coordination::share::{RECORD_STATE_BYTES, SaveNumber, SharePartition};
+use highwater_coordination::share::{LockId, SaveNumber, SharePartition, WindowUsage};
 use highwater_replica::partition::{LeaderPositions, Partition};
 use highwater_types::share::{QueueCounters, QueueStatus, ShareConfig};
 use highwater_types::{ErrorCode, GroupId, LeaderEpoch, Offset, Outcome, RequestError};
@@ -18,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::batches::BatchCache;
+use super::session::SessionState;
 use super::{SAVE_TIMEOUT, ShareRequests};
 
 /// The state of one group in one partition, for one leader epoch.
@@ -26,6 +28,8 @@ pub(super) struct LedSharePartition {
     pub group: GroupId,
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
+    /// The number of records in all windows of the group at this broker.
+    pub group_records: Arc<AtomicUsize>,
     state: Mutex<State>,
     progress: watch::Sender<Progress>,
     /// Lets one fetch at a time read the log, so that a batch is decompressed once.
@@ -84,6 +88,9 @@ pub(super) struct Loaded {
 }
 
 pub(super) struct FetchingSession {
+    pub state: Arc<SessionState>,
+    /// The id of the last fetch that got records here, and their lock.
+    pub last_delivery: Option<(u64, LockId)>,
     /// The session gets records once this save has shown that the group was not reset meanwhile.
     pub served_after: SaveNumber,
     /// The time (as `Now::elapsed`) of its last fetch. `None`: it does not count as active.
@@ -128,16 +135,33 @@ impl Loaded {
         self.queue.set_config(config);
         self.queue.on_time(now);
         self.queue.drop_below(positions.log_start);
+        for member in self.queue.take_late_members() {
+            let sessions = self.sessions.values().filter(|session| session.state.member == member);
+            sessions.for_each(|session| session.state.fetch_limit.lock().on_lock_expired());
+        }
+    }
+
+    /// Lets fetches try again to read the records that could not be read.
+    pub const fn retry_reads(&mut self) {
+        self.readable_end = self.high_watermark;
+        self.queue.set_readable_from(Offset::ZERO);
     }
 }
 
 impl LedSharePartition {
-    pub fn new(shares: Arc<ShareRequests>, group: GroupId, partition: Arc<Partition>, epoch: LeaderEpoch) -> Arc<Self> {
+    pub fn new(
+        shares: Arc<ShareRequests>,
+        group: GroupId,
+        partition: Arc<Partition>,
+        epoch: LeaderEpoch,
+        group_records: Arc<AtomicUsize>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             shares,
             group,
             partition,
             epoch,
+            group_records,
             state: Mutex::default(),
             progress: watch::Sender::new(Progress::Loading),
             read_turn: tokio::sync::Mutex::default(),
@@ -207,20 +231,33 @@ impl LedSharePartition {
         }
         let result = state.loaded.as_mut().map(|loaded| {
             loaded.queue.set_clock_lag(self.clock_lag(now));
+            let deleted = loaded.queue.counters().deleted;
             loaded.refresh(positions, config, now);
+            self.warn_of_deletion(loaded.queue.counters().deleted - deleted, positions.log_start);
             change(loaded, now)
         });
         self.after_change(&mut state, now);
         Ok(result)
     }
 
+    fn warn_of_deletion(&self, records: u64, log_start: Offset) {
+        if records > 0
+            && let Some(held_back) = self.shares.warnings.admit()
+        {
+            tracing::warn!(
+                group = %self.group, partition = %self.partition.tp(), records, %log_start, held_back,
+                "records were deleted before a queue had finished them; keep records for longer than any backlog or delay"
+            );
+        }
+    }
+
     fn after_change(&self, state: &mut State, now: Now) {
         let Some(loaded) = &mut state.loaded else { return };
         let (before, records) = (loaded.counted_records, loaded.queue.unfinished());
-        let all = self.shares.window_records.fetch_add(records.wrapping_sub(before), Relaxed) + records - before;
+        let count = |sum: &AtomicUsize| sum.fetch_add(records.wrapping_sub(before), Relaxed) + records - before;
+        let usage = WindowUsage { of_group: count(&self.group_records), total: count(&self.shares.window_records) };
         loaded.counted_records = records;
-        loaded.has_memory =
-            !loaded.is_coordinator_full && all * RECORD_STATE_BYTES < self.shares.limits.share_state_bytes_max;
+        loaded.has_memory = !loaded.is_coordinator_full && !usage.is_full(self.shares.limits.share_state_bytes_max);
         if loaded.queue.needs_save() {
             self.save_needed.notify_one();
         }
@@ -289,7 +326,9 @@ impl LedSharePartition {
     /// Drops the state after [`end`](Self::end), and fails the requests that wait for a save.
     pub fn discard(&self) {
         let loaded = self.state.lock().loaded.take();
-        self.shares.window_records.fetch_sub(loaded.as_ref().map_or(0, |loaded| loaded.counted_records), Relaxed);
+        for sum in [&self.shares.window_records, &self.group_records] {
+            sum.fetch_sub(loaded.as_ref().map_or(0, |loaded| loaded.counted_records), Relaxed);
+        }
         self.progress.send_replace(Progress::Over(loaded.map(|loaded| loaded.queue.committed_save())));
     }
 
@@ -312,7 +351,7 @@ impl LedSharePartition {
         match waited.await {
             Ok(Ok(Progress::Saved(committed) | Progress::Over(Some(committed)))) if committed >= save => Ok(()),
             Ok(_) => {
-                let error = self.state.lock().ended.clone().unwrap_or_else(|| reloading("its state was unloaded"));
+                let error = self.state.lock().ended.clone().unwrap_or_else(unloaded);
                 Err(RequestError { outcome: Outcome::Unknown, ..error })
             }
             Err(_) => Err(RequestError::new(
@@ -341,4 +380,8 @@ impl LedSharePartition {
 /// react as to a change of the leader.
 pub(super) fn reloading(why: &str) -> RequestError {
     RequestError::new(ErrorCode::NotLeader, format!("this broker has to load the queue's state again, because {why}"))
+}
+
+pub(super) fn unloaded() -> RequestError {
+    reloading("it was unloaded")
 }

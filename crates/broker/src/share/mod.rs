@@ -33,8 +33,8 @@ use highwater_replica::partition::{PartitionError, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_security::Operation;
 use highwater_settings::Limits;
-use highwater_types::share::{QueueCounters, QueueStatus};
-use highwater_types::{ErrorCode, GroupId, MemberId, Offset, RequestError, TopicId, TopicPartition};
+use highwater_types::share::{Intervention, QueueCounters, QueueStatus};
+use highwater_types::{ErrorCode, GroupId, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition};
 use parking_lot::Mutex;
 
 pub use self::calls::NodeCalls;
@@ -133,7 +133,7 @@ impl ShareRequests {
         if all.loaded.len() >= self.limits.share_partitions_max && !all.loaded.contains_key(&key) {
             return Err(self.too_many_share_partitions(group, tp));
         }
-        let led = LedSharePartition::new(Arc::clone(self), group.clone(), partition, epoch);
+        let led = LedSharePartition::new(Arc::clone(self), group.clone(), partition, epoch, all.group_records(group));
         if let Some(replaced) = all.loaded.insert(key, Arc::clone(&led)) {
             all.add_to_totals(&replaced);
         }
@@ -169,13 +169,15 @@ impl ShareRequests {
 
     /// Delivers finished records of a group again. Returns once that is durable, with the offsets at which the log has
     /// no record for the group. Fails with `Throttled` if the window has no room, and with `Conflict` while the dead
-    /// letter of one of the records is being written.
+    /// letter of one of the records is being written. With `stops_at_missing`, only the offsets that are listed before the
+    /// first missing one are delivered.
     pub async fn redrive(
         self: &Arc<Self>,
         caller: &Caller,
         group: GroupId,
         partition: TopicPartition,
-        mut offsets: Vec<Offset>,
+        offsets: Vec<Offset>,
+        stops_at_missing: bool,
     ) -> Result<Vec<Offset>, RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         self.access().topics(caller, Operation::Read).check(partition.topic)?;
@@ -183,12 +185,31 @@ impl ShareRequests {
             let why = format!("a redrive can have {REDRIVE_OFFSETS_MAX} offsets at most, and no negative one");
             return Err(RequestError::invalid(why));
         }
-        offsets.sort_unstable();
-        offsets.dedup();
         let led = self.find(&group, partition)?;
         let details = format!("{} records of {}", offsets.len(), partition_name(&self.partitions().image(), partition));
         let change = AdminChange::new(caller, "redrive", group.as_str()).with_details(details);
-        change.end(led.redrive(&offsets).await)
+        change.end(led.redrive(&offsets, stops_at_missing).await)
+    }
+
+    /// Releases or rejects one unfinished record of a group, whichever worker holds it. Returns once that is durable.
+    pub async fn intervene(
+        self: &Arc<Self>,
+        caller: &Caller,
+        group: GroupId,
+        partition: TopicPartition,
+        offset: Offset,
+        intervention: Intervention,
+    ) -> Result<(), RequestError> {
+        self.access().check_group(caller, Operation::Read, group.as_str())?;
+        self.access().topics(caller, Operation::Read).check(partition.topic)?;
+        let led = self.find(&group, partition)?;
+        let action = match intervention {
+            Intervention::Release => "release record",
+            Intervention::Reject => "reject record",
+        };
+        let details = format!("offset {offset} of {}", partition_name(&self.partitions().image(), partition));
+        let change = AdminChange::new(caller, action, group.as_str()).with_details(details);
+        change.end(led.intervene(offset, intervention).await)
     }
 
     /// Returns the number of open sessions.
@@ -217,6 +238,13 @@ impl ShareRequests {
 }
 
 impl LedSharePartitions {
+    /// Returns the counter of records that all share-partitions of a group have in common.
+    fn group_records(&self, group: &GroupId) -> Arc<AtomicUsize> {
+        let lowest = (group.clone(), TopicPartition::new(TopicId::NIL, PartitionId::new(0)));
+        let first = self.loaded.range(lowest..).next().filter(|(_, led)| led.group == *group);
+        first.map_or_else(Arc::default, |(_, led)| Arc::clone(&led.group_records))
+    }
+
     fn add_to_totals(&mut self, led: &LedSharePartition) {
         let key = (led.group.clone(), led.partition.tp().topic);
         if let Some(counters) = led.counters()

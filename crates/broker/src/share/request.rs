@@ -10,6 +10,8 @@ use highwater_types::{LeaderEpoch, Offset, RequestError, TopicPartition};
 /// A request for records. It is complete as soon as it has one record or one error.
 #[derive(Debug, Clone)]
 pub struct ShareFetch {
+    /// Names the fetch in [`ShareSession::close`](super::ShareSession::close).
+    pub id: u64,
     pub partitions: Vec<ShareFetchFrom>,
     /// The response never has more records. 0: the request gets none, and does not wait.
     pub max_records: usize,
@@ -25,8 +27,8 @@ pub struct ShareFetch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareFetchFrom {
     pub partition: TopicPartition,
-    /// The offsets that the member still works on. In an ordered group, the first fetch of a session ends the member's
-    /// locks on all others. Kafka's clients fetch only when they have none.
+    /// The offsets that the member still works on. The first fetch of a session in a leader epoch ends the member's locks
+    /// on all others.
     pub held: Vec<Offset>,
 }
 

@@ -1,25 +1,26 @@
 //! The session of one member of a share group with this broker.
 //!
-//! A member has at most one session here. Its locks belong to the member, so a new session takes them over.
+//! A member has at most one session here. Its locks belong to the member, so a new session takes them over. Only the
+//! user who has opened a session can use or replace it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use highwater_coordination::share::{SaveNumber, SessionEnd};
-use highwater_security::Operation;
+use highwater_coordination::share::{FetchLimit, SaveNumber, SessionEnd};
+use highwater_security::{Operation, Principal};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ErrorCode, GroupId, MemberId, RequestError, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::led::{LedSharePartition, Loaded, reloading};
+use super::led::{LedSharePartition, Loaded, reloading, unloaded};
 use super::{AcknowledgeResults, PartitionAcknowledgements, SAVE_TIMEOUT, ShareRequests};
 use crate::access::Caller;
 
-/// The length of a UUID as text. Ordered groups store the member id with each lock.
+/// The length of a UUID as text. The member id is stored with each lock.
 const MEMBER_ID_BYTES_MAX: usize = 36;
 
 /// The session of one member. Dropping it without [`close`](Self::close) counts as a lost connection.
@@ -31,6 +32,8 @@ pub struct ShareSession {
 pub(super) struct SessionState {
     pub group: GroupId,
     pub member: MemberId,
+    principal: Principal,
+    pub fetch_limit: Mutex<FetchLimit>,
     /// Identifies the session within this broker.
     pub arrival: u64,
     /// The number that the client has given the session. 0: none.
@@ -53,7 +56,7 @@ impl ShareRequests {
     /// Opens a session, which replaces the one that the member has at this broker. `number` grows with each session of
     /// the member, or is 0 if the client does not number them.
     ///
-    /// Fails with `ShareSessionNotFound` if the member's current session has a higher number, and with
+    /// Fails with `ShareSessionNotFound` if the member's current session has a higher number or another user, and with
     /// `ShareSessionLimitReached` beyond `limits.share_sessions_max`.
     pub fn open_session(
         self: &Arc<Self>,
@@ -71,6 +74,10 @@ impl ShareRequests {
         let mut sessions = self.sessions.lock();
         let max = self.limits.share_sessions_max;
         let (partitions, replaced) = match sessions.get(&key) {
+            Some(current) if current.principal != caller.principal => {
+                let why = "another user has a share session with this member id; choose another id";
+                return Err(RequestError::new(ErrorCode::ShareSessionNotFound, why));
+            }
             Some(current) if number != 0 && number < current.number => return Err(ended()),
             Some(current) => {
                 current.ended.cancel();
@@ -86,7 +93,10 @@ impl ShareRequests {
             led.update(|loaded| replaced.inspect(|arrival| loaded.remove_session(*arrival)));
         }
         let (arrival, ended) = (self.arrivals.fetch_add(1, Relaxed), CancellationToken::new());
-        let state = Arc::new(SessionState { group, member, arrival, number, ended, partitions: partitions.into() });
+        let fetch_limit = Mutex::new(sessions.get(&key).map(|old| *old.fetch_limit.lock()).unwrap_or_default());
+        let (principal, partitions) = (caller.principal.clone(), partitions.into());
+        let state =
+            Arc::new(SessionState { group, member, principal, fetch_limit, arrival, number, ended, partitions });
         sessions.insert(key, Arc::clone(&state));
         Ok(ShareSession { shares: Arc::clone(self), state })
     }
@@ -117,6 +127,16 @@ impl ShareSession {
 
     pub fn member(&self) -> &MemberId {
         &self.state.member
+    }
+
+    /// Returns whether the session was closed or replaced.
+    pub fn has_ended(&self) -> bool {
+        self.state.has_ended()
+    }
+
+    /// Returns whether `caller` is the user who has opened the session.
+    pub fn belongs_to(&self, caller: &Caller) -> bool {
+        self.state.principal == caller.principal
     }
 
     /// Returns the time for which a new or renewed lock lasts.
@@ -182,21 +202,24 @@ impl ShareSession {
                 return Err(reloading("a newer session of the member has replaced this one"));
             }
             let applied = loaded.queue.acknowledge(self.member(), &of.ranges, loaded.high_watermark, now);
-            applied.map_err(|error| RequestError::new(error.code(), error.to_string()))
+            let save = applied.map_err(|error| RequestError::new(error.code(), error.to_string()))?;
+            self.state.fetch_limit.lock().on_acknowledged(&of.ranges, now.elapsed);
+            Ok(save)
         })?;
-        applied.unwrap_or_else(|| Err(reloading("it was unloaded")))
+        applied.unwrap_or_else(|| Err(unloaded()))
     }
 
     /// Ends the session, and releases its records. Returns once that is stored, or after 5 s.
-    pub async fn close(&self) {
+    /// The deliveries of `discarded_fetch` do not count, if that is the id of the session's last fetch.
+    pub async fn close(&self, discarded_fetch: Option<u64>) {
         let deadline = Instant::now() + SAVE_TIMEOUT;
-        for (led, save) in self.end(SessionEnd::Closed) {
+        for (led, save) in self.end(SessionEnd::Closed, discarded_fetch) {
             // If the release is lost, the locks expire.
             let _ = led.wait_until_saved(save, deadline).await;
         }
     }
 
-    fn end(&self, end: SessionEnd) -> Vec<PendingSave> {
+    fn end(&self, end: SessionEnd, discarded_fetch: Option<u64>) -> Vec<PendingSave> {
         // The member can't open its next session before this one has released its records.
         let mut sessions = self.shares.sessions.lock();
         if self.state.has_ended() {
@@ -206,9 +229,16 @@ impl ShareSession {
         sessions.remove(&(self.group().clone(), self.member().clone()));
         let release = |tp| {
             let led = self.shares.loaded(self.group(), tp)?;
+            let is_handover = self.shares.tasks.stopping.is_cancelled() || led.positions().is_err();
+            let end = if end == SessionEnd::Lost && is_handover { SessionEnd::Handover } else { end };
+            let now = led.now();
             let save = led.update(|loaded| {
+                let last = loaded.sessions.get(&self.state.arrival).and_then(|session| session.last_delivery);
+                if let Some((_, lock)) = last.filter(|(fetch, _)| Some(*fetch) == discarded_fetch) {
+                    loaded.queue.take_back(lock);
+                }
                 loaded.remove_session(self.state.arrival);
-                loaded.queue.end_session(self.member(), end);
+                loaded.queue.end_session(self.member(), end, now);
                 loaded.queue.save_of_changes()
             })?;
             Some((led, save))
@@ -220,7 +250,7 @@ impl ShareSession {
 
 impl Drop for ShareSession {
     fn drop(&mut self) {
-        self.end(SessionEnd::Lost);
+        self.end(SessionEnd::Lost, None);
     }
 }
 

@@ -93,7 +93,7 @@ impl LedSharePartition {
         loop {
             changes.take_changes();
             // The change may be the end of a download from the bucket.
-            if let Err(error) = self.serve(|loaded, _| loaded.readable_end = loaded.high_watermark) {
+            if let Err(error) = self.serve(|loaded, _| loaded.retry_reads()) {
                 return error;
             }
             changes.changed().await;
@@ -261,7 +261,7 @@ impl LedSharePartition {
 
 impl Loaded {
     fn tick(&mut self, now: Duration) {
-        self.readable_end = self.high_watermark;
+        self.retry_reads();
         self.batches.drop_unused(now);
         for session in self.sessions.values_mut() {
             self.active_sessions -= usize::from(session.fetched_at.take_if(|at| *at + ACTIVE_TIME < now).is_some());

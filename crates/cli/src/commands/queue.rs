@@ -3,13 +3,16 @@
 mod configs;
 mod create;
 mod describe;
+mod intervene;
 mod list;
 mod redrive;
 mod work;
 
 use clap::{Args, Subcommand};
-use highwater_browse::{StartPosition, apply_queue_reset, plan_queue_reset};
-use highwater_client::{Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, PartitionId};
+use highwater_browse::{PlannedReset, StartPosition, apply_queue_reset, plan_queue_reset};
+use highwater_client::{
+    Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, Intervention, PartitionId, StartAt,
+};
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::shell::quote;
 use highwater_types::words::find_similar;
@@ -44,6 +47,16 @@ enum QueueCommand {
     Describe(describe::Describe),
     Alter(configs::Alter),
     Work(work::Work),
+    /// End the lock, back-off or delay of one record, so that the next worker gets it.
+    ///
+    /// A worker that holds the record loses its lock. `highwater queue work` then kills its command at the next renewal,
+    /// but other workers may go on.
+    #[command(after_help = "Example:\n  highwater queue release billing orders/3@17")]
+    Release(intervene::RecordArgs),
+    /// Give up on one unfinished record, so that its key goes on. It becomes a dead letter, or is skipped if the queue
+    /// has no topic for them.
+    #[command(after_help = "Example:\n  highwater queue reject billing orders/3@17")]
+    Reject(intervene::RecordArgs),
     Redrive(redrive::RedriveCommand),
     ResetOffsets(ResetOffsets),
     #[command(visible_alias = "rm")]
@@ -110,6 +123,8 @@ impl Queue {
             QueueCommand::Describe(command) => block_on(command.run()),
             QueueCommand::Alter(command) => block_on(command.run()),
             QueueCommand::Work(command) => block_on(Box::pin(command.run())),
+            QueueCommand::Release(record) => block_on(record.run(Intervention::Release)),
+            QueueCommand::Reject(record) => block_on(record.run(Intervention::Reject)),
             QueueCommand::Redrive(command) => block_on(run_until_signal(Box::pin(command.run()))),
             QueueCommand::ResetOffsets(command) => block_on(command.run()),
             QueueCommand::Delete(command) => block_on(command.run()),
@@ -154,6 +169,14 @@ async fn unknown_queue(admin: &Admin, queue: &str) -> Failure {
     Failure::failed(format!("there is no queue {queue:?}; {hint}"))
 }
 
+/// Warns of the partitions in which a queue does not begin at the offset that the user has stated.
+fn warn_of_other_offsets(topic: &str, wanted: StartAt, planned: &[PlannedReset]) {
+    let StartAt::Offset(wanted) = wanted else { return };
+    for PlannedReset { partition, after, .. } in planned.iter().filter(|reset| reset.after != wanted) {
+        print_message(format!("warning: {topic}/{partition} has no offset {wanted}, so the queue begins at {after}"));
+    }
+}
+
 impl ResetOffsets {
     async fn run(self) -> Outcome {
         let (queue, topic) = (&self.queue, self.topic.name());
@@ -169,6 +192,7 @@ impl ResetOffsets {
         if !self.dry_run {
             apply_queue_reset(&admin, queue, topic_id, &planned).await?;
         }
+        warn_of_other_offsets(topic, self.to.start_at(now()), &planned);
         print_resets(self.output, &planned)?;
         if self.dry_run {
             print_message("nothing was changed (--dry-run)");
@@ -183,7 +207,7 @@ impl Delete {
         self.confirm.ask(&self.connect, &format!("This deletes queue {queue} and what it has finished."))?;
         let admin = self.connect.connect().await?.admin();
         match delete_queue(&admin, queue).await? {
-            Some(configs) => match configs.get(DEAD_LETTER_TOPIC_KEY) {
+            Some(configs) => match configs.get(DEAD_LETTER_TOPIC_KEY).filter(|topic| !topic.is_empty()) {
                 Some(topic) => print_line(format!("queue {queue} deleted; its dead-letter topic {topic} stays")),
                 None => print_line(format!("queue {queue} deleted")),
             },

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use highwater_protocol::queue::queue_status;
 use highwater_protocol::{topic_id_bytes, v1};
-use highwater_types::share::QueueStatus;
+use highwater_types::share::{Intervention, QueueStatus};
 use highwater_types::{Offset, PartitionId, TopicId, TopicName};
 use v1::queues_client::QueuesClient;
 
@@ -23,6 +23,8 @@ pub struct QueuePartition {
     pub partition: PartitionId,
     /// The offsets, and the numbers of records in each state.
     pub status: QueueStatus,
+    /// The topics from whose backups the partition was restored, each with the end of the restored offsets.
+    pub restored_from: BTreeMap<TopicId, Offset>,
 }
 
 /// A config of a group.
@@ -83,7 +85,15 @@ impl Admin {
         let names: BTreeMap<_, _> = self.client.image().topics().map(|topic| (topic.id, topic.name.clone())).collect();
         let one = |wire: v1::QueuePartition| {
             let topic = names.get(&TopicId::from_slice(&wire.topic_id)?)?.clone();
-            Some(QueuePartition { topic, partition: PartitionId::new(wire.partition), status: queue_status(wire) })
+            let source =
+                |of: &v1::RestoreSource| Some((TopicId::from_slice(&of.topic_id)?, Offset::new(of.end_offset)));
+            let restored_from = wire.restored_from.iter().filter_map(source).collect();
+            Some(QueuePartition {
+                topic,
+                partition: PartitionId::new(wire.partition),
+                status: queue_status(wire),
+                restored_from,
+            })
         };
         let mut all: Vec<_> = found.partitions.into_iter().filter_map(one).collect();
         all.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
@@ -132,7 +142,8 @@ impl Admin {
     }
 
     /// Delivers finished records of one partition again, to this queue only. Takes at most 1,000 offsets, and returns
-    /// those at which the log has no record any more. Records that are not finished stay as they are.
+    /// those at which the log has no record any more. Records that are not finished stay as they are. With
+    /// `stop_at_missing`, only the offsets that are listed before the first missing one are delivered.
     ///
     /// While the records do not fit into the queue's window, the request is retried. It is also repeated after a lost
     /// response, so a record may be delivered again twice.
@@ -143,6 +154,7 @@ impl Admin {
         topic_id: TopicId,
         partition: PartitionId,
         offsets: &[Offset],
+        stop_at_missing: bool,
     ) -> Result<Vec<Offset>, AdminError> {
         let what = format!("redrive records of {topic}-{partition} to queue {group:?}");
         let request = v1::RedriveRequest {
@@ -150,6 +162,7 @@ impl Admin {
             topic_id: topic_id_bytes(topic_id),
             partition: partition.get(),
             offsets: offsets.iter().map(|offset| offset.get()).collect(),
+            stop_at_missing,
         };
         let send = |channel| {
             let request = request.clone();
@@ -157,6 +170,32 @@ impl Admin {
         };
         let response = call_leader(&self.client, &what, topic, partition, send).await?;
         Ok(response.missing_offsets.into_iter().map(Offset::new).collect())
+    }
+
+    /// Releases or rejects one unfinished record of a queue, whichever worker holds it. That worker is not stopped, but
+    /// its acknowledgements fail. The request is repeated after a lost response, and may then find the record finished.
+    pub async fn intervene_in_queue(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: PartitionId,
+        offset: Offset,
+        intervention: Intervention,
+    ) -> Result<(), AdminError> {
+        let (verb, kind) = match intervention {
+            Intervention::Release => ("release", v1::AcknowledgeType::Release),
+            Intervention::Reject => ("reject", v1::AcknowledgeType::Reject),
+        };
+        let what = format!("{verb} {topic}/{partition}@{offset} in queue {group:?}");
+        let request = &v1::InterveneRequest {
+            group_id: group.to_owned(),
+            topic_id: self.wire_topic_id(&what, topic).await?,
+            partition: partition.get(),
+            offset: offset.get(),
+            r#type: kind.into(),
+        };
+        let send = |channel| async move { queues_client(channel).intervene(request.clone()).await };
+        call_leader(&self.client, &what, topic, partition, send).await.map(drop)
     }
 
     /// Returns every config of a group, with its value and whether it was set on the group. The group need not exist.

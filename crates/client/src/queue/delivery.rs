@@ -69,7 +69,7 @@ impl QueueDelivery {
     }
 
     /// Returns the earliest time at which the lock expires if it is not renewed. In a queue without order, a lost
-    /// connection or a change of the leader ends the lock sooner.
+    /// connection ends the lock sooner.
     pub fn lock_deadline(&self) -> Instant {
         self.lock.deadline()
     }

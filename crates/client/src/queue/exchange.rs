@@ -16,7 +16,7 @@ use crate::{AcknowledgeError, ConsumeError, StalledPartition};
 pub(super) struct Decision {
     pub lock: Lock,
     pub kind: AcknowledgeType,
-    /// `None` for a delivery that was dropped.
+    /// `None` for a delivery that was dropped or is refunded.
     pub reply: Option<oneshot::Sender<Result<(), AcknowledgeError>>>,
 }
 
@@ -181,6 +181,14 @@ impl Exchange {
         state.records.retain(|Acquired { lock, .. }| lock.partition != partition || !offsets.contains(&lock.offset));
         state.bytes = state.records.iter().map(Acquired::bytes).sum();
         before - state.records.len()
+    }
+
+    /// Removes all waiting records, and returns the decisions that refund their deliveries.
+    pub fn refund_records(&self) -> Vec<Decision> {
+        let mut state = self.state.lock();
+        state.bytes = 0;
+        let refund = |Acquired { lock, .. }| Decision { lock, kind: AcknowledgeType::Refund, reply: None };
+        state.records.drain(..).map(refund).collect()
     }
 
     pub fn add_records(&self, records: Vec<Acquired>) {

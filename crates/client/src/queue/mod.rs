@@ -144,16 +144,15 @@ impl QueueWorker {
     }
 
     /// Sends no more fetches, so that the application can finish its work before it [closes](Self::close) the worker. A
-    /// fetch that waits at a leader can still bring records. Each of them counts as a delivery.
+    /// fetch that waits at a leader can still bring records.
     pub fn stop_fetching(&self) {
         self.exchange.stop_fetching();
     }
 
     /// Waits for the results of all acknowledgements, releases the worker's other records, and leaves the group.
-    /// Other workers get the released records at once, so finish or stop the work on all deliveries first.
+    /// Other workers get the released records after the back-off, so finish or stop the work on all deliveries first.
     ///
-    /// A prefetched record has used one of its deliveries, even if `recv` has not returned it. A worker that ends after a few
-    /// records should therefore limit itself with [`QueueConfig::credit`].
+    /// Prefetched records that `recv` has not returned are refunded: they are available at once, and lose no delivery.
     ///
     /// Takes at most 20 s if brokers do not respond. The [`Confirmation`] of each acknowledgement has its result.
     ///

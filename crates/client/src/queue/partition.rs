@@ -266,7 +266,10 @@ impl Partition {
                 continue;
             }
             if !ack.decision.is_renewal() {
-                let is_release = matches!(kind, AcknowledgeType::Release | AcknowledgeType::ReleaseAfter(_));
+                let is_release = matches!(
+                    kind,
+                    AcknowledgeType::Release | AcknowledgeType::ReleaseAfter(_) | AcknowledgeType::Refund
+                );
                 held.finished_by = Some((request, is_release));
             }
             if ack.goes_alone {
@@ -362,14 +365,18 @@ pub(super) fn entry_to_wire(id: TopicPartition, entry: &[Ack]) -> v1::PartitionA
             AcknowledgeType::ReleaseAfter(delay) => {
                 (v1::AcknowledgeType::Release, Some(delay.as_nanos().div_ceil(1_000_000) as u32))
             }
+            AcknowledgeType::Refund => (v1::AcknowledgeType::Release, Some(0)),
             AcknowledgeType::Reject => (v1::AcknowledgeType::Reject, None),
             AcknowledgeType::Renew => (v1::AcknowledgeType::Renew, None),
         };
-        let range = v1::AcknowledgedRange { first_offset: offset, last_offset: offset, r#type: kind.into(), delay_ms };
+        let refund = decision.kind == AcknowledgeType::Refund;
+        let range =
+            v1::AcknowledgedRange { first_offset: offset, last_offset: offset, r#type: kind.into(), delay_ms, refund };
         match ranges.last_mut() {
             // Two renewals can have the same offset.
             Some(last)
-                if offset <= last.last_offset + 1 && (last.r#type, last.delay_ms) == (range.r#type, delay_ms) =>
+                if offset <= last.last_offset + 1
+                    && (last.r#type, last.delay_ms, last.refund) == (range.r#type, delay_ms, refund) =>
             {
                 last.last_offset = offset;
             }

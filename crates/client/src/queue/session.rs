@@ -85,7 +85,8 @@ impl Session {
 
     /// Releases the session's records, and waits until the stream ends.
     pub async fn close(mut self, request_id: u64) {
-        self.send(v1::ShareRequest { request_id, close: true, ..Default::default() });
+        let discarded_fetch_id = self.fetch.as_ref().map(|fetch| fetch.id);
+        self.send(v1::ShareRequest { request_id, close: true, discarded_fetch_id, ..Default::default() });
         while let Some(Ok(_)) = self.responses.next().await {}
     }
 }

@@ -1,6 +1,6 @@
 //! Checks and applies the acknowledgements of a member.
 
-use highwater_types::share::{AcknowledgeType, Acknowledgement, RELEASE_DELAY_MAX};
+use highwater_types::share::{AcknowledgeType, Acknowledgement, RELEASE_DELAY_MAX, RENEWAL_KEY};
 use highwater_types::{ErrorCode, MemberId, Offset};
 
 use super::window::{Entry, Status};
@@ -16,10 +16,10 @@ pub enum AcknowledgeError {
     BeyondLog { offset: Offset, end: Offset },
     #[error("the delay of a released record can be a day at most")]
     DelayTooLong,
-    #[error("the group has share.renew.acknowledge.enable=false, so locks can't be renewed")]
+    #[error("the group has {RENEWAL_KEY}=false, so locks can't be renewed")]
     RenewalDisabled,
     #[error(
-        "this member has no lock on offset {0}: the lock has expired, or the record was acknowledged before; none of \
+        "this member has no lock on offset {0}: the lock has ended, or the record was acknowledged before; none of \
          the partition's acknowledgements was applied"
     )]
     NotLocked(Offset),
@@ -37,8 +37,8 @@ impl AcknowledgeError {
 impl SharePartition {
     /// Applies all acknowledgements or none. Returns the save after which they may be confirmed.
     ///
-    /// Offsets below the start offset are finished already. As in Kafka, acknowledging them succeeds and changes
-    /// nothing, but renewing them fails.
+    /// The member must hold the lock of each record. Kafka also confirms offsets below the start offset, but such a
+    /// record may have become a dead letter, and the member would believe that it is accepted.
     pub fn acknowledge(
         &mut self,
         member: &MemberId,
@@ -47,12 +47,11 @@ impl SharePartition {
         now: Now,
     ) -> Result<SaveNumber, AcknowledgeError> {
         self.on_time(now);
-        let start = self.start();
         check_ranges(ranges, self.end.max(high_watermark))?;
-        ranges.iter().try_for_each(|range| self.check_locks(member, range, start))?;
+        ranges.iter().try_for_each(|range| self.check_locks(member, range))?;
         let mut renewed = Vec::new();
         for range in ranges {
-            for offset in offsets(range.first.max(start), range.last) {
+            for offset in offsets(range.first, range.last) {
                 match range.kind {
                     AcknowledgeType::Gap | AcknowledgeType::Accept => {
                         self.counters.accepted += 1;
@@ -66,6 +65,7 @@ impl SharePartition {
                         self.counters.released += 1;
                         self.release(offset, self.due_after(now, delay));
                     }
+                    AcknowledgeType::Refund => self.refund(offset),
                     AcknowledgeType::Reject => {
                         self.counters.rejected += 1;
                         self.give_up(offset, DeadReason::Rejected);
@@ -78,15 +78,13 @@ impl SharePartition {
         Ok(self.save_of_changes())
     }
 
-    fn check_locks(&self, member: &MemberId, range: &Acknowledgement, start: Offset) -> Result<(), AcknowledgeError> {
-        let first = match range.kind {
-            AcknowledgeType::Renew if !self.config.allows_renewal => return Err(AcknowledgeError::RenewalDisabled),
-            AcknowledgeType::Renew => range.first,
-            _ => range.first.max(start),
-        };
-        let mut entries = self.window.entries().range(first..);
+    fn check_locks(&self, member: &MemberId, range: &Acknowledgement) -> Result<(), AcknowledgeError> {
+        if range.kind == AcknowledgeType::Renew && !self.config.allows_renewal {
+            return Err(AcknowledgeError::RenewalDisabled);
+        }
+        let mut entries = self.window.entries().range(range.first..);
         let mut known = None;
-        for offset in offsets(first, range.last) {
+        for offset in offsets(range.first, range.last) {
             let is_held = match entries.next() {
                 Some((found, &Entry { status: Status::Locked(id), .. })) if *found == offset => {
                     let is_of_member =
@@ -102,7 +100,7 @@ impl SharePartition {
         Ok(())
     }
 
-    /// Gives the records a new lock. An ordered group saves it although the stored state stays the same: a leader that
+    /// Gives the records a new lock. It is saved although the stored state stays the same: a leader that
     /// was replaced must not confirm a renewal of which its successor knows nothing.
     fn renew(&mut self, member: &MemberId, offsets: Vec<Offset>, now: Now) {
         if offsets.is_empty() {
@@ -117,7 +115,7 @@ impl SharePartition {
                 duration = duration.max(self.locks.get(old).map_or(duration, |old| old.duration));
                 self.locks.uncover(old);
             }
-            self.put_locked(offset, Entry { status: Status::Locked(lock), ..entry });
+            self.put(offset, Entry { status: Status::Locked(lock), ..entry });
         }
         self.locks.start(lock, now.elapsed, duration);
     }

@@ -7,8 +7,8 @@
 //! **Invariants**
 //! - A record has at most one lock (Q3), and its delivery count never exceeds the group's limit (Q7).
 //! - In an ordered group, only the oldest record of a key can be acquired, and only while no other one is (Q4).
-//! - In an ordered group, records are handed out only after the save of their lock is committed. That save or an
-//!   earlier one has finished their predecessors, so no later leader delivers a predecessor again.
+//! - Records are handed out only after the save of their lock is committed, so the lock outlasts the leader. In an ordered
+//!   group, that save or an earlier one has finished their predecessors, so no later leader delivers those again.
 //! - A dead letter is written only after the save that gives up on its record is committed, and the record is finished
 //!   only after that (Q6).
 //!
@@ -19,6 +19,8 @@
 //!    rejects it, and X gets neither. The new leader knows that X has a lock on 10.
 
 mod acknowledge;
+mod admin;
+mod limits;
 mod locks;
 mod partition;
 mod save;
@@ -29,11 +31,9 @@ mod tests;
 mod window;
 
 pub use acknowledge::AcknowledgeError;
+pub use admin::{InterventionError, RedriveError};
+pub use limits::{FetchLimit, WindowUsage};
 pub use locks::LockId;
-pub use partition::{DeadLetter, LogRecord, RedriveError, SessionEnd, SharePartition};
+pub use partition::{DeadLetter, LogRecord, SessionEnd, SharePartition};
 pub use save::{Save, SaveNumber};
 pub use stored::{DeadReason, KeyHash, StoredRecord, StoredStatus, StoredWindow, WindowChange};
-
-/// The memory that one record of a window takes with its indexes, in bytes. An estimate for
-/// `limits.share_state_bytes_max`.
-pub const RECORD_STATE_BYTES: usize = 128;

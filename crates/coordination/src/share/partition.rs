@@ -1,6 +1,6 @@
 //! The rules by which records enter the window, are acquired, and leave it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -39,18 +39,8 @@ pub enum SessionEnd {
     Closed,
     /// The connection is gone. The member may still work on its records.
     Lost,
-}
-
-/// The reason why a redrive is rejected. It changes nothing then.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RedriveError {
-    #[error(
-        "the queue has {unfinished} unfinished records in this partition, and share.partition.max.pending.records has \
-         no room for {added} more; let workers finish some, or raise that config"
-    )]
-    WindowFull { unfinished: usize, added: usize },
-    #[error("the dead letter of offset {0} is still being written; try again")]
-    DeadLetterPending(Offset),
+    /// The broker stops, or does not lead any more. The member goes on at the next leader.
+    Handover,
 }
 
 /// The delivery state of one share group in one partition. [The module](super) has its invariants.
@@ -68,6 +58,12 @@ pub struct SharePartition {
     pub(super) unsaved: Unsaved,
     pub(super) counters: QueueCounters,
     clock_lag: Duration,
+    /// Ready records below this offset are passed over, because they can't be read now.
+    readable_from: Offset,
+    /// The most records that were locked or ready at a fetch, since a fetch has last left none ready.
+    backlog_peak: usize,
+    /// The members whose locks have expired, until the caller takes them.
+    late_members: BTreeSet<MemberId>,
 }
 
 impl SharePartition {
@@ -100,6 +96,9 @@ impl SharePartition {
             unsaved: Unsaved::new(stored.end, is_truncated || stored.leader_epoch == LeaderEpoch::NONE),
             counters: QueueCounters::default(),
             clock_lag: Duration::ZERO,
+            readable_from: Offset::ZERO,
+            backlog_peak: 0,
+            late_members: BTreeSet::new(),
         };
         for (offset, record) in stored.records {
             let (status, due) = match record.status {
@@ -146,8 +145,6 @@ impl SharePartition {
         self.config = config;
         if is_ordered != self.window.is_ordered() {
             self.window = Window::new(is_ordered, self.window.entries().clone());
-            let locked = self.offsets_with(|entry| matches!(entry.status, Status::Locked(_)));
-            locked.into_iter().for_each(|offset| self.unsaved.touch(offset));
         }
         self.apply_limits();
     }
@@ -194,7 +191,7 @@ impl SharePartition {
     /// no record is ready, and only if `has_memory`.
     pub fn records_wanted(&self, has_memory: bool) -> usize {
         let ShareConfig { locks_max, pending_max, .. } = self.config;
-        let is_starved = self.window.ready().is_empty() && self.free_locks() > 0;
+        let is_starved = self.first_ready().is_none() && self.free_locks() > 0 && self.readable_from <= self.end;
         let wanted = if is_starved && has_memory { locks_max } else { locks_max.saturating_sub(self.unfinished()) };
         wanted.min(pending_max.saturating_sub(self.unfinished()))
     }
@@ -234,24 +231,40 @@ impl SharePartition {
         self.config.locks_max.saturating_sub(self.window.locked())
     }
 
+    /// Lets fetches pass over the records below `offset`, which can't be read now. Their keys still wait for them.
+    pub const fn set_readable_from(&mut self, offset: Offset) {
+        self.readable_from = offset;
+    }
+
+    /// Returns the number of records that workers could hold now.
+    fn records_in_reach(&self) -> usize {
+        self.config.locks_max.min(self.window.locked() + self.window.ready().len())
+    }
+
     /// Returns the record that the next fetch would get first.
     pub fn first_ready(&self) -> Option<Offset> {
-        self.window.ready().first().copied().filter(|_| self.free_locks() > 0)
+        self.window.ready().range(self.readable_from..).next().copied().filter(|_| self.free_locks() > 0)
     }
 
     /// Returns the records that one fetch may acquire, in ascending order, while `sessions` sessions fetch.
     ///
-    /// With several sessions, a fetch gets half of an equal share. Clients ask for 500 records, so otherwise the first
-    /// workers would take all keys. Example: 100 records are locked or ready, and each of 8 sessions gets 100 / 16,
-    /// rounded up to 7. A record on its last delivery goes alone, so that it can't take others with it.
+    /// Clients ask for 500 records, so without a fair share the first workers would take all. Example: 100 records are
+    /// locked or ready, and 8 sessions fetch. Without order, each gets 100 / 8, rounded up to 13, until none is left. An
+    /// ordered group gives half of an equal share, 7, so that keys are left for the next fetches.
+    ///
+    /// A record on its last delivery goes alone, so that it can't take others with it.
     pub fn offer(&self, sessions: usize, max_records: usize) -> Vec<Offset> {
-        let in_reach = self.config.locks_max.min(self.window.locked() + self.window.ready().len());
-        let share = if sessions > 1 { in_reach.div_ceil(2 * sessions) } else { in_reach };
+        let share = if self.window.is_ordered() && sessions > 1 {
+            self.records_in_reach().div_ceil(2 * sessions)
+        } else {
+            self.records_in_reach().max(self.backlog_peak).div_ceil(sessions.max(1))
+        };
         let is_last_chance = |offset: Offset| {
             let count = self.entry(offset).delivery_count;
             count > 0 && count + 1 >= self.config.delivery_count_limit
         };
-        let mut ready = self.window.ready().iter().copied().take(max_records.min(share).min(self.free_locks()));
+        let readable = self.window.ready().range(self.readable_from..).copied();
+        let mut ready = readable.take(max_records.min(share).min(self.free_locks()));
         match ready.next() {
             None => Vec::new(),
             Some(first) if is_last_chance(first) => vec![first],
@@ -269,7 +282,7 @@ impl SharePartition {
             let entry = self.entry(offset);
             let delivery_count = entry.delivery_count + 1;
             debug_assert!(delivery_count <= self.config.delivery_count_limit);
-            self.put_locked(offset, Entry { delivery_count, status: Status::Locked(lock), ..entry });
+            self.put(offset, Entry { delivery_count, status: Status::Locked(lock), ..entry });
             match ranges.last_mut() {
                 Some(range) if range.last.next() == offset && range.delivery_count == delivery_count => {
                     range.last = offset;
@@ -277,7 +290,9 @@ impl SharePartition {
                 _ => ranges.push(AcquiredRange { first: offset, last: offset, delivery_count }),
             }
         }
-        (lock, ranges, if self.window.is_ordered() { self.save_of_changes() } else { SaveNumber::NONE })
+        self.backlog_peak =
+            if self.window.ready().is_empty() { 0 } else { self.backlog_peak.max(self.records_in_reach()) };
+        (lock, ranges, self.save_of_changes())
     }
 
     /// Starts the time of a lock, because its records go to the member now. Returns false if the lock has ended
@@ -296,35 +311,42 @@ impl SharePartition {
         }
     }
 
-    /// Ends a lock whose records were not sent. The delivery does not count.
+    /// Ends a lock whose records have reached no application. The delivery does not count.
     pub fn take_back(&mut self, id: LockId) {
-        self.covered_by(id).into_iter().for_each(|offset| self.release(offset, None));
+        self.covered_by(id).into_iter().for_each(|offset| self.refund(offset));
     }
 
-    /// A member fetches for the first time in a session. In an ordered group, that ends its locks on all records but
-    /// `held`, because it has lost them or could not acknowledge them.
+    /// A member fetches for the first time in a session. That ends its locks on all records but `held`, because it has
+    /// lost them or could not acknowledge them.
     pub fn begin_session(&mut self, member: &MemberId, held: &[Offset]) {
-        if self.window.is_ordered() {
-            let mut held = held.to_vec();
-            held.sort_unstable();
-            self.release_of_member(member, |offset| held.binary_search(&offset).is_err());
+        let held: BTreeSet<&Offset> = held.iter().collect();
+        for offset in self.locked_by(member).into_iter().filter(|offset| !held.contains(offset)) {
+            self.release(offset, None);
         }
     }
 
-    /// Releases the records of a member whose session has ended. An ordered group keeps the locks of a lost session,
-    /// because the member may still work on those records.
-    pub fn end_session(&mut self, member: &MemberId, end: SessionEnd) {
-        let keeps_locks = self.window.is_ordered() && !mutation::is_on(Mutation::DisconnectReleasesOrdered);
-        if end == SessionEnd::Closed || !keeps_locks {
-            self.release_of_member(member, |_| true);
+    /// Releases the records of a member whose session has ended. They get their back-off, because one of them may have
+    /// crashed the worker. An ordered group keeps the locks of a lost session, whose member may still work on them.
+    pub fn end_session(&mut self, member: &MemberId, end: SessionEnd, now: Now) {
+        let keeps_locks = match end {
+            SessionEnd::Closed => false,
+            SessionEnd::Lost => self.window.is_ordered() && !mutation::is_on(Mutation::DisconnectReleasesOrdered),
+            SessionEnd::Handover => true,
+        };
+        if !keeps_locks {
+            for offset in self.locked_by(member) {
+                self.release(offset, self.due_after(now, self.backoff(offset)));
+            }
         }
     }
 
-    fn release_of_member(&mut self, member: &MemberId, is_released: impl Fn(Offset) -> bool) {
-        for id in self.locks.of_member(member) {
-            let offsets = self.covered_by(id).into_iter().filter(|offset| is_released(*offset));
-            offsets.for_each(|offset| self.release(offset, None));
-        }
+    fn locked_by(&self, member: &MemberId) -> Vec<Offset> {
+        self.locks.of_member(member).into_iter().flat_map(|id| self.covered_by(id)).collect()
+    }
+
+    /// Returns the members whose locks have expired since the last call.
+    pub fn take_late_members(&mut self) -> BTreeSet<MemberId> {
+        std::mem::take(&mut self.late_members)
     }
 
     /// Returns the time (as `Now::elapsed`) at which [`on_time`](Self::on_time) has something to do.
@@ -337,6 +359,7 @@ impl SharePartition {
     /// Expires locks, and ends delays.
     pub fn on_time(&mut self, now: Now) {
         while let Some((_, id)) = self.locks.first_expiry().filter(|(at, _)| *at <= now.elapsed) {
+            self.late_members.extend(self.locks.get(id).map(|lock| lock.member.clone()));
             for offset in self.covered_by(id) {
                 self.counters.expired_locks += 1;
                 self.release(offset, self.due_after(now, self.backoff(offset)));
@@ -362,25 +385,6 @@ impl SharePartition {
             self.counters.dead_letters += 1;
             self.finish(offset);
         }
-    }
-
-    /// Puts finished records back into the window, as if they had never been delivered. Other records stay as they are.
-    /// Returns the save after which that is durable.
-    pub fn redrive(&mut self, records: &[LogRecord]) -> Result<SaveNumber, RedriveError> {
-        if let Some(record) = records.iter().find(|record| self.dead.contains_key(&record.offset)) {
-            return Err(RedriveError::DeadLetterPending(record.offset));
-        }
-        let is_finished = |offset: Offset| offset < self.end && !self.window.entries().contains_key(&offset);
-        let finished: Vec<&LogRecord> = records.iter().filter(|record| is_finished(record.offset)).collect();
-        let (unfinished, added) = (self.unfinished(), finished.len());
-        if added > self.config.pending_max.saturating_sub(unfinished) {
-            return Err(RedriveError::WindowFull { unfinished, added });
-        }
-        for record in finished {
-            self.put(record.offset, Entry { key: record.key, delivery_count: 0, due: None, status: Status::Available });
-        }
-        // Only the coordinator can tell whether this state is still the current one.
-        Ok(self.request_save())
     }
 
     pub(super) fn entry(&self, offset: Offset) -> Entry {
@@ -410,29 +414,36 @@ impl SharePartition {
         (!delay.is_zero()).then(|| TimestampMs::new(now.wall.get().saturating_add(millis).saturating_add(1)))
     }
 
-    fn put(&mut self, offset: Offset, entry: Entry) {
+    pub(super) fn put(&mut self, offset: Offset, entry: Entry) {
         self.window.put(offset, entry);
         self.unsaved.touch(offset);
-    }
-
-    /// Does the same as [`put`](Self::put) for a new lock, which only an ordered group saves.
-    pub(super) fn put_locked(&mut self, offset: Offset, entry: Entry) {
-        self.window.put(offset, entry);
-        if self.window.is_ordered() {
-            self.unsaved.touch(offset);
-        }
     }
 
     /// Ends the lock on a record, which is delivered again from `due` on unless it has used up its deliveries.
     pub(super) fn release(&mut self, offset: Offset, due: Option<TimestampMs>) {
         let entry = self.entry(offset);
         let Status::Locked(id) = entry.status else { return };
-        let was_sent = self.locks.get(id).is_some_and(|lock| lock.expires.is_some());
-        let delivery_count = entry.delivery_count - u16::from(!was_sent);
+        if self.locks.get(id).is_some_and(|lock| lock.expires.is_some()) {
+            self.make_available(offset, entry.delivery_count, due);
+        } else {
+            self.refund(offset);
+        }
+    }
+
+    /// Ends the lock on a record that no application has seen, and does not count the delivery.
+    pub(super) fn refund(&mut self, offset: Offset) {
+        self.make_available(offset, self.entry(offset).delivery_count - 1, None);
+    }
+
+    /// Ends the record's lock, if it has one. Gives up on the record if `delivery_count` has reached the limit.
+    pub(super) fn make_available(&mut self, offset: Offset, delivery_count: u16, due: Option<TimestampMs>) {
         if delivery_count >= self.config.delivery_count_limit {
             return self.give_up(offset, DeadReason::Exhausted);
         }
-        self.locks.uncover(id);
+        let entry = self.entry(offset);
+        if let Status::Locked(id) = entry.status {
+            self.locks.uncover(id);
+        }
         self.put(offset, Entry { delivery_count, due, status: Status::Available, ..entry });
     }
 

@@ -165,13 +165,12 @@ impl SharePartition {
     }
 
     fn to_stored(&self, entry: &Entry) -> StoredRecord {
-        let saves_locks = self.window.is_ordered() && !mutation::is_on(Mutation::ShareLocksNotSaved);
+        let saves_locks = !mutation::is_on(Mutation::ShareLocksNotSaved);
         let (status, delivery_count) = match entry.status {
             Status::Available => (StoredStatus::Available, entry.delivery_count),
             Status::Dead(reason) => (StoredStatus::Dead(reason), entry.delivery_count),
             Status::Locked(id) => match self.locks.get(id).filter(|_| saves_locks) {
                 Some(lock) => (StoredStatus::Locked(lock.member.clone()), entry.delivery_count),
-                // The next leader can't take the acknowledgement of this delivery, so it does not count there.
                 None => (StoredStatus::Available, entry.delivery_count - 1),
             },
         };

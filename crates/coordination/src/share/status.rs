@@ -26,20 +26,24 @@ struct Described<'a> {
 fn describe<'a>(records: impl Iterator<Item = Described<'a>>, end: Offset, now: TimestampMs) -> QueueStatus {
     let mut status = QueueStatus { start_offset: end, read_offset: end, ..QueueStatus::default() };
     let mut first_and_waiting: BTreeMap<KeyHash, (Offset, u64)> = BTreeMap::new();
+    let mut due_last: Option<(TimestampMs, Reverse<Offset>, u16)> = None;
     for Described { offset, ordered_key, delivery_count, due, holder, is_dead } in records {
         status.start_offset = status.start_offset.min(offset);
         let is_behind_key = ordered_key.is_some_and(|key| {
             let queue = first_and_waiting.entry(key).and_modify(|(_, waiting)| *waiting += 1).or_insert((offset, 0));
             queue.1 > 0
         });
-        let is_listed = status.oldest.len() < OLDEST_MAX;
+        let is_listed = status.oldest.len() < OLDEST_MAX || (holder.is_some() && status.locked == 0);
         let (count, state) = match (holder, due.filter(|due| *due > now)) {
             _ if is_dead => (&mut status.dead_letters_pending, RecordState::DeadLetterPending),
             (Some(member), _) => {
                 let member = if is_listed { member.to_string() } else { String::new() };
                 (&mut status.locked, RecordState::Locked { member })
             }
-            (None, Some(until)) => (&mut status.delayed, RecordState::Delayed { until }),
+            (None, Some(until)) => {
+                due_last = due_last.max(Some((until, Reverse(offset), delivery_count)));
+                (&mut status.delayed, RecordState::Delayed { until })
+            }
             (None, None) if is_behind_key => (&mut status.blocked, RecordState::Blocked),
             (None, None) => (&mut status.ready, RecordState::Ready),
         };
@@ -47,6 +51,11 @@ fn describe<'a>(records: impl Iterator<Item = Described<'a>>, end: Offset, now: 
         if is_listed {
             status.oldest.push(UnfinishedRecord { offset, delivery_count, state });
         }
+    }
+    if let Some((until, Reverse(offset), delivery_count)) = due_last
+        && let Err(index) = status.oldest.binary_search_by_key(&offset, |record| record.offset)
+    {
+        status.oldest.insert(index, UnfinishedRecord { offset, delivery_count, state: RecordState::Delayed { until } });
     }
     let queues = first_and_waiting.into_values().filter(|(_, waiting)| *waiting > 0);
     status.longest_key_queue = queues.max_by_key(|(first, waiting)| (*waiting, Reverse(*first)));

@@ -20,7 +20,6 @@ pub enum DeadReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredStatus {
     Available,
-    /// Only ordered groups store locks.
     Locked(MemberId),
     /// The record waits for its dead letter.
     Dead(DeadReason),

@@ -25,7 +25,9 @@ pub use self::clients::{
 };
 pub use self::groups::{Backlog, GroupPartition, GroupReport, GroupState, LostRecords};
 pub use self::inspection::{Fetches, HotKey, Inspected, Inspection, RepeatedFetch, Unread};
-pub use self::queues::{DeletedRecords, QueueBehind, QueuePartition, QueueReport, queue_backlog};
+pub use self::queues::{
+    DeletedRecords, LongLock, LongestDelay, QueueBehind, QueuePartition, QueueReport, queue_backlog,
+};
 pub use self::tier::{BackupFailure, BackupTransfer, TierReport, is_upload_behind};
 use crate::report_json::{known_entries, rate};
 

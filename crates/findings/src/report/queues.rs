@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_types::share::{QueueCounters, QueueStatus};
-use highwater_types::{BrokerId, GroupId, TimestampMs, TopicId, TopicPartition};
+use highwater_types::{BrokerId, GroupId, Offset, TimestampMs, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 /// A share group. It has no [`GroupReport`](super::GroupReport).
@@ -44,6 +44,29 @@ pub struct QueuePartition {
     /// The time for which dead letters could not be written. `None`: they can, or have failed only briefly.
     pub dead_letters_fail_for: Option<Duration>,
     pub deleted: Option<DeletedRecords>,
+    /// `None`: no record is locked, or only briefly.
+    pub long_lock: Option<LongLock>,
+    pub longest_delay: Option<LongestDelay>,
+}
+
+/// The oldest locked record of a partition, whose delivery has lasted for long or has outlived its worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LongLock {
+    pub offset: Offset,
+    pub member: String,
+    /// The member is not in the group any more.
+    pub is_orphaned: bool,
+    /// The time since the coordinator has noticed the delivery.
+    pub time: Duration,
+}
+
+/// The delayed record of a partition that is due last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LongestDelay {
+    pub offset: Offset,
+    pub due: TimestampMs,
+    /// The time at which the coordinator has noticed the record. It was written before.
+    pub noticed_at: TimestampMs,
 }
 
 /// Records that left the log before the queue had finished them. A coordinator reports them for a day.

@@ -3,6 +3,8 @@
 //! The text of a finding names only topics that are among its subjects, and never a key. So the console can show it to
 //! those who may see all of its subjects.
 
+use std::time::Duration;
+
 use highwater_metadata::TopicState;
 use highwater_types::share::{DELIVER_AT_HEADER, QueueStatus, RecordState, ShareOrdering, UnfinishedRecord};
 use highwater_types::units::{format_duration, format_thousands};
@@ -13,8 +15,9 @@ use super::retention::limits_text;
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
-    DEAD_LETTERS_REJECTED, FindingKind, QUEUE_DELAYS_IGNORED, QUEUE_FALLS_BEHIND, QUEUE_LOCKS_EXPIRE,
-    QUEUE_RECORDS_DELETED, QUEUE_RECORDS_SKIPPED, QUEUE_WINDOW_FULL,
+    DEAD_LETTERS_NOT_BACKED_UP, DEAD_LETTERS_REJECTED, FindingKind, QUEUE_DELAY_TOO_LONG, QUEUE_DELAYS_IGNORED,
+    QUEUE_FALLS_BEHIND, QUEUE_LOCKS_EXPIRE, QUEUE_RECORD_HELD, QUEUE_RECORDS_DELETED, QUEUE_RECORDS_SKIPPED,
+    QUEUE_WINDOW_FULL,
 };
 use crate::lag::{Trend, age};
 use crate::report::{ClusterReport, QueueBehind, QueuePartition, QueueReport};
@@ -26,6 +29,8 @@ const BACKLOG_MIN: u64 = 100;
 const EXPIRED_LOCKS_MIN: u64 = 3;
 /// Locks that expire are reported if they are those of one in this many deliveries. So one crash among many workers is not.
 const DELIVERIES_PER_EXPIRY_MAX: u64 = 20;
+/// A longer delay is taken for a mistake, whatever the retention is.
+const PLAUSIBLE_DELAY_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let of_queue = |queue| {
@@ -40,6 +45,9 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
             expiring_locks(report, queue),
             skipped_records(report, queue),
             ignored_delays(queue),
+            held_record(report, queue),
+            excessive_delay(report, queue),
+            dead_letters_without_backup(report, queue),
         ]
     };
     report.queues.iter().flat_map(of_queue).flatten().collect()
@@ -196,9 +204,106 @@ fn expiring_locks(report: &ClusterReport, queue: &QueueReport) -> Option<Finding
             format_duration(lock_duration)
         ),
         advice: "Look at the logs of the workers. Let them fetch fewer records or renew their locks, or raise \
-                 `share.record.lock.duration.ms`."
+                 `share.record.lock.duration.ms`. Java workers need `share.acquire.mode=record_limit` and a low \
+                 `max.poll.records`: by default they prefetch from every broker, and those locks expire in their buffer."
             .to_owned(),
         ..about_queue(queue, QUEUE_LOCKS_EXPIRE)
+    })
+}
+
+/// Returns the commands that show, release and reject a record.
+fn record_commands(queue: &QueueReport, topic: &TopicState, partition: &QueuePartition, offset: Offset) -> Vec<String> {
+    let (group, name, id) = (&queue.group, &topic.name, partition.partition.partition);
+    vec![
+        commands::show_record(name, id, offset),
+        commands::release_record(group, name, id, offset),
+        commands::reject_record(group, name, id, offset),
+    ]
+}
+
+/// Says how many records of a partition wait for their keys. Empty if none does.
+fn blocked_text(status: &QueueStatus) -> String {
+    match status.blocked {
+        0 => String::new(),
+        blocked => format!(" In this partition, {} for an earlier record of the same key.", records_wait(blocked)),
+    }
+}
+
+fn held_record(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
+    let locks = queue.partitions.iter().filter_map(|partition| Some((partition, partition.long_lock.as_ref()?)));
+    // A long job that holds up nothing is no problem.
+    let harmful = locks.filter(|(partition, lock)| lock.is_orphaned || partition.status.blocked > 0);
+    let (partition, lock) = harmful.clone().max_by_key(|(_, lock)| (lock.is_orphaned, lock.time))?;
+    let topic = report.image.topic(partition.partition.topic)?;
+    let (cause, advice) = if lock.is_orphaned {
+        ("has left the queue, so the record waits until its lock expires", "If its job has ended, release the record.")
+    } else {
+        let advice = "If the job hangs, release or reject the record. Give jobs a timeout, such as `--command-timeout` of \
+                      `highwater queue work`.";
+        ("still holds it", advice)
+    };
+    Some(Finding {
+        subjects: subjects(queue, topic, partition),
+        what: format!(
+            "Queue `{}` waits for the locked record at offset {} in partition {} of `{}`.",
+            queue.group, lock.offset, partition.partition.partition, topic.name
+        ),
+        since: Some(before(report, lock.time)),
+        why: format!(
+            "Worker `{}` {cause}.{}{}",
+            lock.member,
+            blocked_text(&partition.status),
+            and_others(harmful.count())
+        ),
+        advice: advice.to_owned(),
+        commands: record_commands(queue, topic, partition, lock.offset),
+        ..QUEUE_RECORD_HELD.finding()
+    })
+}
+
+fn excessive_delay(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
+    queue.partitions.iter().find_map(|partition| {
+        let (delay, topic) = (partition.longest_delay?, report.image.topic(partition.partition.topic)?);
+        let (time, config) = (age(delay.noticed_at, delay.due), topic.config());
+        let (cause, advice) = if time > PLAUSIBLE_DELAY_MAX {
+            let cause =
+                format!("Its header `{DELIVER_AT_HEADER}` is {}, more than ten years from now.", delay.due.get());
+            (cause, "Let the producers write milliseconds, and not microseconds. Release or reject the record.")
+        } else {
+            let retention = config.retention_ms.filter(|_| config.cleanup_policy.deletes()).map(Duration::from_millis);
+            let retention = format_duration(retention.filter(|retention| time > *retention)?);
+            let due_in = format_duration(age(report.now, delay.due));
+            let cause = format!("It is due in {due_in}, and retention deletes records at an age of {retention}.");
+            (cause, "Raise `retention.ms` of the topic, or release or reject the record.")
+        };
+        Some(Finding {
+            subjects: subjects(queue, topic, partition),
+            what: format!(
+                "Queue `{}` may never deliver the delayed record at offset {} in partition {} of `{}`.",
+                queue.group, delay.offset, partition.partition.partition, topic.name
+            ),
+            why: format!("{cause}{}", blocked_text(&partition.status)),
+            advice: advice.to_owned(),
+            commands: record_commands(queue, topic, partition, delay.offset),
+            ..QUEUE_DELAY_TOO_LONG.finding()
+        })
+    })
+}
+
+fn dead_letters_without_backup(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
+    let name = report.image.share_config(&queue.group).dead_letter_topic?;
+    let has_backup = queue
+        .topics()
+        .into_iter()
+        .filter_map(|id| report.image.topic(id))
+        .any(|topic| topic.config().tier.uses_bucket());
+    (has_backup && !report.image.topic_by_name(name.as_str())?.config().tier.uses_bucket()).then(|| Finding {
+        subjects: vec![Subject::Group(queue.group.clone()), Subject::Topic(name.clone())],
+        what: format!("A restore would lose the dead letters of queue `{}`.", queue.group),
+        why: format!("The queue reads a topic that is in the bucket, but `{name}` is only on the brokers' disks."),
+        advice: "Turn on tiering for the dead-letter topic.".to_owned(),
+        commands: vec![commands::enable_tiering(&name)],
+        ..DEAD_LETTERS_NOT_BACKED_UP.finding()
     })
 }
 

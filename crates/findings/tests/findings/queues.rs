@@ -28,6 +28,8 @@ fn scene() -> Scene {
             status,
             full_for: None,
             dead_letters_fail_for: None,
+            long_lock: None,
+            longest_delay: None,
             deleted: None,
         }],
         recent: QueueCounters { delivered: 3000, accepted: 3000, ..QueueCounters::default() },
@@ -128,6 +130,7 @@ fn expired_locks_are_reported_if_they_are_a_large_part_of_the_recent_deliveries(
         "queue_locks_expire: Workers of queue `billing` let their locks expire. In the last 5 min, 150 locks expired, and \
          3,000 records were delivered. Workers crash, or need more than 30 s for",
     );
+    scene.assert_says("share.acquire.mode=record_limit");
 }
 
 #[test]
@@ -189,4 +192,43 @@ fn dead_letters_that_can_not_be_written_come_with_the_command_that_repairs_their
     let subjects = [Subject::Group(group_id("billing")), Subject::Topic(name("dlq.missing"))];
     assert_eq!(find(&scene.report)[0].subjects, subjects, "the console hides it from those who may not see the topic");
     failing("dlq.billing").assert_says("topic alter dlq.billing --config errors.deadletterqueue.group.enable=true");
+}
+
+#[test]
+fn a_long_lock_is_reported_if_keys_wait_or_its_worker_has_left() {
+    let held = |is_orphaned, blocked| {
+        let mut scene = scene();
+        let lock = LongLock { offset: Offset::new(900), member: "m".to_owned(), is_orphaned, time: MINUTES_2 };
+        partition(&mut scene).long_lock = Some(lock);
+        partition(&mut scene).status.blocked = blocked;
+        scene
+    };
+    assert_eq!(held(false, 0).texts(), [""; 0]);
+    held(false, 2).assert_says("Worker `m` still holds it. In this partition, 2 records wait for an earlier record");
+    held(true, 0).assert_says("Worker `m` has left the queue");
+    held(true, 0).assert_says("highwater queue release billing orders/0@900");
+}
+
+#[test]
+fn a_delay_beyond_the_retention_or_in_microseconds_is_reported() {
+    let delayed = |due, retention_ms: &str| {
+        let mut scene = scene();
+        scene.topic("orders").configs.insert("retention.ms".to_owned(), retention_ms.to_owned());
+        partition(&mut scene).longest_delay =
+            Some(LongestDelay { offset: Offset::new(900), due, noticed_at: ago(600) });
+        scene
+    };
+    assert_eq!(delayed(ago(-600), "1800000").texts(), [""; 0]);
+    delayed(ago(-600), "900000").assert_says("It is due in 10 min, and retention deletes records at an age of 15 min.");
+    delayed(TimestampMs::new(ago(0).get() * 1000), "-1").assert_says("not microseconds");
+}
+
+#[test]
+fn a_dead_letter_topic_needs_a_backup_if_its_source_has_one() {
+    let mut scene = scene();
+    scene.configure_group("billing", &[("errors.deadletterqueue.topic.name", "dlq.billing")]);
+    for (topic, is_reported) in [("orders", true), ("dlq.billing", false)] {
+        scene.topic(topic).configs.insert("remote.storage.enable".to_owned(), "true".to_owned());
+        assert_eq!(scene.texts().concat().contains("dead_letters_not_backed_up"), is_reported);
+    }
 }

@@ -31,7 +31,7 @@ pub(crate) mod produce;
 mod quotas;
 mod reassignments;
 pub(crate) mod sasl;
-mod share;
+pub(crate) mod share;
 mod topics;
 mod transactions;
 mod unregister_broker;
@@ -172,8 +172,8 @@ pub(crate) struct ClientInfo {
     /// The connection begins no request before this time, in milliseconds since the broker's start, because the client
     /// has used up a quota (KIP-219). 0: the client was never throttled.
     pub throttled_until_ms: AtomicU64,
-    /// The share session, which ends with the connection. A request holds the lock until it has its response.
-    pub share_session: tokio::sync::Mutex<Option<share::ConnectionSession>>,
+    /// The share sessions that end with this connection.
+    pub share_sessions: share::OpenedSessions,
 }
 
 impl ClientInfo {

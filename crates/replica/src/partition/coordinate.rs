@@ -14,6 +14,8 @@ use super::{Acks, DeferredWakeups, LockedState, Partition, PartitionError, Trans
 pub struct LeaderPositions {
     pub leader_epoch: LeaderEpoch,
     pub log_start: Offset,
+    /// The records below this offset are only in the bucket.
+    pub local_start: Offset,
     pub high_watermark: Offset,
     pub log_end: Offset,
 }
@@ -41,6 +43,7 @@ impl Partition {
         Ok(LeaderPositions {
             leader_epoch: leader.leader_epoch(),
             log_start,
+            local_start: log.start_offset(),
             high_watermark: leader.high_watermark(),
             log_end: log.end_offset(),
         })

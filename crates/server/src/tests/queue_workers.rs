@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{
-    Client, ErrorCode, GroupAlteration, GroupProtocol, Offset, PartitionId, ProducerConfig, ProducerRecord,
+    BrokerId, Client, ErrorCode, GroupAlteration, GroupProtocol, Offset, PartitionId, ProducerConfig, ProducerRecord,
     QueueConfig, QueueDelivery, QueueWorker, TimestampMs,
 };
 use highwater_env::Env;
+use highwater_metadata::NodeCommand;
 use highwater_storage::sim::SimDisk;
 
 use super::harness::{eventually, soon};
@@ -74,7 +75,11 @@ async fn a_queue_is_worked_on_described_redriven_and_reset() {
     let second = worker(&client);
     soon(expect(&second, 1, 2).await.accept()).await.unwrap();
     let topic_id = admin.describe_topic("t").await.unwrap().id;
-    assert_eq!(admin.redrive("g", "t", topic_id, partition, &[Offset::new(0)]).await.unwrap(), []);
+    assert_eq!(
+        admin.redrive("g", "t", topic_id, partition, &[0, 9, 1].map(Offset::new), true).await.unwrap(),
+        [Offset::new(9)]
+    );
+    assert_eq!(admin.describe_queue("g").await.unwrap()[0].status.lag(), Some(2), "offset 1 is behind a missing one");
     soon(expect(&second, 0, 1).await.accept()).await.unwrap();
     soon(second.close()).await;
 
@@ -113,4 +118,40 @@ async fn a_worker_keeps_its_locks_and_the_order_of_keys_when_the_leader_shuts_do
     }
     soon(worker.close()).await;
     assert_eq!(client.admin().describe_queue("g").await.unwrap()[0].status.lag(), Some(0));
+}
+
+/// Starts one broker with three records, and a queue without order.
+async fn start_unordered(fake: &Fake) -> (Node, Client) {
+    let node = start_alone(fake, SimDisk::new(1)).await;
+    let tp = fake.create_topic("t", &[1], &[]);
+    eventually(|| node.leads(tp)).await;
+    let client = connect(&node).await;
+    client.admin().alter_group_configs("g", GroupAlteration::new().unset("share.ordering")).await.unwrap();
+    produce(&client, ["a", "b", "c"].map(keyed)).await;
+    (node, client)
+}
+
+#[tokio::test]
+async fn short_lived_workers_use_up_no_deliveries_of_their_prefetched_records() {
+    let fake = Fake::start(1).await;
+    let (_node, client) = start_unordered(&fake).await;
+    for offset in 0..3 {
+        let worker = worker(&client);
+        expect(&worker, offset, 1).await.accept();
+        soon(worker.close()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_worker_without_order_keeps_its_lock_through_a_restart_of_the_only_broker() {
+    let fake = Fake::start(1).await;
+    let (node, client) = start_unordered(&fake).await;
+    let worker = worker(&client);
+    let _running = expect(&worker, 0, 1).await;
+    let broker_epoch = node.handle.api().link.broker_epoch();
+    let disk = node.stop().await;
+    fake.run(&NodeCommand::FenceBroker { broker: BrokerId::new(1), broker_epoch, reason: None }).unwrap();
+    let node = start_alone(&fake, disk).await;
+    let client = Client::connect(format!("127.0.0.1:{}", node.handle.port())).await.unwrap();
+    assert_eq!(client.admin().describe_queue("g").await.unwrap()[0].status.locked, 3);
 }

@@ -82,8 +82,12 @@ impl Scene {
     }
 
     fn acknowledge(&self, offset: i64, kind: AcknowledgeType) -> v1::ShareRequest {
-        let range =
-            v1::AcknowledgedRange { first_offset: offset, last_offset: offset, r#type: kind.into(), delay_ms: None };
+        let range = v1::AcknowledgedRange {
+            first_offset: offset,
+            last_offset: offset,
+            r#type: kind.into(),
+            ..Default::default()
+        };
         let topic_id = topic_id_bytes(self.tp.topic);
         let acknowledgements = vec![v1::PartitionAcknowledgements { topic_id, partition: 0, ranges: vec![range] }];
         v1::ShareRequest { acknowledgements, ..Default::default() }
@@ -310,8 +314,13 @@ async fn a_finished_record_is_redriven_and_offsets_are_deleted_once_the_group_is
     assert_eq!(session.acknowledged(3).await, [None]);
 
     let topic_id = topic_id_bytes(scene.tp.topic);
-    let redrive =
-        v1::RedriveRequest { group_id: GROUP.into(), topic_id: topic_id.clone(), partition: 0, offsets: vec![0] };
+    let redrive = v1::RedriveRequest {
+        group_id: GROUP.into(),
+        topic_id: topic_id.clone(),
+        partition: 0,
+        offsets: vec![0],
+        stop_at_missing: false,
+    };
     assert!(soon(scene.client().redrive(redrive)).await.unwrap().get_ref().missing_offsets.is_empty());
     session.send(4, scene.fetch(1, LONG_MS));
     assert_eq!(session.fetched(4).await, [record(0, "a", 1)]);
@@ -354,4 +363,24 @@ async fn group_configs_are_checked_and_take_effect_at_once() {
     let mut session = scene.stream().await;
     session.send(1, open("m"));
     assert_eq!(soon(session.responses.message()).await.unwrap().unwrap().lock_duration_ms, 7000);
+}
+
+#[tokio::test]
+async fn a_member_gets_one_record_after_its_locks_have_expired_and_a_discarded_fetch_does_not_count() {
+    let scene = Scene::start().await;
+    let set = HashMap::from([("share.record.lock.duration.ms".to_owned(), "1000".to_owned())]);
+    scene.produce(&["a", "b"]).await;
+    let mut closing = scene.session("closing").await;
+    closing.send(2, scene.fetch(10, LONG_MS));
+    assert_eq!(closing.fetched(2).await.len(), 2);
+    closing.send(3, v1::ShareRequest { close: true, discarded_fetch_id: Some(2), ..Default::default() });
+    closing.acknowledged(3).await;
+
+    let request = v1::AlterGroupConfigsRequest { group_id: GROUP.into(), set, ..Default::default() };
+    soon(scene.client().alter_group_configs(request)).await.unwrap();
+    let mut slow = scene.session("slow").await;
+    for (id, expected) in [(2, vec![record(0, "a", 1), record(1, "b", 1)]), (3, vec![record(0, "a", 2)])] {
+        slow.send(id, scene.fetch(10, LONG_MS));
+        assert_eq!(slow.fetched(id).await, expected);
+    }
 }

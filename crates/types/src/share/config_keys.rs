@@ -21,7 +21,8 @@ const LOCKS_MAX: &str = "share.partition.max.record.locks";
 const LOCK_DURATION: &str = "share.record.lock.duration.ms";
 const BACKOFF_MAX: &str = "share.redelivery.backoff.max.ms";
 const BACKOFF: &str = "share.redelivery.backoff.ms";
-const RENEWAL: &str = "share.renew.acknowledge.enable";
+/// The group config that allows renewals. The error of a renewal names it if the lock itself is still valid.
+pub const RENEWAL_KEY: &str = "share.renew.acknowledge.enable";
 const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
 
 const HOUR_MS: u32 = 3_600_000;
@@ -77,7 +78,7 @@ group_config_keys! {
         "the longest back-off";
     BACKOFF, Int, "0", "a whole number of milliseconds from 0 to 86400000",
         "wait before the second delivery of a record; it doubles with each further delivery";
-    RENEWAL, Boolean, "true", "true or false",
+    RENEWAL_KEY, Boolean, "true", "true or false",
         "whether a worker can renew its locks";
     SESSION_TIMEOUT, Int, "", "a whole number of milliseconds from 100 to 3600000",
         "a member that sends no heartbeat for this long is removed; as for consumer groups unless it is set";
@@ -216,7 +217,7 @@ impl ShareConfig {
             (LOCK_DURATION, _) => self.lock_duration = millis(1000, HOUR_MS)?,
             (BACKOFF_MAX, _) => self.backoff_max = millis(0, 24 * HOUR_MS)?,
             (BACKOFF, _) => self.backoff = millis(0, 24 * HOUR_MS)?,
-            (RENEWAL, _) => self.allows_renewal = value.parse().ok()?,
+            (RENEWAL_KEY, _) => self.allows_renewal = value.parse().ok()?,
             (SESSION_TIMEOUT, _) => self.session_timeout = Some(millis(100, HOUR_MS)?),
             _ => return None,
         }
@@ -258,7 +259,7 @@ mod tests {
             (LOCK_DURATION, "5000"),
             (BACKOFF_MAX, "4000"),
             (BACKOFF, "3000"),
-            (RENEWAL, "false"),
+            (RENEWAL_KEY, "false"),
             (SESSION_TIMEOUT, "2000"),
         ]);
         let expected = ShareConfig {
@@ -329,7 +330,7 @@ mod tests {
 
     #[test]
     fn values_may_be_spelled_as_kafka_allows() {
-        assert_eq!(normalize_group_config(RENEWAL, " FALSE"), Ok("false".to_owned()));
+        assert_eq!(normalize_group_config(RENEWAL_KEY, " FALSE"), Ok("false".to_owned()));
         assert_eq!(normalize_group_config(ORDERING, "key "), Ok("key".to_owned()));
         assert!(normalize_group_config(ORDERING, "value").is_err());
     }

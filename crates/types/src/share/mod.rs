@@ -9,8 +9,8 @@ use std::time::Duration;
 
 pub use self::config::{ShareConfig, ShareOrdering, ShareStart};
 pub use self::config_keys::{
-    DEAD_LETTER_TOPIC_KEY, GROUP_CONFIG_KEYS, GroupConfigError, GroupConfigInfo, describe_group_configs, group_config,
-    normalize_group_config,
+    DEAD_LETTER_TOPIC_KEY, GROUP_CONFIG_KEYS, GroupConfigError, GroupConfigInfo, RENEWAL_KEY, describe_group_configs,
+    group_config, normalize_group_config,
 };
 pub use self::status::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use crate::Offset;
@@ -36,6 +36,12 @@ pub mod dead_letter {
     pub const MESSAGE: &str = "__dlq.errors.message";
     /// Present, with the value `true`, if the dead letter has the key, value and headers of the original record.
     pub const IS_COPY: &str = "highwater-record-copied";
+
+    /// Returns the usual name of a queue's dead-letter topic. Characters that a topic name can't have become dashes.
+    pub fn default_topic(queue: &str) -> String {
+        let allowed = queue.chars().map(|c| if c.is_ascii_alphanumeric() || "._".contains(c) { c } else { '-' });
+        TOPIC_PREFIX.chars().chain(allowed).take(crate::TopicName::LENGTH_MAX).collect()
+    }
 }
 
 /// The longest back-off or delay of a released record.
@@ -52,10 +58,21 @@ pub enum AcknowledgeType {
     Release,
     /// The same as `Release`, with this delay instead of the back-off. At most [`RELEASE_DELAY_MAX`].
     ReleaseAfter(Duration),
+    /// The application has never seen the record. It is delivered again at once, and this delivery does not count.
+    Refund,
     /// The record can't be processed. It becomes a dead letter if the group has a topic for them.
     Reject,
     /// The worker needs more time: the lock gets its full duration again (KIP-1222).
     Renew,
+}
+
+/// An operator's decision about one unfinished record, whichever worker holds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intervention {
+    /// Ends the record's lock, back-off or delay. It gets at least one more delivery.
+    Release,
+    /// Gives up on the record. It becomes a dead letter if the group has a topic for them.
+    Reject,
 }
 
 /// One decision about all offsets from `first` to `last`, both included.

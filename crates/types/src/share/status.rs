@@ -29,7 +29,7 @@ pub struct QueueStatus {
     pub dead_letters_pending: u64,
     /// The leader reads no further, because the window has reached its limit of records or of memory.
     pub is_window_full: bool,
-    /// The oldest unfinished records, ten at most.
+    /// The ten oldest unfinished records. The oldest locked record and the one that is due last are always listed too.
     pub oldest: Vec<UnfinishedRecord>,
     /// The first record of the key that most records wait for, and their number.
     pub longest_key_queue: Option<(Offset, u64)>,

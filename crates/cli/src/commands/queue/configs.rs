@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{Admin, AdminError, Client, ErrorCode, GroupAlteration, NewTopic, TopicName};
-use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
-use highwater_types::share::dead_letter::TOPIC_PREFIX;
+use highwater_types::share::dead_letter::{TOPIC_PREFIX, default_topic};
+use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig};
 use highwater_types::words::count;
 use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, TopicConfig};
 use serde::Serialize;
@@ -17,6 +17,11 @@ use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_facts, print_message};
 
+pub const START_KEY: &str = "share.auto.offset.reset";
+const BACKOFF_KEY: &str = "share.redelivery.backoff.ms";
+const BACKOFF_MAX_KEY: &str = "share.redelivery.backoff.max.ms";
+/// The back-off of a new queue. Without one, a failing worker uses up all attempts within milliseconds.
+const BACKOFF_DEFAULT: Duration = Duration::from_secs(1);
 const COPIES_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.copy.record.enable";
 /// The room in a dead letter for the headers that the broker adds.
 const ADDED_HEADERS_BYTES: u64 = 4 << 10;
@@ -32,7 +37,7 @@ pub struct ConfigArgs {
     #[arg(long)]
     ordered: bool,
     /// The wait before a record that has failed is delivered again, as in 1s. It doubles with each delivery
-    /// (share.redelivery.backoff.ms; none by default).
+    /// (share.redelivery.backoff.ms; 1s in a new queue; 0 for none).
     #[arg(long, value_parser = parse_backoff, value_name = "TIME")]
     backoff: Option<Duration>,
     /// The longest such wait (share.redelivery.backoff.max.ms; 1m by default).
@@ -47,9 +52,12 @@ pub struct ConfigArgs {
     #[arg(long, value_parser = parse_seconds, value_name = "TIME")]
     lock_duration: Option<Duration>,
     /// Copy records that are rejected or out of attempts to this topic, instead of skipping them. Its name begins with
-    /// "dlq.". It is created if it does not exist.
+    /// "dlq.". It is created if it does not exist. A new queue has dlq.QUEUE.
     #[arg(long, value_parser = parse_dead_letter_topic, value_name = "TOPIC")]
     dead_letters: Option<TopicName>,
+    /// Skip records that are rejected or out of attempts. Nothing points to them afterwards.
+    #[arg(long, conflicts_with = "dead_letters")]
+    no_dead_letters: bool,
     /// Any group config (`queue describe --configs` shows all); can be given several times. Times may have a unit: 30s.
     #[arg(
         long = "config",
@@ -73,16 +81,33 @@ fn parse_dead_letter_topic(text: &str) -> Result<TopicName, String> {
 }
 
 impl ConfigArgs {
+    /// Adds the defaults of a new queue, unless the flags or the group's `current` configs decide otherwise.
+    pub fn add_defaults(&mut self, queue: &str, current: &Configs) -> Outcome {
+        let decided: Configs = current.clone().into_iter().chain(self.to_configs()?).collect();
+        if !decided.contains_key(START_KEY) {
+            // A worker may subscribe to a further topic. It must not skip what is there.
+            self.configs.push((START_KEY.to_owned(), "earliest".to_owned()));
+        }
+        if !decided.contains_key(BACKOFF_KEY) {
+            self.backoff = Some(BACKOFF_DEFAULT.min(ShareConfig::parse_lenient(&decided).backoff_max));
+        }
+        if !decided.contains_key(DEAD_LETTER_TOPIC_KEY) {
+            self.dead_letters = Some(TopicName::new(&default_topic(queue)).map_err(Failure::usage)?);
+        }
+        Ok(())
+    }
+
     /// Returns the configs that the flags stand for. Fails if one of them is given twice.
     pub fn to_configs(&self) -> Outcome<Configs> {
         let ms = |time: Option<Duration>| time.map(|time| time.as_millis().to_string());
         let flags = [
             ("share.ordering", self.ordered.then(|| "key".to_owned())),
-            ("share.redelivery.backoff.ms", ms(self.backoff)),
-            ("share.redelivery.backoff.max.ms", ms(self.backoff_max)),
+            (BACKOFF_KEY, ms(self.backoff)),
+            (BACKOFF_MAX_KEY, ms(self.backoff_max)),
             ("share.delivery.count.limit", self.attempts.map(|count| count.to_string())),
             ("share.record.lock.duration.ms", ms(self.lock_duration)),
             (DEAD_LETTER_TOPIC_KEY, self.dead_letters.as_ref().map(TopicName::to_string)),
+            (DEAD_LETTER_TOPIC_KEY, self.no_dead_letters.then(String::new)),
         ];
         let flags = flags.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let mut configs = Configs::new();
@@ -101,7 +126,9 @@ impl ConfigArgs {
         if let Some(name) =
             set.get(DEAD_LETTER_TOPIC_KEY).filter(|name| topics.iter().any(|topic| topic.as_str() == *name))
         {
-            return Err(Failure::usage(format!("the queue reads {name}, so that can't be its dead-letter topic")));
+            return Err(Failure::usage(format!(
+                "the queue reads {name}, so that can't be its dead-letter topic; choose another with --dead-letters"
+            )));
         }
         let admin = client.admin();
         let alteration = |set: &Configs, is_check: bool| {
@@ -130,8 +157,21 @@ impl ConfigArgs {
             admin.alter_group_configs(queue, alteration(&set, is_dry_run)).await?;
         }
         current.retain(|name, _| !unset.contains(name));
-        current.extend(set);
+        current.extend(set.clone());
+        warn_of_unused_configs(&set, &ShareConfig::parse_lenient(&current));
         Ok(current)
+    }
+}
+
+/// Warns of the configs in `set` that have no effect in a queue with `config`.
+fn warn_of_unused_configs(set: &Configs, config: &ShareConfig) {
+    for (name, is_unused, reason) in [
+        (BACKOFF_MAX_KEY, config.backoff.is_zero(), "without --backoff"),
+        (COPIES_DEAD_LETTERS_KEY, config.dead_letter_topic.is_none(), "without --dead-letters"),
+    ] {
+        if is_unused && set.contains_key(name) {
+            print_message(format!("warning: {name} has no effect {reason}"));
+        }
     }
 }
 
@@ -148,7 +188,7 @@ pub struct ConfigChange<'a> {
 }
 
 /// Describes a dead-letter topic with one partition. It has as many replicas as `sources`, takes as large records,
-/// and keeps them at least as long.
+/// keeps them at least as long, and is in the bucket if one of them is.
 fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -> NewTopic {
     let metadata = client.metadata();
     let sources = || sources.iter().filter_map(|name| metadata.topic(name.as_str()));
@@ -157,7 +197,11 @@ fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -
         NewTopic::new(name.as_str(), 1, u32::try_from(replicas).unwrap_or(0)).config(ACCEPTS_DEAD_LETTERS_KEY, "true");
     let largest = sources().map(|topic| topic.batch_bytes_max() as u64).max().unwrap_or(0);
     let bytes_max = (largest + ADDED_HEADERS_BYTES).min(BATCH_BYTES_MAX.into());
-    let topic = topic.config("max.message.bytes", bytes_max.to_string());
+    let mut topic = topic.config("max.message.bytes", bytes_max.to_string());
+    let is_enabled = |key: &&str| sources().any(|topic| topic.configs.get(*key).is_some_and(|value| value == "true"));
+    if let Some(key) = ["remote.storage.enable", "backup.enable"].into_iter().find(is_enabled) {
+        topic = topic.config(key, "true");
+    }
     // A retention of -1 means forever, and is the largest as an unsigned number.
     let retentions = sources().filter_map(|topic| topic.configs.get("retention.ms")?.parse::<i64>().ok());
     let default_ms = TopicConfig::default().retention_ms.unwrap_or(u64::MAX);
@@ -225,6 +269,14 @@ impl Alter {
         if set.is_empty() && self.unset.is_empty() {
             return Err(Failure::usage("nothing to change: give a flag such as --attempts, --config or --unset"));
         }
+        if let Some(name) = self.unset.iter().find(|name| set.contains_key(*name)) {
+            return Err(Failure::usage(format!("the flags both set and unset {name}")));
+        }
+        if set.contains_key(START_KEY) {
+            print_message(format!(
+                "note: {START_KEY} applies only to topics that are added later; `queue reset-offsets` moves the queue"
+            ));
+        }
         let client = self.connect.connect().await?;
         let admin = client.admin();
         require_queue(&admin, queue).await?;
@@ -237,7 +289,7 @@ impl Alter {
         if pending > 0 && self.unset.iter().any(|name| name == DEAD_LETTER_TOPIC_KEY) {
             return Err(Failure::failed(format!(
                 "{} not been written yet, and would be lost without a dead-letter topic; repair that topic or choose \
-                 another one, or drop them with --config {DEAD_LETTER_TOPIC_KEY}=",
+                 another one, or drop them with --no-dead-letters",
                 format_args!("{} {}", count(pending, "dead letter"), if pending == 1 { "has" } else { "have" })
             )));
         }

@@ -11,17 +11,17 @@ use highwater_types::share::normalize_group_config;
 use highwater_types::shell::quote;
 use highwater_types::words::join;
 
-use super::configs::{ConfigArgs, ConfigChange, Configs, ConfiguredQueue, fetch_configs};
-use super::find_queue;
+use super::configs::{ConfigArgs, ConfigChange, Configs, ConfiguredQueue, START_KEY, fetch_configs};
+use super::{find_queue, warn_of_other_offsets};
 use crate::args::ConnectArgs;
 use crate::commands::consume::now;
 use crate::completion;
 use crate::failure::{Failure, Outcome};
-use crate::output::OutputArgs;
-
-const START_KEY: &str = "share.auto.offset.reset";
+use crate::output::{OutputArgs, print_message};
 
 /// Create a queue on existing topics. It begins with their oldest records.
+///
+/// By default, a record that fails comes again after 1, 2, 4 and 8 s, and then goes to the topic dlq.QUEUE.
 ///
 /// The command can be repeated: a queue that exists with these configs keeps its progress, and only gets the topics
 /// that it lacks.
@@ -53,8 +53,8 @@ pub struct Create {
 }
 
 impl Create {
-    pub async fn run(self) -> Outcome {
-        let (queue, mut set) = (self.queue.as_str(), self.configs.to_configs()?);
+    pub async fn run(mut self) -> Outcome {
+        let (queue, set) = (self.queue.as_str(), self.configs.to_configs()?);
         if self.from.is_none() && set.get(START_KEY).is_some_and(|start| start != "earliest") {
             return Err(Failure::usage(format!(
                 "{START_KEY} applies only to topics that workers add later; say with --from where the queue begins"
@@ -80,13 +80,16 @@ impl Create {
             let configs = Box::pin(self.configs.apply(&client, change)).await?;
             let partitions = admin.describe_queue(queue).await?;
             new_topics.retain(|topic| partitions.iter().all(|partition| partition.topic != *topic));
+            if self.from.is_some() && new_topics.len() < topics.len() {
+                print_message(
+                    "warning: --from is ignored for topics that the queue reads already; use `queue reset-offsets`",
+                );
+            }
             configs
         } else {
             let current = fetch_configs(&admin, queue).await?;
-            if !current.contains_key(START_KEY) {
-                // A worker may subscribe to a further topic. It must not skip what is there.
-                set.entry(START_KEY.to_owned()).or_insert_with(|| "earliest".to_owned());
-            }
+            self.configs.add_defaults(queue, &current)?;
+            let set = self.configs.to_configs()?;
             let change = ConfigChange { queue, topics: &topics, current, set, unset: &[], is_dry_run: self.dry_run };
             Box::pin(self.configs.apply(&client, change)).await?
         };
@@ -114,6 +117,7 @@ impl Create {
         for topic in topics {
             let topic_id = admin.describe_topic(topic.as_str()).await?.id;
             let planned = plan_queue_reset(admin, &self.queue, topic.as_str(), &[], &[], from).await?;
+            warn_of_other_offsets(topic.as_str(), from, &planned);
             if !self.dry_run {
                 apply_queue_reset(admin, &self.queue, topic_id, &planned).await?;
             }

@@ -1,10 +1,11 @@
 //! `highwater queue work`: runs a command for each record of a queue, or prints the records.
 //!
-//! Each fetch of a record counts as a delivery, also if nobody works on the record. So the worker gives the client
-//! credit only for records on which it can begin at once.
+//! A fetched record is locked, so no other worker can help with it. This worker therefore gives the client credit
+//! only for records on which it can begin at once.
 
 mod command;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::time::Duration;
@@ -15,20 +16,21 @@ use futures::future::{FutureExt as _, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 use highwater_browse::{DecodedRecord, RecordFormat};
 use highwater_client::{
-    AcknowledgeError, Admin, AdminError, Client, Confirmation, QueueConfig, QueueDelivery, QueueWorker,
+    AcknowledgeError, Admin, AdminError, Client, Confirmation, Offset, QueueConfig, QueueDelivery, QueueWorker,
 };
 use highwater_server::EndSignal;
+use highwater_types::TopicPartition;
 use highwater_types::share::ShareConfig;
 use highwater_types::shell::quote;
 use rustix::fs::FileType;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::command::{CommandError, RunningCommand, check_program};
 use super::configs::fetch_configs;
 use super::list::QueueTotals;
 use super::require_queue;
-use crate::args::{ConnectArgs, report_connection_loss, run_until_signal};
+use crate::args::{ConnectArgs, parse_seconds, report_connection_loss, run_until_signal};
 use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_thousands, print_message};
@@ -51,7 +53,7 @@ const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// HIGHWATER_PARTITION, HIGHWATER_OFFSET, HIGHWATER_DELIVERY_COUNT and HIGHWATER_KEY. The last one is not set without a
 /// key, or if the key has a zero byte or more than 32 KiB.
 ///
-/// The record's lock is renewed while the command runs. If the lock expires all the same, the command is killed. Ctrl-C
+/// The record's lock is renewed while the command runs. If the lock is lost all the same, the command is killed. Ctrl-C
 /// or SIGTERM lets running commands finish, and a second signal kills them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -75,6 +77,10 @@ pub struct Work {
         requires = "command"
     )]
     workers: u32,
+    /// Kill a command that runs for longer, as in 10m, and release its record. No limit by default: --timeout is only
+    /// for requests to the cluster.
+    #[arg(long, value_parser = parse_seconds, value_name = "TIME", requires = "command")]
+    command_timeout: Option<Duration>,
     /// Stop after this number of deliveries.
     #[arg(
         long,
@@ -160,8 +166,8 @@ impl Work {
     }
 }
 
-/// Returns whether the standard output is a pipe. Its reader can go away, as `head` does, and the records that were
-/// fetched ahead would then have used up a delivery each.
+/// Returns whether the standard output is a pipe. Its reader can pause, as `less` does, and the locks of prefetched
+/// records would then expire.
 fn prints_to_pipe() -> bool {
     rustix::fs::fstat(std::io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
 }
@@ -251,8 +257,8 @@ struct WorkRun<'a> {
     received: u64,
     ended: u64,
     commands: JoinSet<(QueueDelivery, Result<std::process::ExitStatus, CommandError>)>,
-    /// A change of its value kills the running commands.
-    kill: watch::Sender<()>,
+    /// Kills the newest command of each record, for the reason that is sent.
+    kills: BTreeMap<(TopicPartition, Offset), oneshot::Sender<CommandError>>,
     confirmations: FuturesUnordered<LocalBoxFuture<'static, Confirmed>>,
     counts: Counts,
     /// No more records are fetched.
@@ -272,7 +278,7 @@ impl<'a> WorkRun<'a> {
             received: 0,
             ended: 0,
             commands: JoinSet::new(),
-            kill: watch::Sender::new(()),
+            kills: BTreeMap::new(),
             confirmations: FuturesUnordered::new(),
             counts: Counts::default(),
             is_stopping: false,
@@ -302,7 +308,7 @@ impl<'a> WorkRun<'a> {
                     Err(error) => self.stop(Err(Failure::failed(error))),
                 },
                 Some(confirmed) = self.confirmations.next() => self.counts.add(confirmed),
-                // A record that arrives while the worker stops has used up a delivery, so it is worked on too.
+                // A record that arrives while the worker stops is worked on too, because its lock could expire meanwhile.
                 delivery = self.worker.recv(), if self.failure.is_none() => match delivery {
                     Ok(delivery) => self.begin(delivery),
                     Err(error) => self.stop(Err(error.into())),
@@ -332,6 +338,10 @@ impl<'a> WorkRun<'a> {
     fn begin(&mut self, delivery: QueueDelivery) {
         self.received += 1;
         self.is_stopping |= Some(self.received) == self.args.max;
+        // A record comes again if a lost connection has ended its lock. It must not have two commands.
+        if let Some(kill) = self.kills.remove(&record_id(&delivery)) {
+            let _ = kill.send(CommandError::LockLost("the record was delivered again".to_owned()));
+        }
         let begun = match self.args.command.first() {
             None => self.print(&delivery).map(|()| None),
             Some(program) => RunningCommand::start(&self.args.command, &self.args.queue, &delivery)
@@ -341,12 +351,13 @@ impl<'a> WorkRun<'a> {
         match begun {
             Ok(None) => self.acknowledge(delivery, Verdict::Accepted),
             Ok(Some(command)) => {
-                let mut kill = self.kill.subscribe();
+                let ((kill, killed), timeout) = (oneshot::channel(), self.args.command_timeout);
+                self.kills.insert(record_id(&delivery), kill);
                 self.commands.spawn(async move {
                     let result = tokio::select! {
                         biased;
-                        result = command.finish(&delivery) => result,
-                        _ = kill.changed() => Err(CommandError::Killed),
+                        result = command.finish(&delivery, timeout) => result,
+                        Ok(reason) = killed => Err(reason),
                     };
                     (delivery, result)
                 });
@@ -367,6 +378,10 @@ impl<'a> WorkRun<'a> {
 
     fn on_command_end(&mut self, delivery: QueueDelivery, result: Result<std::process::ExitStatus, CommandError>) {
         let name = delivery_name(&delivery);
+        let id = record_id(&delivery);
+        if self.kills.get(&id).is_some_and(oneshot::Sender::is_closed) {
+            self.kills.remove(&id);
+        }
         match result {
             Ok(status) if status.success() => self.acknowledge(delivery, Verdict::Accepted),
             Ok(status) if status.code() == Some(EXIT_REJECT) => {
@@ -382,15 +397,12 @@ impl<'a> WorkRun<'a> {
                     ))));
                 }
             }
-            Err(CommandError::LockExpired(error)) => {
-                let why =
-                    error.map_or_else(|| "its leader does not respond".to_owned(), |error| error.message.to_string());
-                print_message(format!(
-                    "warning: the command for {name} was killed, because its lock was not renewed: {why}"
-                ));
+            Err(CommandError::LockLost(why)) => {
+                print_message(format!("warning: the command for {name} was killed, because its lock is lost: {why}"));
                 self.ended += 1;
                 self.counts.unconfirmed += 1;
             }
+            Err(CommandError::TimedOut) => self.release(delivery, "its command was killed at --command-timeout"),
             Err(CommandError::Killed) => self.release(delivery, "its command was killed"),
             Err(CommandError::Wait(error)) => {
                 self.release(delivery, "the end of its command is not known");
@@ -424,7 +436,7 @@ impl<'a> WorkRun<'a> {
 
     /// Kills the running commands, and releases their records.
     async fn kill_commands(&mut self) {
-        self.kill.send_replace(());
+        std::mem::take(&mut self.kills).into_values().for_each(|kill| _ = kill.send(CommandError::Killed));
         self.stop(Err(Failure::failed(format!("{} command(s) were killed", self.commands.len()))));
         while let Some(ended) = self.commands.join_next().await {
             if let Ok((delivery, result)) = ended {
@@ -432,6 +444,11 @@ impl<'a> WorkRun<'a> {
             }
         }
     }
+}
+
+fn record_id(delivery: &QueueDelivery) -> (TopicPartition, Offset) {
+    let record = delivery.record();
+    (TopicPartition::new(record.topic_id, record.partition), record.offset)
 }
 
 /// Names a delivery in messages, as in `orders/3@17 (delivery 2)`.

@@ -158,7 +158,7 @@ impl Driver {
     }
 
     fn read_inbox(&mut self, now: Instant) {
-        let inbox = self.exchange.take_inbox();
+        let mut inbox = self.exchange.take_inbox();
         self.credit = self.credit.map(|credit| credit.saturating_add(inbox.credit));
         self.ending = self.ending.or(inbox.ending.map(|ending| (ending, now + FLUSH_WAIT)));
         self.on_records_withdrawn(inbox.expired.len());
@@ -174,6 +174,9 @@ impl Driver {
             if let Some(partition) = self.partitions.get_mut(&lock.partition) {
                 partition.forget(&lock);
             }
+        }
+        if self.ending.is_some() {
+            inbox.decisions.extend(self.exchange.refund_records());
         }
         for decision in inbox.decisions {
             self.undecided -= usize::from(!decision.is_renewal());

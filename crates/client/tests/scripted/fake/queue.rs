@@ -141,6 +141,7 @@ queues_service! {
     reset_queue_offsets(ResetQueueOffsetsRequest) -> ResetQueueOffsetsResponse;
     delete_queue_offsets(DeleteQueueOffsetsRequest) -> DeleteQueueOffsetsResponse;
     redrive(RedriveRequest) -> RedriveResponse;
+    intervene(InterveneRequest) -> InterveneResponse;
     describe_group_configs(DescribeGroupConfigsRequest) -> DescribeGroupConfigsResponse;
     alter_group_configs(AlterGroupConfigsRequest) -> AlterGroupConfigsResponse;
 }

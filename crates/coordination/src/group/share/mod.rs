@@ -17,13 +17,13 @@ mod tests;
 use std::collections::BTreeMap;
 
 use highwater_types::share::{QueueStatus, ShareConfig};
-use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionId, TopicId, TopicPartition};
 
 pub(super) use self::stored::{ShareRecord, StoredSharePartition};
 use super::shard::GroupShard;
 use super::state::{Group, ReplayedGroup};
 use super::{Error, Heartbeat, HeartbeatReply, Request};
-use crate::share::{Save, StoredWindow};
+use crate::share::{Save, StoredWindow, WindowUsage};
 use crate::{CoordinatorRecord, Now, TopicInfo};
 
 /// A request about one share group.
@@ -68,20 +68,20 @@ pub struct OpenSharePartition {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShareResponse {
     Heartbeat(HeartbeatReply),
-    /// `shard_records` counts the records in all windows of the coordinator's shard.
+    /// The total of `usage` is that of the coordinator's shard.
     Opened {
         window: StoredWindow,
-        shard_records: usize,
+        usage: WindowUsage,
     },
     Saved {
-        shard_records: usize,
+        usage: WindowUsage,
     },
     /// One result for each partition, in the order of the request.
     Reset(Vec<(TopicPartition, Result<(), Error>)>),
     Deleted,
     /// Each partition that has a start offset, with the token of its owner.
     Described {
-        members: usize,
+        members: Vec<MemberId>,
         partitions: BTreeMap<TopicPartition, (Option<u64>, QueueStatus)>,
     },
 }
@@ -150,7 +150,7 @@ impl GroupShard {
         partitions.extend(
             shares.iter().map(|(tp, stored)| (*tp, (stored.token(), stored.window.status(is_ordered, now.wall)))),
         );
-        Ok(ShareResponse::Described { members: group.members.len(), partitions })
+        Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions })
     }
 
     /// Returns the group as it is, and as a share group. They differ only if it does not exist yet.

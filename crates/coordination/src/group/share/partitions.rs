@@ -10,7 +10,7 @@ use super::{Handled, OpenSharePartition, ShareResponse, StoredSharePartition};
 use crate::group::shard::GroupShard;
 use crate::group::state::ReplayedGroup;
 use crate::group::{Error, record};
-use crate::share::{Save, StoredWindow};
+use crate::share::{Save, StoredWindow, WindowUsage};
 use crate::{CoordinatorRecord, TopicInfo};
 
 impl GroupShard {
@@ -37,14 +37,19 @@ impl GroupShard {
                 (window.clone(), StoredSharePartition::snapshot(stored, id, partition, owner, window))
             }
         };
-        Ok((ShareResponse::Opened { window, shard_records: self.share_records }, vec![record]))
+        Ok((ShareResponse::Opened { window, usage: self.window_usage(id) }, vec![record]))
+    }
+
+    fn window_usage(&self, id: &GroupId) -> WindowUsage {
+        let partitions = self.groups.get(id).into_iter().flat_map(|entry| entry.shares.values());
+        WindowUsage { of_group: partitions.map(|stored| stored.window.records.len()).sum(), total: self.share_records }
     }
 
     pub(super) fn save_share_partition(&self, id: &GroupId, tp: TopicPartition, token: u64, save: Save) -> Handled {
         let not_owner = || Error::NotShareOwner { group: id.clone(), partition: tp };
         let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp)).ok_or_else(not_owner)?;
         let owner = stored.owner.ok_or_else(not_owner)?;
-        let response = ShareResponse::Saved { shard_records: self.share_records };
+        let response = ShareResponse::Saved { usage: self.window_usage(id) };
         let (owner, change) = match save.change {
             Some(change) if owner.token != token && mutation::is_on(Mutation::ShareOwnerNotChecked) => (owner, change),
             _ if owner.token != token => return Err(not_owner()),

@@ -1,5 +1,6 @@
 mod divergence;
 mod model;
+mod outages;
 
 use std::time::Duration;
 
@@ -124,7 +125,7 @@ fn a_poisonous_record_holds_up_only_its_key_and_leaves_as_a_dead_letter() {
 fn the_locks_of_an_ordered_queue_outlast_its_leader_and_a_lost_connection() {
     let mut queue = Queue::new(ordered(), [1, 2, 1]);
     assert_eq!(queue.fetch(0, 10), [(0, 1), (1, 1)]);
-    queue.leader.end_session(&member(0), SessionEnd::Lost);
+    queue.leader.end_session(&member(0), SessionEnd::Lost, queue.now);
     queue.save();
     queue.pass(29_000);
     queue.fail_over(Offset::MAX);
@@ -167,16 +168,16 @@ fn wrong_acknowledgements_are_rejected_together_with_the_right_ones() {
         assert_eq!(queue.leader.start(), Offset::ZERO);
     }
     queue.acknowledge(0, &[one(0, Accept)]).unwrap();
-    assert_eq!(queue.acknowledge(0, &[one(0, Accept)]), Ok(()), "below the start offset");
+    assert_eq!(queue.acknowledge(0, &[one(0, Accept)]), Err(ErrorCode::InvalidRecordState), "it is finished");
     assert_eq!(queue.acknowledge(0, &[one(0, Renew)]), Err(ErrorCode::InvalidRecordState));
 }
 
 #[test]
 fn fetches_get_a_fair_share_and_a_last_delivery_goes_alone() {
-    let mut queue = Queue::new(ShareConfig { delivery_count_limit: 2, ..ShareConfig::default() }, 0..100);
+    let mut queue = Queue::new(ShareConfig { delivery_count_limit: 2, ..ordered() }, 0..100);
     assert_eq!([1, 8].map(|sessions| queue.leader.offer(sessions, 500).len()), [100, 7]);
     queue.fetch(0, 3);
-    queue.leader.end_session(&member(0), SessionEnd::Lost);
+    queue.leader.end_session(&member(0), SessionEnd::Closed, queue.now);
     assert_eq!(queue.fetch(0, 500), [(0, 2)]);
 }
 

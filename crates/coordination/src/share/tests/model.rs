@@ -37,7 +37,7 @@ fn step() -> impl Strategy<Value = Step> {
     use AcknowledgeType::{Accept, Reject, Release, Renew};
     let kind = prop::sample::select(vec![Accept, Accept, Release, Reject, Renew]);
     let delay_ms = prop::sample::select(vec![0, 0, 0, 5000]);
-    let end = prop::sample::select(vec![SessionEnd::Closed, SessionEnd::Lost]);
+    let end = prop::sample::select(vec![SessionEnd::Closed, SessionEnd::Lost, SessionEnd::Handover]);
     prop_oneof![
         6 => (prop::option::weighted(0.8, 0..3_u32), delay_ms).prop_map(|(key, delay_ms)| Step::Append { key, delay_ms }),
         5 => (0..3_usize, 1..4_usize).prop_map(|(member, max_records)| Step::Fetch { member, max_records }),
@@ -121,7 +121,7 @@ impl Model {
             (record.count, record.lock) = (record.count + 1, Some((member, now + LOCK_MS)));
             assert_eq!(*count, record.count);
         }
-        if self.is_ordered && !got.is_empty() {
+        if !got.is_empty() {
             self.saved = self.records.clone();
         }
     }
@@ -147,11 +147,7 @@ impl Model {
         self.records = self.saved.iter().chain(&self.log[self.saved.len()..]).copied().collect();
         let now = self.now();
         for record in &mut self.records {
-            match record.lock {
-                Some((member, _)) if self.is_ordered => record.lock = Some((member, now + LOCK_MS)),
-                Some(_) => (record.lock, record.count) = (None, record.count - 1),
-                None => {}
-            }
+            record.lock = record.lock.map(|(member, _)| (member, now + LOCK_MS));
         }
         self.read_log();
     }
@@ -173,10 +169,11 @@ impl Model {
             }
             Step::Acknowledge { index, kind } => self.acknowledge(index, kind),
             Step::EndSession { member: number, end } => {
-                self.queue.leader.end_session(&member(number), end);
-                let releases = end == SessionEnd::Closed || !self.is_ordered;
+                self.queue.leader.end_session(&member(number), end, self.queue.now);
+                let now = self.now();
+                let releases = end == SessionEnd::Closed || (end == SessionEnd::Lost && !self.is_ordered);
                 let held = self.records.iter_mut().filter(|record| record.lock.is_some_and(|lock| lock.0 == number));
-                held.filter(|_| releases).for_each(|record| record.release(0));
+                held.filter(|_| releases).for_each(|record| record.release_with_backoff(now));
             }
             Step::Pass(millis) => {
                 self.queue.pass(millis);

@@ -14,7 +14,7 @@ mod session;
 use kafka_protocol::messages::ApiKey;
 
 use super::{Dispatch, KafkaApi};
-pub(crate) use session::ConnectionSession;
+pub(crate) use session::{OpenedSessions, ShareSessions};
 
 /// The row of ShareFetch in the table of APIs. This API and the next two have a version that the `kafka-protocol` crate
 /// lacks.

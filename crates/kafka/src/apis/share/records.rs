@@ -10,9 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use highwater_broker::quotas::{MeteredClient, measure_time};
-use highwater_broker::share::{
-    PartitionAcknowledgements, PendingAcknowledgements, ShareFetch, ShareFetchFrom, ShareFetchReply, ShareSession,
-};
+use highwater_broker::share::{PartitionAcknowledgements, PendingAcknowledgements, ShareFetch, ShareFetchReply};
 use highwater_security::QuotaKey;
 use highwater_types::{ErrorCode, RequestError, TopicPartition};
 use kafka_protocol::error::ResponseError;
@@ -20,7 +18,7 @@ use kafka_protocol::messages::ApiKey;
 
 use super::request::{self, FetchFields, PartitionKey, ShareRequest};
 use super::response::{Failure, ShareResponse};
-use super::session::{self, CLOSING_EPOCH, ConnectionSession};
+use super::session::{self, CLOSING_EPOCH, KafkaShareSession};
 use crate::apis::{Call, CloseConnection, ResponseBytes, topics};
 
 /// The longest wait of a fetch that has acknowledgements, because its response confirms them. It is the default of
@@ -48,7 +46,7 @@ async fn run(api: ApiKey, call: Call, body: Bytes) -> Result<ResponseBytes, Clos
         client.as_ref().map_or(Duration::ZERO, charge)
     };
     if let (Some(fetch), Some(client)) = (&mut request.fetch, &client) {
-        fetch.max_bytes = fetch.max_bytes.min(client.fetch_bytes_max());
+        fetch.max_bytes = fetch.max_bytes.min(client.fetch_bytes_max().max(1));
         // Another connection of the client may have used up the quota.
         if !charge(0).is_zero() {
             fetch.max_records = 0;
@@ -63,14 +61,12 @@ async fn run(api: ApiKey, call: Call, body: Bytes) -> Result<ResponseBytes, Clos
 }
 
 async fn respond(call: &Call, request: &ShareRequest) -> ShareResponse {
-    // A connection carries out one request at a time, so this never waits.
-    let mut slot = call.client.share_session.lock().await;
     let mut response = ShareResponse::default();
-    let failure = match session::begin_request(call, &mut slot, request) {
+    let failure = match session::begin_request(call, request) {
         Ok(session) => {
-            let served = serve(call, session, request, &mut response).await;
-            if let Some(session) = slot.take_if(|_| request.epoch == CLOSING_EPOCH) {
-                session.locks.close().await;
+            let served = serve(call, &session, request, &mut response).await;
+            if request.epoch == CLOSING_EPOCH {
+                session.locks.close(None).await;
             }
             served.err().map(Failure::from)
         }
@@ -92,17 +88,20 @@ async fn respond(call: &Call, request: &ShareRequest) -> ShareResponse {
 /// Applies the acknowledgements of a request, fetches, and adds the results to `response`.
 async fn serve(
     call: &Call,
-    session: &ConnectionSession,
+    session: &KafkaShareSession,
     request: &ShareRequest,
     response: &mut ShareResponse,
 ) -> Result<(), RequestError> {
     response.lock_duration = session.locks.lock_duration();
-    let pending = apply_acknowledgements(call, &session.locks, request, response).await?;
+    let pending = apply_acknowledgements(call, session, request, response).await?;
     let wait_max = if pending.is_some() { WAIT_WITH_ACKNOWLEDGEMENTS_MAX } else { Duration::MAX };
     let confirmed = OptionFuture::from(pending.map(PendingAcknowledgements::confirmed));
     // A request for no records is not passed on. Its member may still work on records, and the first fetch of a
     // session would end their locks.
-    let fields = request.fetch.as_ref().filter(|fetch| fetch.max_records > 0 && request.epoch != CLOSING_EPOCH);
+    let fields = request
+        .fetch
+        .as_ref()
+        .filter(|fetch| fetch.max_records > 0 && fetch.max_bytes > 0 && request.epoch != CLOSING_EPOCH);
     let fetched = OptionFuture::from(fields.map(|fields| acquire(call, session, fields, wait_max)));
     let (fetched, confirmed) = tokio::join!(fetched, confirmed);
     for (partition, result) in confirmed.unwrap_or_default() {
@@ -110,6 +109,9 @@ async fn serve(
     }
     // The memory share of the records ends here. The connection takes its own for the encoded response.
     for (partition, result) in fetched.transpose()?.into_iter().flat_map(|reply| reply.partitions) {
+        if let Ok(records) = &result {
+            session.note_delivered(partition, &records.ranges);
+        }
         response.add_fetched(call, key_of(partition), result);
     }
     Ok(())
@@ -119,7 +121,7 @@ async fn serve(
 /// `None` if there is nothing to confirm.
 async fn apply_acknowledgements(
     call: &Call,
-    locks: &ShareSession,
+    session: &KafkaShareSession,
     request: &ShareRequest,
     response: &mut ShareResponse,
 ) -> Result<Option<PendingAcknowledgements>, RequestError> {
@@ -139,22 +141,20 @@ async fn apply_acknowledgements(
             },
         }
     }
-    if valid.is_empty() { Ok(None) } else { locks.acknowledge(&call.caller(), valid).await.map(Some) }
+    valid.iter().for_each(|of| session.note_acknowledged(of));
+    if valid.is_empty() { Ok(None) } else { session.locks.acknowledge(&call.caller(), valid).await.map(Some) }
 }
 
 /// Acquires records in the partitions of the session.
 async fn acquire(
     call: &Call,
-    session: &ConnectionSession,
+    session: &KafkaShareSession,
     fields: &FetchFields,
     wait_max: Duration,
 ) -> Result<ShareFetchReply, RequestError> {
     let fetch = ShareFetch {
-        partitions: session
-            .partitions
-            .iter()
-            .map(|&partition| ShareFetchFrom { partition, held: Vec::new() })
-            .collect(),
+        id: 0,
+        partitions: session.partitions(),
         max_records: fields.max_records,
         max_bytes: fields.max_bytes,
         max_wait: fields.max_wait.min(wait_max),

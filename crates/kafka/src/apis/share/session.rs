@@ -1,15 +1,22 @@
-//! The share session of a connection: its epoch, and the partitions that it fetches.
+//! The share sessions of Kafka's clients: their epochs, the partitions that they fetch, and the records that they hold.
 //!
-//! A connection has at most one session, which ends with the connection. A request in epoch 0 opens it, each later
-//! request has the next epoch, and epoch -1 closes it. A request that is rejected here does not advance the epoch.
+//! As in Kafka, a request finds its session by group and member on any connection, and a session ends with the
+//! connection that has opened it. franz-go fetches on one connection, and acknowledges on another.
+//!
+//! A request in epoch 0 opens a session, each later request has the next epoch, and epoch -1 closes it. A request that is
+//! rejected here does not advance the epoch.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 
 use highwater_broker::requests::names;
-use highwater_broker::share::ShareSession;
+use highwater_broker::share::{PartitionAcknowledgements, ShareFetchFrom, ShareSession};
 use highwater_security::{Operation, ResourceType};
-use highwater_types::{GroupId, MemberId, RequestError, TopicPartition};
+use highwater_types::share::{AcknowledgeType, AcquiredRange};
+use highwater_types::{GroupId, MemberId, Offset, RequestError, TopicPartition};
 use kafka_protocol::error::ResponseError;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::request::{FetchFields, ShareRequest};
 use super::response::Failure;
@@ -19,18 +26,116 @@ const OPENING_EPOCH: i32 = 0;
 pub(super) const CLOSING_EPOCH: i32 = -1;
 /// The length of a UUID as text, which is Kafka's limit.
 const MEMBER_ID_CHARS_MAX: usize = 36;
+/// The most sessions that one connection can have opened. Stock clients open one.
+const SESSIONS_PER_CONNECTION_MAX: usize = 64;
+/// The most held records that a session remembers. The locks of others end with the leader epoch.
+const HELD_RECORDS_MAX: usize = 10_000;
+
+/// The index of all share sessions of Kafka's clients at this broker.
+#[derive(Default)]
+pub(crate) struct ShareSessions(Mutex<BTreeMap<(GroupId, MemberId), Weak<KafkaShareSession>>>);
+
+/// Owns the sessions that one connection has opened.
+#[derive(Default)]
+pub(crate) struct OpenedSessions(Mutex<Vec<Arc<KafkaShareSession>>>);
 
 /// An open share session.
-pub(crate) struct ConnectionSession {
+pub(super) struct KafkaShareSession {
     /// Owns the member's locks. Dropping it counts as a lost connection.
-    pub(super) locks: ShareSession,
+    pub locks: ShareSession,
+    index: Arc<ShareSessions>,
+    progress: Mutex<SessionProgress>,
+}
+
+#[derive(Default)]
+struct SessionProgress {
     /// The epoch of the next request.
     epoch: i32,
     /// The partitions that each fetch reads.
-    pub(super) partitions: BTreeSet<TopicPartition>,
+    partitions: BTreeSet<TopicPartition>,
+    /// The records that were delivered in this session, and are not acknowledged. The member can still acknowledge them
+    /// if this broker also leads in the next leader epoch, but Kafka's protocol has no field to say so.
+    held: BTreeSet<(TopicPartition, Offset)>,
+    /// The time at which the last of their locks expires.
+    locked_until: Option<Instant>,
 }
 
-impl ConnectionSession {
+impl OpenedSessions {
+    /// Returns the time until which the client may work on records in silence. `None`: it holds none.
+    pub(crate) fn locked_until(&self) -> Option<Instant> {
+        let of_session = |session: &Arc<KafkaShareSession>| {
+            let progress = session.progress.lock();
+            progress.locked_until.filter(|_| !progress.held.is_empty() && !session.locks.has_ended())
+        };
+        self.0.lock().iter().filter_map(of_session).max()
+    }
+}
+
+impl Drop for KafkaShareSession {
+    fn drop(&mut self) {
+        let key = (self.locks.group().clone(), self.locks.member().clone());
+        let mut index = self.index.0.lock();
+        if index.get(&key).is_some_and(|current| current.strong_count() == 0) {
+            index.remove(&key);
+        }
+    }
+}
+
+impl KafkaShareSession {
+    /// Returns the partitions to fetch.
+    pub fn partitions(&self) -> Vec<ShareFetchFrom> {
+        let progress = self.progress.lock();
+        let with_held = |&partition| {
+            let held = progress.held.range((partition, Offset::ZERO)..=(partition, Offset::MAX));
+            ShareFetchFrom { partition, held: held.map(|(_, offset)| *offset).collect() }
+        };
+        progress.partitions.iter().map(with_held).collect()
+    }
+
+    pub fn note_delivered(&self, partition: TopicPartition, ranges: &[AcquiredRange]) {
+        let mut progress = self.progress.lock();
+        progress.locked_until = progress.locked_until.max(Some(Instant::now() + self.locks.lock_duration()));
+        for offset in ranges.iter().flat_map(|range| range.first.get()..=range.last.get()) {
+            if progress.held.len() >= HELD_RECORDS_MAX {
+                progress.held.pop_first();
+            }
+            progress.held.insert((partition, Offset::new(offset)));
+        }
+    }
+
+    /// Notes acknowledgements whatever their outcome, because clients do not send them again.
+    pub fn note_acknowledged(&self, of: &PartitionAcknowledgements) {
+        for range in &of.ranges {
+            if range.kind == AcknowledgeType::Renew {
+                self.note_delivered(of.partition, &[]);
+            } else {
+                let finished = (of.partition, range.first)..=(of.partition, range.last);
+                self.progress.lock().held.extract_if(finished, |_| true).for_each(drop);
+            }
+        }
+    }
+}
+
+impl SessionProgress {
+    /// Checks the epoch of a request, and goes on to the next one.
+    fn advance(&mut self, request: &ShareRequest, partitions_max: usize) -> Result<(), Failure> {
+        if request.epoch != self.epoch {
+            let message =
+                format!("the request has epoch {}, but the session is in epoch {}", request.epoch, self.epoch);
+            return Err(Failure::new(ResponseError::InvalidShareSessionEpoch, message));
+        }
+        if let Some(fetch) = &request.fetch {
+            self.update_partitions(request, fetch);
+        }
+        if self.partitions.len() > partitions_max {
+            self.partitions.clear();
+            let message = format!("a session can have {partitions_max} partitions (limits.partitions_per_request_max)");
+            return Err(RequestError::invalid(message).into());
+        }
+        self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+        Ok(())
+    }
+
     /// Adds the partitions of a fetch, and then removes those that it forgets. Java lists a partition as both if it
     /// only acknowledges records of it.
     fn update_partitions(&mut self, request: &ShareRequest, fetch: &FetchFields) {
@@ -38,55 +143,53 @@ impl ConnectionSession {
         self.partitions.extend(added);
         for forgotten in fetch.forgotten.iter().filter_map(|(topic, index)| topics::partition(*topic, *index).ok()) {
             self.partitions.remove(&forgotten);
+            self.held.extract_if((forgotten, Offset::ZERO)..=(forgotten, Offset::MAX), |_| true).for_each(drop);
         }
     }
 }
 
-/// Checks a request, and opens or advances the session in `slot`. Returns the session.
+/// Checks a request, and opens or advances its session. Returns the session.
 ///
 /// # Errors
 /// The error for the whole request. After the errors about sessions, clients open a new session.
-pub(super) fn begin_request<'a>(
-    call: &Call,
-    slot: &'a mut Option<ConnectionSession>,
-    request: &ShareRequest,
-) -> Result<&'a ConnectionSession, Failure> {
-    let (group, member) = check_request(call, request)?;
+pub(super) fn begin_request(call: &Call, request: &ShareRequest) -> Result<Arc<KafkaShareSession>, Failure> {
+    let key = check_request(call, request)?;
     if request.epoch == OPENING_EPOCH {
-        if request.fetch.is_none() {
-            return Err(Failure::new(ResponseError::InvalidShareSessionEpoch, "only ShareFetch can open a session"));
-        }
-        if request.partitions.values().any(|batches| !batches.is_empty()) {
-            return Err(RequestError::invalid("the request that opens a session can't have acknowledgements").into());
-        }
-        // The old session is dropped only after the new one has replaced it, so the member keeps its locks.
-        let locks = call.listener.api.shares.open_session(&call.caller(), group.clone(), member.clone(), 0)?;
-        *slot = Some(ConnectionSession { locks, epoch: OPENING_EPOCH, partitions: BTreeSet::new() });
+        open(call, request, key.clone())?;
     }
-    let is_own =
-        |session: &&mut ConnectionSession| *session.locks.group() == group && *session.locks.member() == member;
-    let Some(session) = slot.as_mut().filter(is_own) else {
-        let message = "this connection has no session of the member; open one with a ShareFetch in epoch 0";
+    let found = call.listener.share_sessions.0.lock().get(&key).and_then(Weak::upgrade);
+    let Some(session) = found.filter(|found| !found.locks.has_ended() && found.locks.belongs_to(&call.caller())) else {
+        let message = "this broker has no session of this member and user; open one with a ShareFetch in epoch 0";
         return Err(Failure::new(ResponseError::ShareSessionNotFound, message));
     };
-    if request.epoch == CLOSING_EPOCH {
-        return Ok(session);
+    if request.epoch != CLOSING_EPOCH {
+        session.progress.lock().advance(request, call.listener.api.config.limits.partitions_per_request_max)?;
     }
-    if request.epoch != session.epoch {
-        let message = format!("the request has epoch {}, but the session is in epoch {}", request.epoch, session.epoch);
-        return Err(Failure::new(ResponseError::InvalidShareSessionEpoch, message));
-    }
-    if let Some(fetch) = &request.fetch {
-        session.update_partitions(request, fetch);
-    }
-    let partitions_max = call.listener.api.config.limits.partitions_per_request_max;
-    if session.partitions.len() > partitions_max {
-        session.partitions.clear();
-        let message = format!("a session can have {partitions_max} partitions (limits.partitions_per_request_max)");
-        return Err(RequestError::invalid(message).into());
-    }
-    session.epoch = session.epoch.checked_add(1).unwrap_or(1);
     Ok(session)
+}
+
+/// Opens a session, which replaces the one that the member has on any connection. The member keeps its locks.
+fn open(call: &Call, request: &ShareRequest, (group, member): (GroupId, MemberId)) -> Result<(), Failure> {
+    if request.fetch.is_none() {
+        return Err(Failure::new(ResponseError::InvalidShareSessionEpoch, "only ShareFetch can open a session"));
+    }
+    if request.partitions.values().any(|batches| !batches.is_empty()) {
+        return Err(RequestError::invalid("the request that opens a session can't have acknowledgements").into());
+    }
+    let mut opened = call.client.share_sessions.0.lock();
+    opened.retain(|session| !session.locks.has_ended());
+    if opened.len() >= SESSIONS_PER_CONNECTION_MAX {
+        let message = format!("a connection can open {SESSIONS_PER_CONNECTION_MAX} share sessions at most");
+        return Err(Failure::new(ResponseError::ShareSessionLimitReached, message));
+    }
+    let index = &call.listener.share_sessions;
+    // The index stays locked, so that it gets the newer one of two concurrent sessions of a member.
+    let mut by_member = index.0.lock();
+    let locks = call.listener.api.shares.open_session(&call.caller(), group.clone(), member.clone(), 0)?;
+    let session = Arc::new(KafkaShareSession { locks, index: Arc::clone(index), progress: Mutex::default() });
+    by_member.insert((group, member), Arc::downgrade(&session));
+    opened.push(session);
+    Ok(())
 }
 
 /// Makes the checks that need no session, in the same order as Kafka. Returns the group and the member.

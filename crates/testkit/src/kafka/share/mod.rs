@@ -1,7 +1,8 @@
 //! A model of a stock share consumer (KIP-932), which is a worker of a queue.
 //!
-//! Like librdkafka, it speaks version 1, asks one broker at a time, and fetches only after it has worked through its last
-//! records. It never sends an acknowledgement twice. It reacts to errors as the Java client does, which forgives less.
+//! It speaks version 1, and fetches only after it has worked through its last records. It asks one broker at a time like
+//! librdkafka, or prefetches from all brokers like the Java client. It never sends an acknowledgement twice. It reacts to
+//! errors as the Java client does, which forgives less.
 
 mod heartbeats;
 mod session;
@@ -23,7 +24,7 @@ use super::consumer::{Position, batches};
 use super::group::Coordinator;
 use super::{Context, Flavor};
 use crate::history::{Decision, DeliveredRecord, History, checksum, record_id};
-use crate::workloads::queues::{Application, Ending};
+use crate::workloads::queues::{Application, Ending, Task};
 use heartbeats::Membership;
 use session::{Session, SessionLost};
 
@@ -51,6 +52,7 @@ pub(crate) async fn work(context: &Context, application: &Application) {
         cluster,
         max_records: [1, 5, 500][random.below(3) as usize],
         commits_at_once: random.below(2) == 0,
+        prefetches: random.below(2) == 0,
         topic: None,
         refresh_at: Instant::now(),
         sessions: BTreeMap::new(),
@@ -80,10 +82,19 @@ struct ShareConsumer<'a> {
     max_records: i32,
     /// The application calls `commitSync` after each poll. Otherwise the next fetch has its acknowledgements.
     commits_at_once: bool,
+    /// `share.acquire.mode=batch_optimized`: the records of all brokers wait in a buffer, where their locks can expire.
+    prefetches: bool,
     topic: Option<TopicMetadata>,
     refresh_at: Instant,
     /// The open sessions, by broker.
     sessions: BTreeMap<i32, Session<'a>>,
+}
+
+/// The records of one response, with their partitions and offsets.
+struct Fetched<'a> {
+    broker: i32,
+    session: Session<'a>,
+    tasks: Vec<(i32, i64, Task)>,
 }
 
 impl<'a> ShareConsumer<'a> {
@@ -95,11 +106,17 @@ impl<'a> ShareConsumer<'a> {
             for (_, session) in unwanted {
                 session.close().await;
             }
-            let mut records = 0;
-            for (broker, partitions) in &wanted {
-                match self.poll(*broker, partitions).await {
-                    Ok(count) => records += count,
+            let (mut records, mut buffer) = (0, Vec::new());
+            for (index, (broker, partitions)) in wanted.iter().enumerate() {
+                match self.fetch(*broker, partitions).await {
+                    Ok(fetched) => buffer.push(fetched),
                     Err(SessionLost) => self.refresh_at = Instant::now(),
+                }
+                if !self.prefetches || index + 1 == wanted.len() {
+                    for fetched in buffer.drain(..) {
+                        records += fetched.tasks.len();
+                        self.process(fetched).await;
+                    }
                 }
             }
             if records == 0 {
@@ -137,8 +154,8 @@ impl<'a> ShareConsumer<'a> {
         by_leader
     }
 
-    /// Fetches from one broker, and works through the records. Returns their number.
-    async fn poll(&mut self, broker: i32, partitions: &BTreeSet<i32>) -> Result<usize, SessionLost> {
+    /// Fetches from one broker. The history counts the records as delivered from now on, as the broker does.
+    async fn fetch(&mut self, broker: i32, partitions: &BTreeSet<i32>) -> Result<Fetched<'a>, SessionLost> {
         let topic = self.topic.as_ref().expect("the metadata has named the broker");
         let mut session = match self.sessions.remove(&broker) {
             Some(session) => session,
@@ -165,6 +182,11 @@ impl<'a> ShareConsumer<'a> {
                 tasks.push((index, record.offset.get(), self.application.on_delivery(record)));
             }
         }
+        Ok(Fetched { broker, session, tasks })
+    }
+
+    /// Works through the records of one response.
+    async fn process(&mut self, Fetched { broker, mut session, tasks }: Fetched<'a>) {
         for (partition, offset, task) in &tasks {
             sleep(task.work).await;
             let decision =
@@ -172,11 +194,11 @@ impl<'a> ShareConsumer<'a> {
             self.application.decide(task.delivery, decision);
             session.add(*partition, *offset, task.delivery, decision);
         }
-        if self.commits_at_once && !tasks.is_empty() {
-            session.acknowledge().await?;
+        if self.commits_at_once && !tasks.is_empty() && session.acknowledge().await.is_err() {
+            self.refresh_at = Instant::now();
+        } else {
+            self.sessions.insert(broker, session);
         }
-        self.sessions.insert(broker, session);
-        Ok(tasks.len())
     }
 
     /// The records of a response that the consumer has acquired. An acquired offset without a record is an error here,

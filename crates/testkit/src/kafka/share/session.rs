@@ -45,7 +45,7 @@ impl<'a> Session<'a> {
     }
 
     /// Asks this broker for its leader epochs. Stock clients don't, but a response to ShareFetch does not tell them, and
-    /// the oracle needs them.
+    /// reports of the oracle name them.
     pub async fn learn_leader_epochs(&mut self) -> Result<(), SessionLost> {
         let name = &*self.member.coordinator.topic;
         let topic = MetadataRequestTopic::default().with_name(Some(text(name).into()));

@@ -1,5 +1,4 @@
-//! Q2, final: once an acceptance or rejection is confirmed, no leader of that or a later leader epoch delivers the record
-//! again.
+//! Q2, final: once an acceptance or rejection is confirmed, the record is not delivered again.
 
 use super::facts::Queue;
 use crate::oracle::{Anomaly, Violation};

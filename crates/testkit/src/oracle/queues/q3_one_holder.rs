@@ -1,5 +1,5 @@
-//! Q3, one holder: while a lock lasts, no other member gets the record. In an ordered queue, locks outlast lost connections
-//! and changes of the leader.
+//! Q3, one holder: while a lock lasts, no other member gets the record. Locks outlast changes of the leader, and in an
+//! ordered queue also lost connections.
 //!
 //! Example: locks last 2 s. A worker asks at 10.0 s, is given a record at 10.3 s, and decides at 13.0 s. It certainly holds
 //! the record from 10.3 s to 12.0 s. No other worker may certainly hold it at any moment of that time.
@@ -24,7 +24,7 @@ pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Returns whether, in a queue without order, neither a new leader nor a lost connection can have ended one of the locks.
+/// Returns whether, in a queue without order, no lost connection can have ended one of the locks.
 fn have_kept_locks<'a>(queue: &Queue<'a>, first: &Delivery<'a>, second: &Delivery<'a>) -> bool {
     let facts = queue.facts;
     let is_calm = facts.faults.iter().all(|fault| *fault > second.at || *fault + facts.expectations.settle < second.at);
@@ -32,5 +32,5 @@ fn have_kept_locks<'a>(queue: &Queue<'a>, first: &Delivery<'a>, second: &Deliver
         let is_there = queue.vanished.get(&delivery.worker).is_none_or(|at| *at > second.at);
         is_calm && is_there || delivery.acknowledgements.iter().any(|one| one.in_same_session)
     };
-    queue.have_same_leader(first, second) && is_connected(first) && is_connected(second)
+    is_connected(first) && is_connected(second)
 }

@@ -146,11 +146,11 @@ fn q1_a_lost_start_offset_excuses_only_a_queue_that_starts_at_the_latest_offset(
 fn q2_only_a_confirmed_finish_is_final() {
     let given = || queue(unordered(), &["a"]).given_in_epoch(1, 1, 0, 1);
     for decision in [Accept, Reject] {
-        let again = given().confirmed(1, decision).given_in_epoch(2, 2, 0, 1);
+        let again = given().confirmed(1, decision).given_in_epoch(2, 2, 0, 2);
         assert_eq!(again.anomalies(), [Anomaly::DeliveredAfterFinish]);
-        assert_eq!(given().decides(1, decision).given_in_epoch(2, 2, 0, 1).anomalies(), []);
+        assert_eq!(given().decides(1, decision).given_in_epoch(2, 2, 0, 2).anomalies(), []);
     }
-    assert_eq!(given().confirmed(1, Accept).given_in_epoch(0, 2, 0, 1).anomalies(), [], "a replaced leader");
+    assert_eq!(given().confirmed(1, Accept).given_in_epoch(0, 2, 0, 2).anomalies(), [Anomaly::DeliveredAfterFinish]);
 }
 
 #[test]
@@ -188,12 +188,12 @@ fn q3_a_lock_lasts_until_it_expires_or_its_worker_decides() {
 }
 
 #[test]
-fn q3_only_the_locks_of_an_ordered_queue_outlast_connections_and_leaders() {
+fn q3_all_locks_outlast_leaders_and_those_of_an_ordered_queue_also_connections() {
     for (rules, expected) in [(unordered(), &[][..]), (ordered(), &[Anomaly::TwoHolders])] {
         let held = || queue(rules.clone(), &["a"]).given(1, 0, 1);
         assert_eq!(held().queue(QueueEvent::Vanished { worker: 1 }).given(2, 0, 2).anomalies(), expected);
         assert_eq!(held().fault().given(2, 0, 2).anomalies(), expected);
-        assert_eq!(held().given_in_epoch(1, 2, 0, 2).anomalies(), expected);
+        assert_eq!(held().given_in_epoch(1, 2, 0, 2).anomalies(), [Anomaly::TwoHolders]);
     }
 }
 
@@ -290,7 +290,7 @@ fn q7_counts_grow_up_to_the_limit() {
     assert_eq!(released(unordered()).given(2, 0, LIMIT + 1).anomalies(), [Anomaly::CountOutOfRange]);
     for count in [1, 2] {
         assert_eq!(released(unordered()).given(2, 0, count).anomalies(), [Anomaly::CountRepeated]);
-        assert_eq!(released(unordered()).given_in_epoch(1, 2, 0, count).anomalies(), []);
+        assert_eq!(released(unordered()).given_in_epoch(1, 2, 0, count).anomalies(), [Anomaly::CountRepeated]);
         assert_eq!(released(ordered()).given_in_epoch(1, 2, 0, count).anomalies(), [Anomaly::CountRepeated]);
     }
 }

@@ -29,7 +29,7 @@ use super::transactors::{TransactionLoad, Transactor};
 use super::{Fallible, PAUSE, create, retry, sleep_unless_stopped};
 use crate::history::{Event, History, PartitionName, ProgressSignal, QueueEvent, Removal, record_id};
 use crate::kafka::{self, Context};
-pub(crate) use application::{Application, Ending};
+pub(crate) use application::{Application, Ending, Task};
 pub use plan::{QueueKind, QueuePlan};
 
 /// The number of partitions with which a queue's topic is created.

@@ -5,13 +5,15 @@ use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
-use highwater_client::{AcknowledgeError, QueueDelivery};
+use highwater_client::{ErrorCode, QueueDelivery};
+use highwater_types::share::RENEWAL_KEY;
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 const KEY_VARIABLE: &str = "HIGHWATER_KEY";
 /// The longest key that is passed in the environment. Linux starts no process that has a variable of 128 KiB.
@@ -74,8 +76,10 @@ impl Drop for RunningCommand {
 /// The reason why a command has no exit status.
 #[derive(Debug)]
 pub enum CommandError {
-    /// The command was killed, because its record's lock has expired. Has the error of the last renewal, if one failed.
-    LockExpired(Option<AcknowledgeError>),
+    /// The command was killed, because its record's lock has ended for this reason.
+    LockLost(String),
+    /// The command was killed at its timeout.
+    TimedOut,
     /// The command was killed at the user's request.
     Killed,
     Wait(io::Error),
@@ -101,7 +105,11 @@ impl RunningCommand {
     }
 
     /// Writes the record's value to the command, and renews the record's lock until the command ends.
-    pub async fn finish(mut self, delivery: &QueueDelivery) -> Result<ExitStatus, CommandError> {
+    pub async fn finish(
+        mut self,
+        delivery: &QueueDelivery,
+        timeout: Option<Duration>,
+    ) -> Result<ExitStatus, CommandError> {
         let input = self.0.stdin.take();
         let write_value = async {
             if let Some(mut input) = input {
@@ -113,16 +121,15 @@ impl RunningCommand {
         tokio::select! {
             biased;
             status = self.0.wait() => status.map_err(CommandError::Wait),
-            error = renew_until_expired(delivery) => Err(CommandError::LockExpired(error)),
+            why = renew_until_lost(delivery) => Err(CommandError::LockLost(why)),
+            () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => Err(CommandError::TimedOut),
             never = write_value => never,
         }
     }
 }
 
-/// Renews a lock after each third of its duration. Returns once it may have expired, with the last error.
-///
-/// A failed renewal does not end the wait, because a queue can have renewals turned off.
-async fn renew_until_expired(delivery: &QueueDelivery) -> Option<AcknowledgeError> {
+/// Renews a lock after each third of its duration. Returns the reason once it has ended or may have expired.
+async fn renew_until_lost(delivery: &QueueDelivery) -> String {
     let duration = delivery.lock_duration();
     let mut deadline = delivery.lock_deadline();
     let mut next_renewal = deadline - duration * 2 / 3;
@@ -133,11 +140,17 @@ async fn renew_until_expired(delivery: &QueueDelivery) -> Option<AcknowledgeErro
             let asked_at = Instant::now();
             (asked_at, delivery.renew().await)
         };
-        let Ok((asked_at, result)) = timeout_at(deadline, renewal).await else { return last_error };
+        let Ok((asked_at, result)) = timeout_at(deadline, renewal).await else {
+            return last_error.unwrap_or_else(|| "its leader does not respond".to_owned());
+        };
         next_renewal = asked_at + duration / 3;
-        last_error = result.err();
-        if last_error.is_none() {
-            deadline = asked_at + duration;
+        match result {
+            Ok(()) => (deadline, last_error) = (asked_at + duration, None),
+            // A queue that has renewals turned off responds with the same code, although the lock lasts.
+            Err(error) if error.code == ErrorCode::InvalidRecordState && !error.message.contains(RENEWAL_KEY) => {
+                return error.message.to_string();
+            }
+            Err(error) => last_error = Some(error.message.to_string()),
         }
     }
 }

@@ -1,0 +1,39 @@
+//! A share session across connections, idle times and leader epochs.
+
+use highwater_client::{MoveReason, ReplicaMove, TopicId, TopicPartition};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_job_outlasts_the_idle_timeout_and_a_leader_epoch_and_is_acknowledged_on_another_connection() {
+    let scene = Scene::with(|config| config.setting("kafka.idle_ms", 2000), |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    producer.call(9, &produce(-1, batch(0..RECORDS))).await;
+    coordinator(&scene, GROUP).await.call(0, &alter_offsets(GROUP, TOPIC, 0, 0)).await;
+    let mut member = Member::connect(&scene, leader, "busy").await;
+    assert_eq!(member.acquire().await, (0, 1));
+
+    // This connection has been silent for a shorter time than that of the member when the broker closes it.
+    let mut idle = Kafka::connect(&scene, leader).await;
+    idle.call(0, &ApiVersionsRequest::default()).await;
+    let before = scene.partition(0);
+    let follower = before.replicas.iter().find(|id| **id != leader).expect("three replicas");
+    let moves = [ReplicaMove {
+        topic: TOPIC.to_owned(),
+        partition: TopicPartition::new(TopicId::from_u128(member.topic.as_u128()), before.id),
+        from: before.replicas.clone(),
+        to: vec![leader, *follower],
+        reason: MoveReason::Requested,
+    }];
+    scene.client.admin().move_replicas(&moves).await.expect("a response").remove(0).expect("a valid move");
+    eventually(async || (scene.partition(0).leader_epoch > before.leader_epoch).then_some(())).await;
+    assert!(idle.is_closed().await);
+    assert_eq!(member.acquire().await, (2, 1), "the member still holds the first records");
+
+    // franz-go acknowledges on a second connection. Its end is not the end of the session.
+    let fetching = std::mem::replace(&mut member.kafka, Kafka::connect(&scene, leader).await);
+    assert_eq!(member.acknowledge(&[(0, 1, ACCEPT)]).await, None);
+    member.kafka = fetching;
+    assert_eq!(member.acquire().await, (4, 1));
+    assert_eq!(member.acknowledge(&[(2, 5, ACCEPT)]).await, None);
+}
