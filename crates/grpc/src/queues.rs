@@ -128,11 +128,12 @@ impl QueuesService {
     /// Returns the topics whose records a restore has put into a partition.
     fn restore_sources(&self, tp: TopicPartition) -> Vec<v1::RestoreSource> {
         let image = self.data.partitions.image();
-        let source = image.backups.origins.get(&tp.topic).and_then(|origin| {
-            let end_offset = origin.partitions.get(tp.partition.get() as usize)?.end.get();
-            Some(v1::RestoreSource { topic_id: topic_id_bytes(origin.source), end_offset })
+        let ancestors = image.backups.origins.get(&tp.topic).into_iter().flat_map(|origin| origin.ancestors());
+        let sources = ancestors.filter_map(|ancestor| {
+            let end_offset = ancestor.ends.get(tp.partition.get() as usize)?.get();
+            Some(v1::RestoreSource { topic_id: topic_id_bytes(ancestor.topic), end_offset })
         });
-        source.into_iter().collect()
+        sources.collect()
     }
 
     async fn reset_offsets(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use highwater_types::backup::RestoredPartition;
 use highwater_types::{
-    LeaderEpoch, MetadataVersion, PartitionId, TimestampMs, TopicId, TopicPartition, is_internal_topic,
+    LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition, is_internal_topic,
 };
 use serde::{Deserialize, Serialize};
 
@@ -100,6 +100,28 @@ pub struct RestoredHistory {
     pub writers: BTreeSet<TopicId>,
     /// Some records were long past the topic's retention at the restore. They expire before anybody can read them.
     pub was_overdue: bool,
+    /// The [ancestors](TopicOrigin::ancestors) of the source.
+    pub source_ancestors: Vec<Ancestor>,
+}
+
+/// A topic whose records have come into another one, by one restore or by several.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestor {
+    pub topic: TopicId,
+    /// For each partition, the offset below which both topics have the same records.
+    pub ends: Vec<Offset>,
+}
+
+impl TopicOrigin {
+    /// Returns the source, and the topics from which that was restored. Dead letters name their originals by these ids.
+    pub fn ancestors(&self) -> Vec<Ancestor> {
+        let ends = || self.partitions.iter().map(|partition| partition.end);
+        let earlier = self.history.source_ancestors.iter().map(|ancestor| Ancestor {
+            topic: ancestor.topic,
+            ends: ends().zip(&ancestor.ends).map(|(own, earlier)| own.min(*earlier)).collect(),
+        });
+        earlier.chain([Ancestor { topic: self.source, ends: ends().collect() }]).collect()
+    }
 }
 
 /// A request to create a topic from objects in the bucket. Repeating it changes nothing, except by `inherited`.

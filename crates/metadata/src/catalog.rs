@@ -10,7 +10,7 @@ use highwater_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{CatalogRegistration, ConfigRecovery, retention_configs};
+use crate::backup::{Ancestor, CatalogRegistration, ConfigRecovery, retention_configs};
 use crate::command::{CredentialChange, QuotaChange};
 use crate::group_configs::GroupConfigs;
 use crate::image::{ClusterImage, JsonError, TopicState};
@@ -54,6 +54,8 @@ pub struct CatalogTopic {
     /// The other topics whose objects this one reads.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub sources: BTreeSet<TopicId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
     pub deleted_at: Option<TimestampMs>,
 }
 
@@ -226,6 +228,7 @@ impl CatalogTopic {
             partitions: partitions.collect(),
             inherited: image.inherited_directories(topic.id).to_vec(),
             sources: image.borrowed_by(topic.id).writers,
+            ancestors: image.backups.origins.get(&topic.id).map_or_else(Vec::new, |origin| origin.ancestors()),
             deleted_at: None,
         }
     }

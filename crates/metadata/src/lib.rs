@@ -59,8 +59,8 @@ mod traffic;
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
 pub use backup::{
-    BackupChange, Backups, CatalogRegistration, ConfigRecovery, OldConfigs, RestoredHistory, TopicOrigin, TopicRestore,
-    is_retention_config,
+    Ancestor, BackupChange, Backups, CatalogRegistration, ConfigRecovery, OldConfigs, RestoredHistory, TopicOrigin,
+    TopicRestore, is_retention_config,
 };
 pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;

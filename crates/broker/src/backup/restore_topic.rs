@@ -37,7 +37,7 @@ impl Source {
             replication_factor: options.replication_factor.unwrap_or(self.topic.replication_factor),
             partitions: Vec::new(),
             inherited: Vec::new(),
-            history: RestoredHistory::default(),
+            history: RestoredHistory { source_ancestors: self.topic.ancestors.clone(), ..RestoredHistory::default() },
         }
     }
 }
@@ -165,7 +165,7 @@ impl BackupRequests {
         } else if let Some((live, origin)) = image.topic_by_name(topic).zip(origin_of(topic))
             && has(live.id)
         {
-            sources.retain(|source| !origin.sources().any(|earlier| earlier == source.topic.id));
+            sources.retain(|source| origin.ancestors().iter().all(|earlier| earlier.topic != source.topic.id));
         }
         if sources.len() > 1 {
             let describe = |Source { found, topic, .. }: &Source| {

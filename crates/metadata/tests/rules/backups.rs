@@ -207,3 +207,14 @@ fn a_catalog_keeps_deleted_topics_and_the_groups_of_a_silent_coordinator() {
     assert_eq!((catalog.groups().count(), catalog.groups_read_at(now)), (1, Some(TimestampMs::new(5))));
     assert_eq!(catalog.topics[0].deleted_at, Some(now));
 }
+
+#[test]
+fn a_catalog_names_all_ancestors_of_a_topic_with_the_offsets_that_they_share() {
+    let ancestor = |topic, ends: [i64; 2]| Ancestor { topic, ends: ends.map(Offset::new).into() };
+    let (mut cluster, first) = (Cluster::new(1), TopicId::from_u128(4));
+    let AdminCommand::RestoreTopic(mut command) = restore("t", SOURCE, TIERED, false) else { unreachable!() };
+    command.history.source_ancestors.push(ancestor(first, [50, 150]));
+    cluster.run(&AdminCommand::RestoreTopic(command)).unwrap();
+    let expected = [ancestor(first, [50, 100]), ancestor(SOURCE, [100, 100])];
+    assert_eq!(Catalog::new(&cluster.image, 1, false).topics[0].ancestors, expected);
+}
