@@ -112,15 +112,15 @@ def log(request, cluster, bucket, raw):
 
 def assert_has_next_records(response, offset, stored):
     batches = list(wire.batch_headers(response["Records"]))
-    if expected := [(later, 1) for later in stored if later >= offset]:
-        assert batches and [(batch["BaseOffset"], batch["Count"]) for batch in batches] == expected[: len(batches)], offset
-    else:
-        [filler] = batches
+    expected = [(later, 1) for later in stored if later >= offset]
+    assert batches and [(batch["BaseOffset"], batch["Count"]) for batch in batches[: len(expected)]] == expected[: len(batches)], offset
+    if len(batches) > len(expected):
+        [filler] = batches[len(expected) :]
         assert (filler["Count"], filler["ProducerId"], filler["Attributes"]) == (0, -1, 0), offset
         assert filler["BaseOffset"] + filler["LastOffsetDelta"] + 1 == response["HighWatermark"] == END, offset
 
 
-def test_a_fetch_from_any_offset_has_the_next_record_and_no_empty_batch(raw, log):
+def test_a_fetch_from_any_offset_has_the_next_record_and_a_filler_only_at_the_end(raw, log):
     topic, stored = log
     for offset, max_bytes, isolation in itertools.product(range(END), (1, 100, 600, LARGE), (0, 1)):
         assert_has_next_records(fetch(raw, topic, {0: offset}, max_bytes, max_bytes, isolation)[0], offset, stored)

@@ -131,7 +131,10 @@ def test_a_copy_undoes_delete_records_while_the_objects_wait_for_their_deletion(
     before = restore_point(cluster)
     delete_records(cluster, "trimmed", 1)
     upload(cluster, "trimmed", "c")
-    restore(cluster, "topic", "trimmed", "--as", "untrimmed", "--before", before, "-c", "retention.ms=-1")
+    cluster.command("topic", "alter", "trimmed", "--partitions", 2)
+    upload(cluster, "trimmed", "d", partition=1)
+    next_catalog(cluster)
+    assert ranges(restore(cluster, "topic", "trimmed", "--as", "untrimmed", "--before", before, "-c", "retention.ms=-1")) == [(0, 3), (0, 1)]
     assert (values(cluster, "trimmed"), values(cluster, "untrimmed")) == (["b", "c"], ["a", "b", "c"])
 
 

@@ -72,6 +72,11 @@ def new(binary, bucket, objects, tmp_path_factory):
         yield cluster
 
 
+def from_old(cluster):
+    """Selects the backup of the killed cluster. Without that, the name of a restored topic means that topic itself."""
+    return ["--from", *(it["name"] for it in restore(cluster, "list") if not it["is_own"])]
+
+
 def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
     restored = restore(new, "cluster")
     assert {it["name"]: it["partitions"][0]["end"] for it in restored["topics"]} == {
@@ -91,11 +96,13 @@ def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
     committed(new, "behind", "orders", 5)
     until("a backup of each cluster", lambda: len(restore(new, "list", "--from", "prod")) == 2)
     owners = restore(new, "take-over", "--force")
-    assert {it["topic"]: it["state"] for it in owners} == dict.fromkeys(["clicks", "orders", "states"], "owner")
+    assert {it["topic"]: it["state"] for it in owners} == dict.fromkeys(["clicks", "dlq.workers", "orders", "states"], "owner")
     again = restore(new, "cluster", "--own", "--force")
     assert all(it["existed"] for it in again["topics"]) and again["groups"] == 0
     assert committed(new, "behind", "orders") == 5
-    assert "topic orders owns its objects" in rejection(new, "topic", "orders", "--as", "second", "--own", "--force")
+    assert "topic orders owns its objects" in rejection(new, "topic", "orders", "--as", "second", "--own", "--force", *from_old(new))
+    new.command("tier", "flush", "orders")
+    assert ranges(restore(new, "topic", "orders", "--as", "live")) == [(0, 5)]
 
 
 def test_a_repeated_restore_warns_of_a_group_that_is_ahead_and_the_advice_rewinds_it(new):
@@ -121,7 +128,7 @@ def test_a_repeated_restore_warns_of_a_group_that_is_ahead_and_the_advice_rewind
 def test_a_snapshot_is_not_served_in_part_and_its_load_survives_kill_9(new, objects):
     intact = objects["states"].read_bytes()
     objects["states"].write_bytes(intact[:2_500_000] + b"corrupt" + intact[2_500_007:])
-    restore(new, "topic", "states", "--as", "loading")
+    restore(new, "topic", "states", "--as", "loading", *from_old(new))
     leader = new.brokers[new.leader("loading")]
     until("the load stops", lambda: f"{objects['states'].name} is corrupt" in (leader.directory / "node.log").read_text())
     assert "read from the bucket first" in str(new.describe("loading")["partitions"])
@@ -138,28 +145,28 @@ def test_a_snapshot_is_not_served_in_part_and_its_load_survives_kill_9(new, obje
 
 @pytest.mark.parametrize("lost, left", [(1, (1, 2)), (2, (0, 1))])
 def test_a_missing_object_fails_the_restore_unless_the_loss_is_accepted(new, objects, tmp_path, lost, left):
-    file, command = objects["clicks", lost], ["topic", "clicks", "--as", f"without-{lost}"]
+    file, command = objects["clicks", lost], ["topic", "clicks", "--as", f"without-{lost}", *from_old(new)]
     away = file.rename(tmp_path / "away")
     assert file.name in rejection(new, *command)
     restored = restore(new, *command, "--accept-loss")
     away.rename(file)
     assert ranges(restored) == [left]
     assert file.name in restored["warnings"][-1]
-    if lost == 2:
-        assert "without the offsets 1..2" in rejection(new, *command, "--own", "--force")
-        assert "without the offsets 1..2" in rejection(new, "take-over", "without-2", "--force")
+    for takeover in ([*command, "--own"], ["take-over", f"without-{lost}"]):
+        assert f"without the offsets {lost - 1}..{lost}" in rejection(new, *takeover, "--force")
 
 
 def test_records_that_expire_at_once_give_a_warning_and_stop_a_later_takeover(new):
-    restored = restore(new, "topic", "clicks", "--as", "expiring", "-r", 1, "-c", "retention.ms=1")
+    restored = restore(new, "topic", "clicks", "--as", "expiring", "-r", 1, "-c", "retention.ms=1", *from_old(new))
     assert "the offsets 0..2 of expiring-0 expire at once by retention.ms=1" in restored["warnings"]
     again = ["topic", "clicks", "--as", "expiring", "--own", "--force"]
+    assert "would be deleted from the bucket" in rejection(new, *again)
     assert "without retention.ms=-1" in rejection(new, *again, "-c", "retention.ms=-1")
     assert "without replication factor 2" in rejection(new, *again, "-r", "2")
     until("the records expire", lambda: tier_status(new, "expiring")["start_offset"] == 2)
     new.command("topic", "alter", "expiring", "-c", "retention.ms=-1")
     for takeover in (again, ["take-over", "expiring", "--force"]):
-        until("the loss is noticed", lambda: "lacks the offsets 0..2" in rejection(new, *takeover))
+        assert "would be deleted from the bucket" in rejection(new, *takeover)
 
 
 def test_the_times_of_backups_are_shown_and_checked(new):
@@ -179,7 +186,7 @@ def test_a_corrupt_catalog_does_not_block_other_backups(new, bucket):
     corrupt.write_bytes(b"corrupt")
     try:
         assert "was not searched" in restore(new, "topic", "mine", "--as", "mine-2")["warnings"][0]
-        assert "--from" in rejection(new, "topic", "plain", "--as", "plain-2")
+        assert "--from" in rejection(new, "topic", next(it["id"] for it in old["topics"] if it["name"] == "plain"), "--as", "plain-2")
         restore(new, "topic", "plain", "--as", "plain-2", "--from", old["name"])
     finally:
         corrupt.unlink()

@@ -122,7 +122,9 @@ def test_a_clone_and_its_original_delete_nothing_until_deletion_is_resumed(binar
         running(binary, tmp_path / "original", 1, bucket, delete_delay_ms=0) as original,
         created(binary, tmp_path / "clone", 1, bucket, delete_delay_ms=0) as clone,
     ):
-        for topic in ("orders", "expiring"):
+        create(original, "states", *SNAPSHOTS)
+        original.command("produce", "states", "--key", "a", "--value", "shared")
+        for topic in ("orders", "idle", "expiring"):
             create(original, topic, *TIERED)
             upload(original, topic, "shared")
         file = uploaded(original, bucket, "expiring", 1)
@@ -138,6 +140,9 @@ def test_a_clone_and_its_original_delete_nothing_until_deletion_is_resumed(binar
         # The clone's objects are the later ones by their time, their offsets and their leader epoch.
         restart(clone)
         upload(clone, "orders", "clone", "clone")
+        upload(clone, "idle", "clone")
+        clone.command("produce", "states", "--key", "b", "--value", "clone")
+        uploaded(clone, bucket, "states", 2, "snapshots/0")
         for cluster in (clone, original):
             expire_repeatedly(cluster, "expiring")
             assert file.exists()
@@ -147,9 +152,10 @@ def test_a_clone_and_its_original_delete_nothing_until_deletion_is_resumed(binar
         until("the expired object is deleted", lambda: not file.exists())
         until("the finding is gone", lambda: not finding(original, "tier_cluster_cloned"))
         assert original.brokers[1].log().count(CLONE_WARNING) == 1
+        original.command("tier", "flush")
     with running(binary, tmp_path / "restored", 1, bucket) as restored:
         restore(restored, "cluster")
-        assert values(restored, "orders") == ["shared", "original"]
+        assert [values(restored, topic) for topic in ("orders", "idle", "states")] == [["shared", "original"], ["shared"], ["shared"]]
 
 
 def test_a_cluster_that_was_taken_over_deletes_again_once_the_claim_is_deleted(binary, bucket, tmp_path):

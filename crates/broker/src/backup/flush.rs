@@ -130,7 +130,10 @@ impl BackupContext {
     fn flush_snapshot(&self, partition: &Partition, end: Offset) -> Result<bool, String> {
         let (epoch, stable) = partition.snapshot_offsets().ok_or("the partition is not backed up any more")?;
         let uploaded = self.status.own_snapshots.lock().get(&(partition.tp(), epoch)).cloned();
-        match uploaded.filter(|uploaded| uploaded.start == stable.start) {
+        let backups = &self.link.image().backups;
+        let distrusted_until = backups.shared_until().filter(|_| backups.foreign_catalog().is_none());
+        let uploaded = uploaded.filter(|snapshot| Some(snapshot.uploaded_at) > distrusted_until);
+        match uploaded.map(|snapshot| snapshot.offsets).filter(|uploaded| uploaded.start == stable.start) {
             Some(uploaded) if uploaded.end >= end => Ok(true),
             Some(uploaded) if uploaded.end == stable.end => Err(OPEN_TRANSACTION.to_owned()),
             Some(_) | None => {

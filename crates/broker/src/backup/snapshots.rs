@@ -29,9 +29,10 @@ const LOADS_MAX: usize = 8;
 type Attempt<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The newest snapshot of a partition.
-struct Newest {
-    offsets: Range<Offset>,
-    uploaded_at: TimestampMs,
+#[derive(Clone)]
+pub(super) struct Newest {
+    pub offsets: Range<Offset>,
+    pub uploaded_at: TimestampMs,
 }
 
 impl Newest {
@@ -161,7 +162,7 @@ impl BackupContext {
                 let footer = self.upload(tp, directory, earlier.first()).await?;
                 *newest = Some(Newest::of(&footer));
                 let term = (tp, footer.object().key.leader_epoch);
-                self.status.own_snapshots.lock().insert(term, Newest::of(&footer).offsets);
+                self.status.own_snapshots.lock().insert(term, Newest::of(&footer));
                 self.delete_replaced(tp, &earlier).await?;
             }
         }

@@ -1,13 +1,14 @@
 //! The failures of this broker's backup tasks, for findings and metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::time::Duration;
 
 use highwater_metrics::Counter;
-use highwater_types::{LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{LeaderEpoch, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::snapshots::Newest;
 
 /// Background work for backups and restores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,8 +42,8 @@ pub struct BackupStatus {
     pub failures: Counter,
     failing: Mutex<BTreeMap<BackupTask, Failures>>,
     pub(super) catalog_written_at: Mutex<Option<Instant>>,
-    /// The offsets of the last snapshot that this broker has uploaded in each current leader epoch.
-    pub(super) own_snapshots: Mutex<BTreeMap<(TopicPartition, LeaderEpoch), Range<Offset>>>,
+    /// The last snapshot that this broker has uploaded in each current leader epoch.
+    pub(super) own_snapshots: Mutex<BTreeMap<(TopicPartition, LeaderEpoch), Newest>>,
     /// The partitions for whose next snapshot a flush waits.
     pub(super) wanted_snapshots: Mutex<BTreeSet<TopicPartition>>,
 }
