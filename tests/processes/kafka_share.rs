@@ -146,10 +146,14 @@ impl Member {
 
     /// Fetches until there are records. Returns the first offset and the delivery count of the first range.
     async fn acquire(&mut self) -> (i64, i16) {
+        self.acquire_for(30_000).await
+    }
+
+    async fn acquire_for(&mut self, lock_ms: i32) -> (i64, i16) {
         let partition = eventually(async || {
             let request = self.next_fetch();
             let response = self.kafka.call(1, &request).await;
-            assert_eq!((error(response.error_code), response.acquisition_lock_timeout_ms), (None, 30_000));
+            assert_eq!((error(response.error_code), response.acquisition_lock_timeout_ms), (None, lock_ms));
             response.responses.into_iter().flat_map(|topic| topic.partitions).find(|found| found.error_code == 0)
         })
         .await;

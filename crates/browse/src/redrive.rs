@@ -104,7 +104,10 @@ impl std::fmt::Display for MissingReason {
             Self::RecordDeleted => "the log does not have it any more",
             Self::OtherTopicId => "its topic was deleted and created again",
             Self::NotRestored => "its topic was restored from a backup that ends before it",
-            Self::TopicNotRead => "its topic was deleted, or the queue does not read it",
+            Self::TopicNotRead => {
+                "its topic was deleted, or the queue does not read it; a restored topic has to be added \
+                                   to the queue again, with `highwater queue create --topic`"
+            }
             Self::TopicNotAuthorized => "you are not authorized to describe its topic",
         })
     }

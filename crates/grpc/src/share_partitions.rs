@@ -28,6 +28,13 @@ impl SharePartitions for SharePartitionsService {
         respond(self.0.save(request.into_inner()).await)
     }
 
+    async fn list_members(
+        &self,
+        request: Request<wire::SharePartitionId>,
+    ) -> Result<Response<wire::ListMembersResponse>, Status> {
+        respond(self.0.list_members(request.into_inner()).await)
+    }
+
     async fn describe_share_partitions(
         &self,
         request: Request<wire::DescribeSharePartitionsRequest>,

@@ -1,8 +1,24 @@
 //! A share session across connections, idle times and leader epochs.
 
-use highwater_client::{MoveReason, ReplicaMove, TopicId, TopicPartition};
+use highwater_client::{GroupAlteration, MoveReason, ReplicaMove, TopicId, TopicPartition};
 
 use super::*;
+
+/// Begins a new leader epoch at the same leader.
+async fn remove_follower(scene: &Scene, member: &Member) {
+    let before = scene.partition(0);
+    let leader = before.leader.expect("a leader");
+    let follower = before.replicas.iter().find(|id| **id != leader).expect("three replicas");
+    let moves = [ReplicaMove {
+        topic: TOPIC.to_owned(),
+        partition: TopicPartition::new(TopicId::from_u128(member.topic.as_u128()), before.id),
+        from: before.replicas.clone(),
+        to: vec![leader, *follower],
+        reason: MoveReason::Requested,
+    }];
+    scene.client.admin().move_replicas(&moves).await.expect("a response").remove(0).expect("a valid move");
+    eventually(async || (scene.partition(0).leader_epoch > before.leader_epoch).then_some(())).await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_job_outlasts_the_idle_timeout_and_a_leader_epoch_and_is_acknowledged_on_another_connection() {
@@ -16,17 +32,7 @@ async fn a_long_job_outlasts_the_idle_timeout_and_a_leader_epoch_and_is_acknowle
     // This connection has been silent for a shorter time than that of the member when the broker closes it.
     let mut idle = Kafka::connect(&scene, leader).await;
     idle.call(0, &ApiVersionsRequest::default()).await;
-    let before = scene.partition(0);
-    let follower = before.replicas.iter().find(|id| **id != leader).expect("three replicas");
-    let moves = [ReplicaMove {
-        topic: TOPIC.to_owned(),
-        partition: TopicPartition::new(TopicId::from_u128(member.topic.as_u128()), before.id),
-        from: before.replicas.clone(),
-        to: vec![leader, *follower],
-        reason: MoveReason::Requested,
-    }];
-    scene.client.admin().move_replicas(&moves).await.expect("a response").remove(0).expect("a valid move");
-    eventually(async || (scene.partition(0).leader_epoch > before.leader_epoch).then_some(())).await;
+    remove_follower(&scene, &member).await;
     assert!(idle.is_closed().await);
     assert_eq!(member.acquire().await, (2, 1), "the member still holds the first records");
 
@@ -36,4 +42,19 @@ async fn a_long_job_outlasts_the_idle_timeout_and_a_leader_epoch_and_is_acknowle
     member.kafka = fetching;
     assert_eq!(member.acquire().await, (4, 1));
     assert_eq!(member.acknowledge(&[(2, 5, ACCEPT)]).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_from_an_earlier_leader_epoch_ends_once_its_member_is_gone() {
+    let scene = Scene::with(|config| config, |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    producer.call(9, &produce(-1, batch(0..2))).await;
+    coordinator(&scene, GROUP).await.call(0, &alter_offsets(GROUP, TOPIC, 0, 0)).await;
+    let long_locks = GroupAlteration::new().set("share.record.lock.duration.ms", "3600000");
+    scene.client.admin().alter_group_configs(GROUP, long_locks).await.expect("a valid config");
+    let mut gone = Member::connect(&scene, leader, "gone").await;
+    assert_eq!(gone.acquire_for(3_600_000).await, (0, 1));
+    remove_follower(&scene, &gone).await;
+    drop(gone);
+    assert_eq!(Member::connect(&scene, leader, "next").await.acquire_for(3_600_000).await, (0, 2));
 }

@@ -116,6 +116,13 @@ impl Coordinators {
         }
     }
 
+    pub(crate) async fn list_share_members(&self, group: &GroupId) -> Result<Vec<MemberId>, RequestError> {
+        match self.ask_share(group, ShareRequest::ListMembers).await? {
+            ShareResponse::Members(members) => Ok(members),
+            other => Err(unexpected_response(&other)),
+        }
+    }
+
     fn is_full(&self, group: &GroupId, in_shard: WindowUsage) -> bool {
         let StoredRecords { by_shard, bytes_max } = &self.stored_records;
         let is_full = |total| WindowUsage { total, ..in_shard }.is_full(*bytes_max);

@@ -163,7 +163,7 @@ impl Loaded {
             return false;
         }
         let fetching = self.sessions.entry(session.arrival).or_insert_with(|| {
-            self.queue.begin_session(&session.member, held);
+            self.queue.begin_session(&session.member, held, now);
             let served_after = self.queue.request_save();
             FetchingSession { state: Arc::clone(session), last_delivery: None, served_after, fetched_at: None }
         });

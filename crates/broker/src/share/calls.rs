@@ -121,6 +121,12 @@ impl LedSharePartition {
         Ok(self.call_leader(self.coordinator_partition()?, call).await?.is_full)
     }
 
+    pub(super) async fn members_at_coordinator(&self) -> Result<Vec<String>, RequestError> {
+        let request = id_to_wire(&self.group, self.partition.tp());
+        let call = |mut client: SharePartitionsClient<_>| async move { client.list_members(request).await };
+        Ok(self.call_leader(self.coordinator_partition()?, call).await?.member_ids)
+    }
+
     pub(super) async fn append_dead_letters(&self, target: TopicPartition, records: Bytes) -> Result<(), RequestError> {
         let (topic_id, partition) = (topic_id_bytes(target.topic), target.partition.get());
         let request = wire::AppendDeadLettersRequest { topic_id, partition, records };
@@ -190,6 +196,11 @@ impl NodeCalls {
         let save = Save { sequence: request.sequence, change };
         let is_full = self.coordinators.save_share_partition(&group, partition, request.token, save).await?;
         Ok(wire::SaveSharePartitionResponse { is_full })
+    }
+
+    pub async fn list_members(&self, id: wire::SharePartitionId) -> Result<wire::ListMembersResponse, RequestError> {
+        let members = self.coordinators.list_share_members(&id_from_wire(Some(id))?.0).await?;
+        Ok(wire::ListMembersResponse { member_ids: members.iter().map(ToString::to_string).collect() })
     }
 
     pub fn describe(

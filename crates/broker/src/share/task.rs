@@ -1,10 +1,11 @@
 //! The task of a share-partition: loads it, saves its changes, runs its timers, and unloads it.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_coordination::group::OpenSharePartition;
-use highwater_coordination::share::{Save, SharePartition};
+use highwater_coordination::share::{Save, SessionEnd, SharePartition};
 use highwater_env::Backoff;
 use highwater_replica::partition::{ChangedPartitions, Partition, PartitionChange, PartitionError, Subscription};
 use highwater_types::share::ShareStart;
@@ -77,10 +78,29 @@ impl LedSharePartition {
             biased;
             error = self.follow_log() => error,
             error = self.run_timers() => error,
+            never = self.release_departed() => match never {},
             never = self.write_dead_letters() => match never {},
         });
         if let Some(save) = self.update(|loaded| loaded.queue.save_of_changes()) {
             let _ = self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await;
+        }
+    }
+
+    /// Ends the locks that members have from an earlier leader, once they have left the group and have no session here.
+    async fn release_departed(&self) -> Infallible {
+        loop {
+            sleep(TICK).await;
+            let Some(holders) = self.update(|loaded| loaded.queue.inherited_holders()).filter(|all| !all.is_empty())
+            else {
+                return std::future::pending().await;
+            };
+            let Ok(members) = self.members_at_coordinator().await else { continue };
+            for departed in holders.into_iter().filter(|holder| !members.iter().any(|id| id == holder.as_str())) {
+                let (sessions, now) = (self.shares.sessions.lock(), self.now());
+                if !sessions.contains_key(&(self.group.clone(), departed.clone())) {
+                    self.update(|loaded| loaded.queue.end_session(&departed, SessionEnd::Lost, now));
+                }
+            }
         }
     }
 

@@ -23,13 +23,15 @@ pub enum AcknowledgeError {
          the partition's acknowledgements was applied"
     )]
     NotLocked(Offset),
+    #[error("an operator has released or rejected offset {0}; the acknowledgements of other offsets were applied")]
+    Revoked(Offset),
 }
 
 impl AcknowledgeError {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Unordered { .. } | Self::BeyondLog { .. } | Self::DelayTooLong => ErrorCode::InvalidRequest,
-            Self::RenewalDisabled | Self::NotLocked(_) => ErrorCode::InvalidRecordState,
+            Self::RenewalDisabled | Self::NotLocked(_) | Self::Revoked(_) => ErrorCode::InvalidRecordState,
         }
     }
 }
@@ -39,6 +41,9 @@ impl SharePartition {
     ///
     /// The member must hold the lock of each record. Kafka also confirms offsets below the start offset, but such a
     /// record may have become a dead letter, and the member would believe that it is accepted.
+    ///
+    /// A lock that an operator has ended is an error that does not stop the others. Kafka's clients acknowledge a whole poll
+    /// at once, and never again.
     pub fn acknowledge(
         &mut self,
         member: &MemberId,
@@ -48,11 +53,16 @@ impl SharePartition {
     ) -> Result<SaveNumber, AcknowledgeError> {
         self.on_time(now);
         check_ranges(ranges, self.end.max(high_watermark))?;
-        ranges.iter().try_for_each(|range| self.check_locks(member, range))?;
+        let is_named = |offset: &Offset| ranges.iter().any(|range| (range.first..=range.last).contains(offset));
+        let revoked = self.revoked.iter().filter(|(holder, offset)| holder == member && is_named(offset));
+        let revoked: Vec<Offset> = revoked.map(|(_, offset)| *offset).collect();
+        ranges.iter().try_for_each(|range| self.check_locks(member, range, &revoked))?;
         let mut renewed = Vec::new();
         for range in ranges {
             for offset in offsets(range.first, range.last) {
                 match range.kind {
+                    AcknowledgeType::Renew if revoked.contains(&offset) => {}
+                    _ if revoked.contains(&offset) => _ = self.revoked.remove(&(member.clone(), offset)),
                     AcknowledgeType::Gap | AcknowledgeType::Accept => {
                         self.counters.accepted += 1;
                         self.finish(offset);
@@ -75,16 +85,21 @@ impl SharePartition {
             }
         }
         self.renew(member, renewed, now);
-        Ok(self.save_of_changes())
+        revoked.first().map_or(Ok(self.save_of_changes()), |offset| Err(AcknowledgeError::Revoked(*offset)))
     }
 
-    fn check_locks(&self, member: &MemberId, range: &Acknowledgement) -> Result<(), AcknowledgeError> {
+    fn check_locks(
+        &self,
+        member: &MemberId,
+        range: &Acknowledgement,
+        revoked: &[Offset],
+    ) -> Result<(), AcknowledgeError> {
         if range.kind == AcknowledgeType::Renew && !self.config.allows_renewal {
             return Err(AcknowledgeError::RenewalDisabled);
         }
-        let mut entries = self.window.entries().range(range.first..);
+        let mut entries = self.window.entries().range(range.first..).filter(|(offset, _)| !revoked.contains(offset));
         let mut known = None;
-        for offset in offsets(range.first, range.last) {
+        for offset in offsets(range.first, range.last).filter(|offset| !revoked.contains(offset)) {
             let is_held = match entries.next() {
                 Some((found, &Entry { status: Status::Locked(id), .. })) if *found == offset => {
                     let is_of_member =

@@ -56,6 +56,9 @@ impl SharePartition {
             None => return Err(InterventionError::Finished(offset)),
             Some(entry) => *entry,
         };
+        if let Status::Locked(id) = entry.status {
+            self.revoked.extend(self.locks.get(id).map(|lock| (lock.member.clone(), offset)));
+        }
         match (intervention, entry.status) {
             (_, Status::Dead(_)) => return Err(InterventionError::Finished(offset)),
             (Intervention::Reject, _) => {

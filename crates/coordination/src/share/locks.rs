@@ -27,6 +27,8 @@ pub(super) struct Locks {
     by_id: BTreeMap<LockId, Lock>,
     by_expiry: BTreeSet<(Duration, LockId)>,
     next_id: u64,
+    /// The locks with lower ids are *inherited*: an earlier leader has stored them, and may never have sent their records.
+    first_own_id: u64,
 }
 
 impl Locks {
@@ -46,6 +48,18 @@ impl Locks {
             (lock.expires, lock.duration) = (Some(now + duration), duration);
             self.by_expiry.insert((now + duration, id));
         }
+    }
+
+    pub const fn mark_all_inherited(&mut self) {
+        self.first_own_id = self.next_id;
+    }
+
+    pub const fn is_inherited(&self, id: LockId) -> bool {
+        id.0 < self.first_own_id
+    }
+
+    pub fn inherited(&self) -> impl Iterator<Item = &Lock> {
+        self.by_id.range(..LockId(self.first_own_id)).map(|(_, lock)| lock)
     }
 
     pub fn get(&self, id: LockId) -> Option<&Lock> {

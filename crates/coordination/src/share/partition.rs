@@ -64,6 +64,8 @@ pub struct SharePartition {
     backlog_peak: usize,
     /// The members whose locks have expired, until the caller takes them.
     late_members: BTreeSet<MemberId>,
+    /// The records whose locks an operator has ended, until their holders acknowledge them.
+    pub(super) revoked: BTreeSet<(MemberId, Offset)>,
 }
 
 impl SharePartition {
@@ -99,6 +101,7 @@ impl SharePartition {
             readable_from: Offset::ZERO,
             backlog_peak: 0,
             late_members: BTreeSet::new(),
+            revoked: BTreeSet::new(),
         };
         for (offset, record) in stored.records {
             let (status, due) = match record.status {
@@ -121,6 +124,7 @@ impl SharePartition {
                 this.window.put(offset, Entry { status: Status::Locked(lock), ..this.entry(offset) });
             }
         }
+        this.locks.mark_all_inherited();
         this.apply_limits();
         this.on_time(now);
         this
@@ -280,6 +284,7 @@ impl SharePartition {
         for offset in offsets {
             debug_assert!(self.window.ready().contains(&offset), "offset {offset} is not ready");
             let entry = self.entry(offset);
+            self.revoked.retain(|(holder, revoked)| (holder, *revoked) != (member, offset));
             let delivery_count = entry.delivery_count + 1;
             debug_assert!(delivery_count <= self.config.delivery_count_limit);
             self.put(offset, Entry { delivery_count, status: Status::Locked(lock), ..entry });
@@ -318,10 +323,10 @@ impl SharePartition {
 
     /// A member fetches for the first time in a session. That ends its locks on all records but `held`, because it has
     /// lost them or could not acknowledge them.
-    pub fn begin_session(&mut self, member: &MemberId, held: &[Offset]) {
+    pub fn begin_session(&mut self, member: &MemberId, held: &[Offset], now: Now) {
         let held: BTreeSet<&Offset> = held.iter().collect();
         for offset in self.locked_by(member).into_iter().filter(|offset| !held.contains(offset)) {
-            self.release(offset, None);
+            self.release_unacknowledged(offset, now);
         }
     }
 
@@ -335,8 +340,26 @@ impl SharePartition {
         };
         if !keeps_locks {
             for offset in self.locked_by(member) {
-                self.release(offset, self.due_after(now, self.backoff(offset)));
+                self.release_unacknowledged(offset, now);
             }
+        }
+    }
+
+    /// Returns the members whose locks would end with their connection, but who got them from an earlier leader. This leader
+    /// can't see that connection end, so the caller watches whether they leave the group.
+    pub fn inherited_holders(&self) -> Vec<MemberId> {
+        self.locks.inherited().filter(|_| !self.window.is_ordered()).map(|lock| lock.member.clone()).collect()
+    }
+
+    /// Ends a lock without a decision of its holder. An inherited one does not use up the record's last delivery, because
+    /// the record may never have left the earlier leader.
+    fn release_unacknowledged(&mut self, offset: Offset, now: Now) {
+        let due = self.due_after(now, self.backoff(offset));
+        match self.entry(offset) {
+            Entry { status: Status::Locked(id), delivery_count, .. } if self.locks.is_inherited(id) => {
+                self.make_available(offset, delivery_count.min(self.config.delivery_count_limit - 1), due);
+            }
+            _ => self.release(offset, due),
         }
     }
 
@@ -362,7 +385,7 @@ impl SharePartition {
             self.late_members.extend(self.locks.get(id).map(|lock| lock.member.clone()));
             for offset in self.covered_by(id) {
                 self.counters.expired_locks += 1;
-                self.release(offset, self.due_after(now, self.backoff(offset)));
+                self.release_unacknowledged(offset, now);
             }
         }
         self.window.end_delays(now.wall);

@@ -140,7 +140,14 @@ impl ConfigArgs {
         if self.dead_letters.is_some() && !decides_copies {
             set.entry(COPIES_DEAD_LETTERS_KEY.to_owned()).or_insert_with(|| "true".to_owned());
         }
-        let new_topic = self.dead_letters.as_ref().filter(|name| client.metadata().topic(name.as_str()).is_none());
+        let is_kept =
+            !set.contains_key(DEAD_LETTER_TOPIC_KEY) && !unset.iter().any(|name| name == DEAD_LETTER_TOPIC_KEY);
+        let kept = ShareConfig::parse_lenient(&current).dead_letter_topic.filter(|_| is_kept);
+        let new_topic = self
+            .dead_letters
+            .as_ref()
+            .or(kept.as_ref())
+            .filter(|name| client.metadata().topic(name.as_str()).is_none());
         if let Some(name) = new_topic {
             // The other configs are checked first, so that a wrong one leaves no topic behind.
             let mut others = set.clone();
@@ -148,6 +155,8 @@ impl ConfigArgs {
             admin.alter_group_configs(queue, alteration(&others, true)).await?;
             let topic = dead_letter_topic(client, name, topics);
             match admin.create_topic(if is_dry_run { topic.validate_only() } else { topic }).await {
+                // A topic that the user may not see is missing from the metadata too.
+                Err(error) if error.code == ErrorCode::TopicNotAuthorized && is_kept => {}
                 Err(error) if error.code != ErrorCode::TopicAlreadyExists => return Err(error.into()),
                 _ => {}
             }

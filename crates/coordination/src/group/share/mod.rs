@@ -29,6 +29,7 @@ use crate::{CoordinatorRecord, Now, TopicInfo};
 /// A request about one share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShareRequest {
+    ListMembers,
     /// `config` has the group's session timeout and heartbeat interval.
     Heartbeat {
         heartbeat: Box<Heartbeat>,
@@ -68,6 +69,7 @@ pub struct OpenSharePartition {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShareResponse {
     Heartbeat(HeartbeatReply),
+    Members(Vec<MemberId>),
     /// The total of `usage` is that of the coordinator's shard.
     Opened {
         window: StoredWindow,
@@ -91,7 +93,9 @@ impl ShareRequest {
         match self {
             Self::Heartbeat { heartbeat, .. } => heartbeat.epoch == MemberEpoch::FIRST,
             Self::ResetOffsets(_) => true,
-            Self::Open(_) | Self::Save { .. } | Self::DeleteOffsets(_) | Self::Describe { .. } => false,
+            Self::ListMembers | Self::Open(_) | Self::Save { .. } | Self::DeleteOffsets(_) | Self::Describe { .. } => {
+                false
+            }
         }
     }
 }
@@ -130,6 +134,9 @@ impl GroupShard {
     pub(super) fn handle_share(&mut self, now: Now, id: &GroupId, request: ShareRequest) -> Handled {
         match request {
             ShareRequest::Heartbeat { heartbeat, config } => self.share_heartbeat(now, &heartbeat, &config),
+            ShareRequest::ListMembers => {
+                Ok((ShareResponse::Members(self.find_group(id)?.group.members.keys().cloned().collect()), Vec::new()))
+            }
             ShareRequest::Open(open) => self.open_share_partition(id, open),
             ShareRequest::Save { partition, token, save } => self.save_share_partition(id, partition, token, save),
             ShareRequest::ResetOffsets(offsets) => self.reset_share_offsets(id, offsets),

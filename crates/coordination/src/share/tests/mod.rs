@@ -131,7 +131,7 @@ fn the_locks_of_an_ordered_queue_outlast_its_leader_and_a_lost_connection() {
     queue.fail_over(Offset::MAX);
     queue.pass(29_000);
     assert_eq!(queue.fetch(1, 10), []);
-    queue.leader.begin_session(&member(0), &[Offset::new(1)]);
+    queue.leader.begin_session(&member(0), &[Offset::new(1)], queue.now);
     assert_eq!(queue.fetch(1, 10), [(0, 2)]);
     assert_eq!(queue.acknowledge(0, &[one(1, AcknowledgeType::Accept)]), Ok(()));
 }
@@ -200,7 +200,7 @@ fn the_state_of_truncated_and_deleted_records_is_dropped() {
     queue.fetch(0, 5);
     queue.fail_over(Offset::new(3));
     assert_eq!((queue.leader.end(), queue.leader.unfinished()), (Offset::new(3), 3));
-    queue.leader.begin_session(&member(0), &[Offset::new(1)]);
+    queue.leader.begin_session(&member(0), &[Offset::new(1)], queue.now);
     queue.leader.drop_below(Offset::new(10));
     queue.save();
     assert_eq!(queue.stored.records.keys().collect::<Vec<_>>(), [&Offset::new(1)], "a locked record stays");

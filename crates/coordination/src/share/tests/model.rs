@@ -57,6 +57,7 @@ struct Record {
     due: i64,
     /// The member, and the time at which its lock expires.
     lock: Option<(usize, i64)>,
+    is_inherited: bool,
     is_finished: bool,
 }
 
@@ -66,7 +67,9 @@ impl Record {
     }
 
     fn release_with_backoff(&mut self, now: i64) {
-        self.release(now + (1000 << (self.count - 1)) + 1);
+        let due = now + (1000 << (self.count - 1)) + 1;
+        self.count -= u16::from(self.is_inherited && self.count == LIMIT);
+        self.release(due);
     }
 }
 
@@ -119,6 +122,7 @@ impl Model {
             assert!(ready.contains(&Offset::new(*offset)));
             let record = &mut self.records[*offset as usize];
             (record.count, record.lock) = (record.count + 1, Some((member, now + LOCK_MS)));
+            record.is_inherited = false;
             assert_eq!(*count, record.count);
         }
         if !got.is_empty() {
@@ -135,6 +139,7 @@ impl Model {
         assert_eq!(self.queue.acknowledge(member + 1, &ranges), Err(ErrorCode::InvalidRecordState));
         self.queue.acknowledge(member, &ranges).unwrap();
         let record = &mut self.records[offset];
+        record.is_inherited = false;
         match kind {
             AcknowledgeType::Renew => record.lock = Some((member, now + LOCK_MS)),
             AcknowledgeType::Release => record.release_with_backoff(now),
@@ -147,6 +152,7 @@ impl Model {
         self.records = self.saved.iter().chain(&self.log[self.saved.len()..]).copied().collect();
         let now = self.now();
         for record in &mut self.records {
+            record.is_inherited = true;
             record.lock = record.lock.map(|(member, _)| (member, now + LOCK_MS));
         }
         self.read_log();
@@ -155,7 +161,14 @@ impl Model {
     fn apply(&mut self, step: Step) {
         match step {
             Step::Append { key, delay_ms } => {
-                let record = Record { key, count: 0, due: self.now() + delay_ms, lock: None, is_finished: false };
+                let record = Record {
+                    key,
+                    count: 0,
+                    due: self.now() + delay_ms,
+                    lock: None,
+                    is_inherited: false,
+                    is_finished: false,
+                };
                 self.log.push(record);
                 self.records.push(record);
                 self.read_log();

@@ -108,3 +108,32 @@ fn the_status_lists_the_oldest_lock_and_the_longest_delay_behind_any_number_of_r
     let listed = queue.leader.status(true, queue.now.wall).oldest;
     assert_eq!(listed[9..].iter().map(|record| record.offset.get()).collect::<Vec<_>>(), [9, 19, 20]);
 }
+
+#[test]
+fn a_last_delivery_that_a_change_of_the_leader_has_interrupted_is_repeated() {
+    let mut queue = Queue::new(ShareConfig { delivery_count_limit: 1, ..ShareConfig::default() }, [1]);
+    queue.leader.acquire(&member(0), vec![Offset::ZERO]);
+    queue.save();
+    queue.fail_over(Offset::MAX);
+    assert_eq!(queue.leader.inherited_holders(), [member(0)]);
+    queue.leader.begin_session(&member(0), &[], queue.now);
+    assert_eq!((queue.fetch(0, 1), queue.leader.inherited_holders()), (vec![(0, 1)], vec![]));
+}
+
+#[test]
+fn a_member_that_reconnects_does_not_skip_the_backoff() {
+    let mut queue = Queue::new(ShareConfig { backoff: Duration::from_secs(1), ..ordered() }, [1]);
+    queue.fetch(0, 1);
+    queue.leader.begin_session(&member(0), &[], queue.now);
+    assert_eq!(queue.fetch(0, 1), []);
+}
+
+#[test]
+fn the_release_of_one_record_does_not_repeat_the_others_of_its_poll() {
+    let mut queue = Queue::new(ShareConfig::default(), 0..3);
+    queue.fetch(0, 3);
+    queue.leader.intervene(Offset::new(1), Intervention::Release).unwrap();
+    let all = Acknowledgement { last: Offset::new(2), ..one(0, AcknowledgeType::Accept) };
+    assert_eq!(queue.acknowledge(0, &[all]), Err(ErrorCode::InvalidRecordState));
+    assert_eq!((queue.leader.unfinished(), queue.fetch(1, 3)), (1, vec![(1, 2)]));
+}

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_types::Offset;
+use highwater_types::{LeaderEpoch, Offset};
 
 use crate::history::{
     Decision, DeliveredRecord, DeliveryId, Event, PartitionName, QueueEvent, QueueRules, RecordId, Removal, life_of,
@@ -74,8 +74,8 @@ pub struct Queue<'a> {
     /// The delivery counts in the dead letters.
     dead_letters: BTreeMap<Place<'a>, u16>,
     drained: Vec<(&'a PartitionName, Offset, Duration)>,
-    /// The time at which each partition was created.
-    created: BTreeMap<PartitionName, Duration>,
+    /// The leader epochs that the controllers have committed, and when.
+    epochs: BTreeMap<PartitionName, Vec<(Duration, LeaderEpoch)>>,
     /// The record and the index of each delivery.
     places: BTreeMap<DeliveryId, (Place<'a>, usize)>,
 }
@@ -95,24 +95,24 @@ pub fn gather<'a>(facts: &'a Facts<'a>) -> Vec<Queue<'a>> {
 
 impl<'a> Queue<'a> {
     fn new(facts: &'a Facts<'a>, group: &'a Arc<str>, rules: &'a QueueRules) -> Self {
-        let mut created = BTreeMap::new();
+        let mut epochs: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut lives = Vec::new();
         for timed in facts.events {
             // The metadata's events name a topic as `name (id)`.
-            if let Event::Decided { partition, .. } = &timed.event
+            if let Event::Decided { partition, roles } = &timed.event
                 && partition.topic.split(' ').next() == Some(&rules.topic)
             {
                 if !lives.contains(&&partition.topic) {
                     lives.push(&partition.topic);
                 }
-                created.entry((lives.len(), partition.partition)).or_insert(timed.at);
+                epochs.entry((lives.len(), partition.partition)).or_default().push((timed.at, roles.leader_epoch));
             }
         }
         let name =
             |life| if life == lives.len() { Arc::clone(&rules.topic) } else { life_of(&rules.topic, life as u32) };
-        let created = created
+        let epochs = epochs
             .into_iter()
-            .map(|((life, partition), at)| (PartitionName { topic: name(life), partition }, at))
+            .map(|((life, partition), epochs)| (PartitionName { topic: name(life), partition }, epochs))
             .collect();
         Self {
             facts,
@@ -123,7 +123,7 @@ impl<'a> Queue<'a> {
             vanished: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
             drained: Vec::new(),
-            created,
+            epochs,
             places: BTreeMap::new(),
         }
     }
@@ -238,9 +238,10 @@ impl<'a> Queue<'a> {
     /// in Kafka. The first delivery tells where that was.
     fn may_precede_start(&self, place: &Place<'a>) -> bool {
         let is_new = self
-            .created
+            .epochs
             .get(place.partition)
-            .is_some_and(|since| self.facts.faults.first().is_some_and(|fault| fault < since));
+            .and_then(|epochs| epochs.first())
+            .is_some_and(|(since, _)| self.facts.faults.first().is_some_and(|fault| fault < since));
         let is_earlier = |other: &Place<'a>| other.partition == place.partition && other.offset <= place.offset;
         self.rules.starts_at_latest && is_new && !self.deliveries.keys().any(is_earlier)
     }
@@ -254,6 +255,19 @@ impl<'a> Queue<'a> {
     /// Returns whether faults excuse the loss of the record.
     pub fn may_be_lost(&self, place: &Place<'a>) -> bool {
         self.sent(place).is_some_and(|sent| self.facts.excuses.covers(place.partition, place.offset, sent.sent_at))
+    }
+
+    /// The newest leader epoch of the partition that the controllers had committed at `at`, if the history tells.
+    pub fn newest_epoch(&self, partition: &PartitionName, at: Duration) -> Option<LeaderEpoch> {
+        let epochs = self.epochs.get(partition)?.iter();
+        epochs.take_while(|(since, _)| *since <= at).map(|(_, epoch)| *epoch).max()
+    }
+
+    /// Returns whether both deliveries are certainly those of one leader in one epoch.
+    pub fn have_same_leader(&self, one: &Delivery<'a>, other: &Delivery<'a>) -> bool {
+        let epoch = one.record.leader_epoch;
+        let newest = self.newest_epoch(&one.record.partition, one.at.max(other.at));
+        epoch == other.record.leader_epoch && newest.is_none_or(|newest| newest == epoch)
     }
 
     /// The time before which the lock of a delivery can't expire. A renewal counts if it was confirmed in time.

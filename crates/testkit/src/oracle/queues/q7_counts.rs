@@ -1,4 +1,5 @@
-//! Q7, counts: no delivery count exceeds the limit, and each delivery that a worker sees has a higher one.
+//! Q7, counts: no delivery count exceeds the limit, and each delivery that a worker sees has a higher one. Only the last count
+//! may repeat, after a change of the leader.
 
 use super::facts::Queue;
 use crate::oracle::{Anomaly, Violation};
@@ -15,6 +16,7 @@ pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
             let repeated = deliveries[..index].iter().find(|first| {
                 let has_gone_back = second.record.count < first.record.count && second.record.asked > first.at;
                 (second.record.count == first.record.count || has_gone_back)
+                    && (second.record.count < limit || queue.have_same_leader(first, second))
                     && !queue.may_have_forgotten(place, first.record.asked.min(second.record.asked), second.at)
             });
             if let Some(first) = repeated {

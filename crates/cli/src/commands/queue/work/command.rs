@@ -15,6 +15,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+/// Only a renewal shows that an operator has released or rejected a record, so long locks are renewed more often than they need.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
 const KEY_VARIABLE: &str = "HIGHWATER_KEY";
 /// The longest key that is passed in the environment. Linux starts no process that has a variable of 128 KiB.
 const KEY_BYTES_MAX: usize = 32 << 10;
@@ -132,7 +135,8 @@ impl RunningCommand {
 async fn renew_until_lost(delivery: &QueueDelivery) -> String {
     let duration = delivery.lock_duration();
     let mut deadline = delivery.lock_deadline();
-    let mut next_renewal = deadline - duration * 2 / 3;
+    let interval = RENEWAL_INTERVAL_MAX.min(duration / 3);
+    let mut next_renewal = deadline - (duration - interval);
     let mut last_error = None;
     loop {
         let renewal = async {
@@ -143,7 +147,7 @@ async fn renew_until_lost(delivery: &QueueDelivery) -> String {
         let Ok((asked_at, result)) = timeout_at(deadline, renewal).await else {
             return last_error.unwrap_or_else(|| "its leader does not respond".to_owned());
         };
-        next_renewal = asked_at + duration / 3;
+        next_renewal = asked_at + interval;
         match result {
             Ok(()) => (deadline, last_error) = (asked_at + duration, None),
             // A queue that has renewals turned off responds with the same code, although the lock lasts.
