@@ -81,7 +81,7 @@ install_for() { # step
     console) python_with_venv; { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core ;;
     containers)
       if timeout 10 docker info >/dev/null 2>&1; then
-        has kcat || debian kcat
+        { has kcat && has curl; } || debian kcat curl
         docker compose version >/dev/null 2>&1 || has docker-compose || debian docker-compose
       fi
       ;;

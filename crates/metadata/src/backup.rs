@@ -23,7 +23,7 @@ pub struct Backups {
     /// `None` unless the metadata was restored from an older copy, and a catalog may have newer configs of topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_configs: Option<Arc<OldConfigs>>,
-    /// `None`: the metadata can't tell which catalogs are this cluster's. It was restored, or no broker has registered one.
+    /// `None` until a broker has registered a catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_catalog: Option<CatalogRegistration>,
 }
@@ -34,6 +34,8 @@ pub struct Backups {
 /// of the two finds catalogs in the bucket that are later than its last registration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogRegistration {
+    /// The restores of the metadata so far. After one more, later catalogs may be those of the lost history.
+    pub restorations: u32,
     pub number: u64,
     pub written_at: TimestampMs,
     /// The key of the last catalog that another cluster has written under this cluster's name. No broker deletes objects
@@ -179,6 +181,12 @@ impl Backups {
     /// See [`CatalogRegistration::shared_until`].
     pub fn shared_until(&self) -> Option<TimestampMs> {
         self.last_catalog.as_ref()?.shared_until
+    }
+
+    /// Returns the time at which an operator has last stated that a clone is gone. Uploads from before it that the metadata
+    /// does not name may be the clone's. `None` also while a foreign catalog is known, because this cluster may be the clone.
+    pub fn clone_gone_at(&self) -> Option<TimestampMs> {
+        self.shared_until().filter(|_| self.foreign_catalog().is_none())
     }
 
     /// Returns whether the topic may have had other configs after the copy from which the metadata was restored.

@@ -301,7 +301,6 @@ impl ClusterImage {
                 // The lost history may have cancelled a purge, and may use its objects.
                 self.tiers.purges.clear();
                 self.distrust_configs(*at);
-                self.backups.last_catalog = None;
                 self.restorations = self.restorations.max(*restorations);
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next_producer_id));

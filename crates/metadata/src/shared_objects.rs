@@ -37,11 +37,13 @@ impl TopicOrigin {
 }
 
 impl Catalog {
-    /// Returns a topic of this catalog that reads objects of `owner`, and that `image` has not restored.
+    /// Returns a topic of this catalog that reads objects of `owner`, and that `image` neither has nor has restored.
     pub fn unrestored_reader(&self, owner: &CatalogTopic, image: &ClusterImage) -> Option<&CatalogTopic> {
         let others = self.topics.iter().filter(|topic| topic.id != owner.id && topic.deleted_at.is_none());
         let mut readers = others.filter(|topic| owns_any(owner.id, &owner.inherited, topic.sources.iter().copied()));
-        readers.find(|reader| !image.backups.origins.values().any(|origin| origin.source == reader.id))
+        readers.find(|reader| {
+            image.topic(reader.id).is_none() && !image.backups.origins.values().any(|origin| origin.source == reader.id)
+        })
     }
 }
 

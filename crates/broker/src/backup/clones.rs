@@ -53,10 +53,11 @@ pub(super) async fn release_deletions(BackupContext { tiering, link, .. }: Backu
     tiering.hold_deletions(false);
 }
 
-/// Returns whether the catalog `key` was begun after `last`, or at the same time. The metadata that has `last` was restored
-/// `restorations` times, and an upload of its lost history can arrive late.
+/// Returns whether the catalog `key` was begun after `last`, or at the same time. The metadata has been restored
+/// `restorations` times. The catalogs of its lost history do not count, also not one that arrives late.
 fn is_later(key: &CatalogKey, last: &CatalogRegistration, restorations: u32) -> bool {
-    let is_of_lost_history = key.restorations < restorations && key.written_at < last.written_at;
+    let is_of_lost_history =
+        key.restorations < restorations && (last.restorations < restorations || key.written_at < last.written_at);
     key.number >= last.number && (key.number, key.written_at) != (last.number, last.written_at) && !is_of_lost_history
 }
 
@@ -83,7 +84,8 @@ impl BackupContext {
             let written_at = self.clock.cluster_timestamp();
             let is_shared = foreign.is_some() || later == LaterCatalogs::Accepted;
             let shared_until = if is_shared { Some(written_at) } else { image.backups.shared_until() };
-            let registration = CatalogRegistration { number, written_at, foreign, shared_until };
+            let registration =
+                CatalogRegistration { restorations: image.restorations, number, written_at, foreign, shared_until };
             match self.link.execute(NodeCommand::RegisterCatalog { previous, next: registration.clone() }).await {
                 Err(error) if error.code == ErrorCode::InvalidRequest => {
                     return match later {
@@ -142,8 +144,13 @@ mod tests {
 
     #[test]
     fn only_a_catalog_that_the_metadata_cannot_have_registered_is_later() {
-        let last =
-            CatalogRegistration { number: 7, written_at: TimestampMs::new(70), foreign: None, shared_until: None };
+        let last = CatalogRegistration {
+            restorations: 1,
+            number: 7,
+            written_at: TimestampMs::new(70),
+            foreign: None,
+            shared_until: None,
+        };
         for (case, restorations, number, time, expected) in [
             ("an earlier one that arrives late", 1, 6, 90, false),
             ("the registered one", 1, 7, 70, false),
@@ -155,6 +162,7 @@ mod tests {
             let (backup, version) = (BackupName::new("c", 1), MetadataVersion::new(1));
             let key = CatalogKey { backup, restorations, version, number, written_at: TimestampMs::new(time) };
             assert_eq!(is_later(&key, &last, 1), expected, "{case}");
+            assert!(!is_later(&key, &last, 2), "{case}, just after a restore of the metadata");
         }
     }
 }

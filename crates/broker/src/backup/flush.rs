@@ -130,8 +130,7 @@ impl BackupContext {
     fn flush_snapshot(&self, partition: &Partition, end: Offset) -> Result<bool, String> {
         let (epoch, stable) = partition.snapshot_offsets().ok_or("the partition is not backed up any more")?;
         let uploaded = self.status.own_snapshots.lock().get(&(partition.tp(), epoch)).cloned();
-        let backups = &self.link.image().backups;
-        let distrusted_until = backups.shared_until().filter(|_| backups.foreign_catalog().is_none());
+        let distrusted_until = self.link.image().backups.clone_gone_at();
         let uploaded = uploaded.filter(|snapshot| Some(snapshot.uploaded_at) > distrusted_until);
         match uploaded.map(|snapshot| snapshot.offsets).filter(|uploaded| uploaded.start == stable.start) {
             Some(uploaded) if uploaded.end >= end => Ok(true),

@@ -3,9 +3,11 @@
 //! Example: the copy has `retention.ms` of a week, and the topic got a year later on. Without the newer config from the
 //! catalog, retention would delete 51 weeks of records. So retention waits for this step.
 
+use std::collections::BTreeMap;
+
 use highwater_metadata::{Catalog, ClusterImage, ConfigRecovery, NodeCommand};
 use highwater_tier::{CatalogKey, CatalogRef};
-use highwater_types::{ErrorCode, RequestError};
+use highwater_types::{ErrorCode, RequestError, TopicId};
 
 use super::BackupContext;
 
@@ -17,7 +19,10 @@ pub(super) async fn recover(context: &BackupContext, catalogs: &[CatalogRef]) ->
     let histories = catalogs.chunk_by(|one, other| one.key.restorations == other.key.restorations);
     let is_lost =
         |key: &CatalogKey| old.copy < (key.restorations, key.version) && key.restorations < image.restorations;
-    let lost: Vec<&CatalogRef> = histories.rev().filter_map(<[_]>::last).filter(|last| is_lost(&last.key)).collect();
+    let is_own = |catalog: &&CatalogRef| Some(catalog.key.written_at) >= image.backups.clone_gone_at();
+    let lost = histories.rev().filter_map(|history| history.iter().rfind(is_own));
+    let lost: Vec<&CatalogRef> = lost.filter(|last| is_lost(&last.key)).collect();
+    let mut held = BTreeMap::new();
     let mut newer = Vec::new();
     for last in lost {
         let catalog = context.read_catalog(last).await.map_err(|error| match error.code {
@@ -29,9 +34,15 @@ pub(super) async fn recover(context: &BackupContext, catalogs: &[CatalogRef]) ->
             _ => error,
         })?;
         warn_of_lost_partitions(&image, &last.key, &catalog);
+        held.extend(find_lost_readers(&image, &last.key, &catalog));
         newer.push(catalog);
     }
-    for recovery in Catalog::recover_configs(&newer, &image) {
+    for mut recovery in Catalog::recover_configs(&newer, &image) {
+        match &mut recovery {
+            ConfigRecovery::Changed { topic, .. } if held.contains_key(topic) => continue,
+            ConfigRecovery::Changed { .. } => {}
+            ConfigRecovery::Unchanged(topics) => topics.retain(|topic| !held.contains_key(topic)),
+        }
         context.link.execute(NodeCommand::RecoverConfigs { recovery: recovery.clone() }).await?;
         if let ConfigRecovery::Changed { topic, configs } = recovery
             && let Some(topic) = image.topic(topic)
@@ -39,7 +50,22 @@ pub(super) async fn recover(context: &BackupContext, catalogs: &[CatalogRef]) ->
             tracing::warn!(topic = %topic.name, ?configs, "a topic of the restored metadata has its newer retention again");
         }
     }
-    Ok(())
+    held.into_values().next().map_or(Ok(()), |message| Err(RequestError::invalid(message)))
+}
+
+/// Returns the topics whose objects a copy reads that the restored metadata lacks, each with a message. Such a topic keeps its
+/// old configs until the copy is restored, and so deletes nothing.
+fn find_lost_readers(image: &ClusterImage, key: &CatalogKey, catalog: &Catalog) -> Vec<(TopicId, String)> {
+    let owners = catalog.topics.iter().filter(|topic| image.backups.has_old_configs(topic.id));
+    let held = owners.filter_map(|owner| {
+        let (reader, name) = (&catalog.unrestored_reader(owner, image)?.name, &owner.name);
+        let message = format!(
+            "catalogs and the retention of {name} wait, because the restored metadata lacks the topic {reader}, which reads \
+             objects of {name}. Run `highwater restore topic {reader} --own --from {key}`"
+        );
+        Some((owner.id, message))
+    });
+    held.collect()
 }
 
 /// Logs the topics and partitions that the restored metadata lacks. They are not created here: their replicas could be on

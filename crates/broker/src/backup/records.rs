@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use highwater_metadata::{RestoredHistory, TierState};
+use highwater_metadata::{RestoredHistory, TierObject, TierState};
 use highwater_replica::tier_object;
 use highwater_tier::{
     Directory, Footer, IntactRange, Listing, ObjectKey, ObjectRef, Tier, TierCheck, TierError, list_directory,
@@ -94,7 +94,7 @@ impl<'a> RecordSearch<'a> {
         directory: &Directory,
         objects: Vec<ObjectRef>,
     ) -> Result<Option<IntactRange>, RequestError> {
-        let objects = self.skip_objects_of_clone(objects).await?;
+        let objects = self.skip_foreign_objects(objects).await?;
         let Some(footer) = self.read_first_intact(objects).await? else { return Ok(None) };
         // A restored source can start before the topic that has written the object.
         if footer.object().key.directory == *directory {
@@ -175,12 +175,20 @@ impl<'a> RecordSearch<'a> {
         self.source.catalog.registration.as_ref()?.shared_until
     }
 
-    /// Leaves out the latest of `objects` while they are a clone's. The catalog is not older than the clone's last upload, so
-    /// it knows the source's own objects from that time.
-    async fn skip_objects_of_clone(&self, mut objects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, RequestError> {
-        while let Some((object, until)) = objects.first().zip(self.shared_until())
+    /// Leaves out the latest of `objects` while they are of another history than the catalog: that of a clone, or that after
+    /// a rollback of all disks. The catalog knows all of the source's own objects from the time of a clone.
+    async fn skip_foreign_objects(&self, mut objects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, RequestError> {
+        let is_foreign = |footer: Footer| {
+            let contradicts = |known: &TierObject| {
+                let epoch = footer.epochs().epoch_at(known.end.plus(-1));
+                footer.end() < known.end || epoch.is_some_and(|epoch| epoch != known.last_epoch)
+            };
+            Some(footer.uploaded_at()) <= self.shared_until()
+                || self.in_catalog.newest.as_ref().is_some_and(contradicts)
+        };
+        while let Some(object) = objects.first()
             && Some(object.key.to_string()) != self.in_catalog.newest_key()
-            && self.read_unless_lost(object).await?.is_some_and(|footer| footer.uploaded_at() <= until)
+            && self.read_unless_lost(object).await?.is_some_and(is_foreign)
         {
             objects.remove(0);
         }

@@ -141,8 +141,7 @@ impl BackupContext {
         let (now, interval_ms) = (self.clock.cluster_timestamp(), self.tiering.settings.snapshot_interval_ms);
         let image = self.link.image();
         // Once a clone is gone, a new snapshot hides those that may be its own.
-        let distrusted_until =
-            image.backups.shared_until().filter(|until| *until < now && image.backups.foreign_catalog().is_none());
+        let distrusted_until = image.backups.clone_gone_at().filter(|at| *at < now);
         let is_current = |newest: &Newest| {
             Some(newest.uploaded_at) > distrusted_until && !newest.is_outdated(&offsets, now, interval_ms)
         };

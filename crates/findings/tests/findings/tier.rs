@@ -128,8 +128,13 @@ fn a_claim_of_another_cluster_names_its_topic() {
 fn a_foreign_catalog_is_reported() {
     let mut scene = scene(&[]);
     let (written_at, foreign) = (highwater_types::TimestampMs::new(1), Some("a/b".to_owned()));
-    scene.image().backups.last_catalog =
-        Some(highwater_metadata::CatalogRegistration { number: 1, written_at, foreign, shared_until: None });
+    scene.image().backups.last_catalog = Some(highwater_metadata::CatalogRegistration {
+        restorations: 0,
+        number: 1,
+        written_at,
+        foreign,
+        shared_until: None,
+    });
     scene.assert_says("tier_cluster_cloned: Another cluster with the same id has written to the bucket.");
 }
 

@@ -107,8 +107,13 @@ fn objects_stay_for_the_copy_of_a_copy() {
 fn a_broker_with_stale_metadata_registers_no_catalog() {
     let mut cluster = Cluster::new(1);
     cluster.run(&NodeCommand::BeginBackups).unwrap();
-    let catalog =
-        |number| CatalogRegistration { number, written_at: TimestampMs::new(1), foreign: None, shared_until: None };
+    let catalog = |number| CatalogRegistration {
+        restorations: 0,
+        number,
+        written_at: TimestampMs::new(1),
+        foreign: None,
+        shared_until: None,
+    };
     for (previous, next, last) in [(None, 1, 1), (None, 2, 1), (Some(1), 3, 3), (Some(1), 4, 3), (Some(5), 6, 6)] {
         cluster.run(&NodeCommand::RegisterCatalog { previous: previous.map(catalog), next: catalog(next) }).unwrap();
         assert_eq!(cluster.image.backups.last_catalog, Some(catalog(last)));

@@ -19,17 +19,17 @@ impl TierTask {
                 let producers = self.read_producers(&view).await?;
                 Ok(self.partition.restart_at_tier_end(self.term, view, &producers)?)
             }
-            // Retention or delete-records has moved this replica's start before the topic was tiered, and an earlier
-            // leader had not followed yet.
-            Preparation::CloseGap(start) if !was_restored => {
-                self.commit(self.term.commit(start, None, NewestObject::Unchanged)).await
-            }
             Preparation::List | Preparation::CloseGap(_) => {
                 let (start, object) = self.find_tier(&view).await?;
                 if let Preparation::CloseGap(local_start) = step
                     && (start, &object) == (view.state.start, &view.state.newest)
                 {
-                    return Err(StepError::Gap(view.state.end(), local_start));
+                    if was_restored {
+                        return Err(StepError::Gap(view.state.end(), local_start));
+                    }
+                    // No object fills the gap. So retention or delete-records has moved this replica's start before the topic
+                    // was tiered, and an earlier leader had not followed yet.
+                    return self.commit(self.term.commit(local_start, None, NewestObject::Unchanged)).await;
                 }
                 let newest = NewestObject::Listed { previous: view.state.newest_key(), object };
                 self.commit(self.term.commit(start, None, newest)).await
@@ -73,7 +73,8 @@ impl TierTask {
                 footer => footer?,
             };
             let object = tier_object(&footer);
-            if self.partition.can_adopt(&object, listed.key.leader_epoch)? {
+            let is_own = Some(object.uploaded_at) > self.replicas.partitions.image().backups.clone_gone_at();
+            if is_own && self.partition.can_adopt(&object, listed.key.leader_epoch)? {
                 reach::mark(Mark::TierFoundByListing);
                 tracing::info!(
                     partition = %self.term.partition, known_end = %view.state.end(), end = %object.end,

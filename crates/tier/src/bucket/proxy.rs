@@ -33,7 +33,10 @@ impl ProxyNet {
             // The value is not repeated, because it can have a password.
             return Err("HTTPS_PROXY is not a URL such as http://proxy.example.org:3128".to_owned());
         }
-        Ok(Self { direct, proxies: Matcher::builder().https(url).no(variable(["no_proxy", "NO_PROXY"])).build() })
+        let exceptions = variable(["no_proxy", "NO_PROXY"]);
+        // The matcher does not apply `*` to IP addresses.
+        let url = if exceptions.trim() == "*" { "" } else { url };
+        Ok(Self { direct, proxies: Matcher::builder().https(url).no(exceptions).build() })
     }
 }
 
@@ -53,7 +56,11 @@ impl Net for ProxyNet {
         }
         match tunnel.call(target).await {
             Ok(stream) => Ok(stream.0.into_inner()),
-            Err(error) => Err(io::Error::other(format!("HTTPS_PROXY {}: {}", proxy.uri(), root_cause(&error)))),
+            Err(error) => Err(io::Error::other(format!(
+                "CONNECT through HTTPS_PROXY {} has failed: {}",
+                proxy.uri(),
+                root_cause(&error)
+            ))),
         }
     }
 }

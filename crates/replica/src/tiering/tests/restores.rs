@@ -105,3 +105,15 @@ async fn one_listing_serves_many_expiries_and_a_later_claim_is_still_found() {
     tiered.settle().await;
     assert_eq!(tiered.object_ends(), [70]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn metadata_that_is_older_than_the_disk_drops_no_tier() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    let (partition, state) = (tiered.partition().tp(), tiered.committed_tier());
+    tiered.archive(batch_at(&["b"], 5)).await;
+    tiered.replicas.replay(Record::TierChanged { partition, state });
+    let mut tiered = tiered.restart().await;
+    tiered.commit_until(|tiered| tiered.committed_tier().end().get() == 2).await;
+    assert_eq!(tiered.committed_tier().start, Offset::ZERO);
+}
