@@ -99,7 +99,7 @@ pub struct RestoredPartition {
 /// Says whose objects restored topics take over, and which checks are skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TakeOverOptions {
-    /// See [`RestoreOptions::from`].
+    /// Selects the backup, as in [`RestoreOptions`].
     pub from: String,
     /// Takes the objects over although their cluster has written a catalog lately.
     pub force: bool,

@@ -27,7 +27,8 @@ pub(super) enum LaterCatalogs {
     Foreign,
     /// A broker of version 0.4.0, which registers nothing, may have been the writer meanwhile.
     ForeignIfRegistered,
-    /// The same, for a flush. Its catalog must be registered, or the regular writer would take it for a foreign one.
+    /// A flush acts like `ForeignIfRegistered`. Its catalog must be registered, or
+    /// the regular writer would take it for a foreign one.
     BeforeFlush,
     /// An operator has stated that the other cluster is gone.
     Accepted,

@@ -19,7 +19,6 @@ use crate::tier::TierCommit;
 /// A change that follows from the brokers' sessions and reports, or from the membership of the controllers' quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-#[expect(clippy::large_enum_variant, reason = "commands are few, and none is kept")]
 pub enum NodeCommand {
     /// Creates the cluster, once. Without an id, one is made from the seed.
     CreateCluster {

@@ -1,5 +1,5 @@
 //! Fetch: reads record batches. They are sent exactly as the log stores them, and are not copied. Only
-//! [`empty_batches`] are left out.
+//! batches without records are left out (`empty_batches`).
 //!
 //! A request that finds too few bytes waits as in the gRPC API: see [`LongPoll`].
 //!
