@@ -92,7 +92,7 @@ impl ConfigArgs {
             self.backoff = Some(BACKOFF_DEFAULT.min(ShareConfig::parse_lenient(&decided).backoff_max));
         }
         if !decided.contains_key(DEAD_LETTER_TOPIC_KEY) {
-            self.dead_letters = Some(TopicName::new(&default_topic(queue)).map_err(Failure::usage)?);
+            self.dead_letters = Some(TopicName::new(default_topic(queue)).map_err(Failure::usage)?);
         }
         Ok(())
     }
