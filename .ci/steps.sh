@@ -77,11 +77,11 @@ install_for() { # step
     deploy | thin-client | conformance) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
-    kafka | upgrade) install_for code-blocks; has javac || debian default-jdk-headless ;;
+    kafka | upgrade) install_for code-blocks; has curl || debian curl; has javac || debian default-jdk-headless ;;
     console) python_with_venv; { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core ;;
     containers)
       if timeout 10 docker info >/dev/null 2>&1; then
-        { has kcat && has curl; } || debian kcat curl
+        has kcat || debian kcat
         docker compose version >/dev/null 2>&1 || has docker-compose || debian docker-compose
       fi
       ;;
