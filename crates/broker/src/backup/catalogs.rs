@@ -34,7 +34,7 @@ impl BackupContext {
             |key: &CatalogKey| exact.as_ref().map_or(is_any || key.backup.matches(from), |exact| key == exact);
         let fits = |key: &CatalogKey| is_named(key) && before.is_none_or(|before| key.written_at < before);
         let found = all.chunk_by(|one, other| one.key.backup == other.key.backup).filter_map(|of_backup| {
-            // By the order of keys, the last catalog of a clone could hide the later ones of the original.
+            // The newest catalog has the highest number. Keys sort by metadata version, which can be higher in a clone.
             let number = |catalog: &&CatalogRef| catalog.key.number;
             let object = of_backup.iter().filter(|catalog| fits(&catalog.key)).max_by_key(number)?.clone();
             Some(FoundCatalog { object, last_written_at: of_backup.iter().max_by_key(number)?.key.written_at })
