@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shutil
 import subprocess
 
 import confluent_kafka
@@ -153,3 +154,10 @@ def committed(cluster, group, topic, new_offset=None):
 def values(cluster, topic, partition=0):
     """Returns the values of all records of a partition."""
     return cluster.command("consume", topic, "-p", partition, "--from-beginning", "--until-end", "--timeout", SOON_S).split()
+
+
+def copy_disks(source, target, nodes=("controller-1", "broker-1")):
+    """Replaces the data of stopped nodes below the directory `target` with that below `source`."""
+    for node in nodes:
+        shutil.rmtree(target / node / "data", ignore_errors=True)
+        shutil.copytree(source / node / "data", target / node / "data")

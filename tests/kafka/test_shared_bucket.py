@@ -9,7 +9,7 @@ import confluent_kafka
 import pytest
 
 from backups import (
-    CLONE_WARNING, SNAPSHOTS, TIERED, attempt, committed, create, created, delete_records, finding, kill, next_catalog, rejection,
+    CLONE_WARNING, SNAPSHOTS, TIERED, attempt, committed, copy_disks, create, created, delete_records, finding, kill, next_catalog, rejection,
     restart, restore, running, tier_status, upload, uploaded, values,
 )
 from clients import Confluent
@@ -130,9 +130,7 @@ def test_a_clone_and_its_original_delete_nothing_until_deletion_is_resumed(binar
         file = uploaded(original, bucket, "expiring", 1)
         next_catalog(original)
         original.end()
-        for data in ("controller-1/data", "broker-1/data"):
-            shutil.rmtree(clone.directory / data)
-            shutil.copytree(original.directory / data, clone.directory / data)
+        copy_disks(original.directory, clone.directory)
         original.start()
         upload(original, "orders", "original")
         next_catalog(original)

@@ -167,6 +167,7 @@ fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
         removed_topics: Vec::new(),
         cluster_id: image.cluster_id.clone(),
         restorations: Some(image.restorations),
+        term_ids: image.terms.iter().map(|term| term.id).collect(),
     }
 }
 

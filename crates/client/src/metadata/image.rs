@@ -22,6 +22,8 @@ pub struct ClusterMetadata {
     /// The number of restores of the cluster's metadata from a backup. Each restore lowers the version.
     restorations: u32,
     cluster_id: String,
+    /// The controllers' terms in the last snapshot. They tell a cluster from an earlier one with the same id.
+    term_ids: Arc<[u64]>,
     brokers: BTreeMap<BrokerId, BrokerMetadata>,
     topics: BTreeMap<TopicName, Arc<TopicMetadata>>,
 }
@@ -126,18 +128,24 @@ impl ClusterMetadata {
         self.topics.get(name)
     }
 
+    fn is_of_other_cluster(&self, update: &v1::MetadataUpdate) -> bool {
+        let has_ids = !self.cluster_id.is_empty() && !update.cluster_id.is_empty();
+        let has_terms = !self.term_ids.is_empty() && !update.term_ids.is_empty();
+        (has_ids && self.cluster_id != update.cluster_id)
+            || (has_terms && !update.term_ids.iter().any(|id| self.term_ids.contains(id)))
+    }
+
     /// Returns the image after `update`. `None` if the update is older than this image. An update of another cluster
     /// replaces everything.
     pub(crate) fn with_update(&self, update: &v1::MetadataUpdate) -> Option<Self> {
         let version = MetadataVersion::new(update.version);
-        let other_cluster =
-            !self.cluster_id.is_empty() && !update.cluster_id.is_empty() && self.cluster_id != update.cluster_id;
+        let other_cluster = self.is_of_other_cluster(update);
         let restorations = update.restorations.unwrap_or(if other_cluster { 0 } else { self.restorations });
         if (restorations, version) < (self.restorations, self.version) && !other_cluster {
             return None;
         }
         let mut next = if update.snapshot || other_cluster {
-            Self { cluster_id: self.cluster_id.clone(), ..Self::default() }
+            Self { cluster_id: self.cluster_id.clone(), term_ids: update.term_ids[..].into(), ..Self::default() }
         } else {
             self.clone()
         };
@@ -352,6 +360,15 @@ mod tests {
         let image = image.with_update(&update(Some(1), 20)).unwrap();
         assert!(image.with_update(&update(Some(0), 51)).is_none(), "a broker from before the restore");
         assert!(image.with_update(&update(None, 19)).is_none() && image.with_update(&update(None, 21)).is_some());
+    }
+
+    #[test]
+    fn a_new_cluster_with_the_same_id_is_no_broker_that_lags() {
+        let update =
+            |terms: &[u64], version| v1::MetadataUpdate { term_ids: terms.to_vec(), ..snapshot(version, vec![]) };
+        let image = ClusterMetadata::default().with_update(&update(&[1, 2], 50)).unwrap();
+        let accepted = [&[1][..], &[], &[3]].map(|terms| image.with_update(&update(terms, 9)).is_some());
+        assert_eq!(accepted, [false, false, true]);
     }
 
     #[test]

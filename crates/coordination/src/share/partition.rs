@@ -86,7 +86,7 @@ impl SharePartition {
             stored.records.split_off(&common_end);
             stored.end = common_end;
         }
-        let mut held: BTreeMap<MemberId, Vec<Offset>> = BTreeMap::new();
+        let mut held: BTreeMap<(MemberId, Duration), Vec<Offset>> = BTreeMap::new();
         let mut this = Self {
             window: Window::new(config.ordering == ShareOrdering::Key, []),
             config,
@@ -106,8 +106,8 @@ impl SharePartition {
         for (offset, record) in stored.records {
             let (status, due) = match record.status {
                 StoredStatus::Available => (Status::Available, record.due),
-                StoredStatus::Locked(member) => {
-                    held.entry(member).or_default().push(offset);
+                StoredStatus::Locked(member, duration) => {
+                    held.entry((member, duration.max(this.config.lock_duration))).or_default().push(offset);
                     (Status::Available, None)
                 }
                 StoredStatus::Dead(reason) => {
@@ -117,9 +117,9 @@ impl SharePartition {
             };
             this.window.put(offset, Entry { key: record.key, delivery_count: record.delivery_count, due, status });
         }
-        for (member, offsets) in held {
+        for ((member, duration), offsets) in held {
             let lock = this.locks.create(member, offsets.clone());
-            this.locks.start(lock, now.elapsed, this.config.lock_duration);
+            this.locks.start(lock, now.elapsed, duration);
             for offset in offsets {
                 this.window.put(offset, Entry { status: Status::Locked(lock), ..this.entry(offset) });
             }

@@ -170,7 +170,10 @@ impl SharePartition {
             Status::Available => (StoredStatus::Available, entry.delivery_count),
             Status::Dead(reason) => (StoredStatus::Dead(reason), entry.delivery_count),
             Status::Locked(id) => match self.locks.get(id).filter(|_| saves_locks) {
-                Some(lock) => (StoredStatus::Locked(lock.member.clone()), entry.delivery_count),
+                Some(lock) => {
+                    let duration = lock.duration.max(self.config.lock_duration);
+                    (StoredStatus::Locked(lock.member.clone(), duration), entry.delivery_count)
+                }
                 None => (StoredStatus::Available, entry.delivery_count - 1),
             },
         };

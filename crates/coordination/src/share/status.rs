@@ -91,7 +91,7 @@ impl StoredWindow {
             delivery_count: record.delivery_count,
             due: record.due,
             holder: match &record.status {
-                StoredStatus::Locked(member) => Some(member),
+                StoredStatus::Locked(member, _) => Some(member),
                 StoredStatus::Available | StoredStatus::Dead(_) => None,
             },
             is_dead: matches!(record.status, StoredStatus::Dead(_)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_record::EpochHistory;
@@ -20,7 +21,8 @@ pub enum DeadReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredStatus {
     Available,
-    Locked(MemberId),
+    /// The holder, and the duration of the lock. That is zero if a version up to 0.4.0 has stored it.
+    Locked(MemberId, Duration),
     /// The record waits for its dead letter.
     Dead(DeadReason),
 }
@@ -175,6 +177,9 @@ struct Columns {
     /// For each of `epochs`, the distance from the start offset before it.
     #[prost(int64, repeated, tag = "12")]
     epoch_starts: Vec<i64>,
+    /// For each of `members`. A member whose locks have several durations is listed once for each.
+    #[prost(uint64, repeated, tag = "13")]
+    lock_durations_ms: Vec<u64>,
 }
 
 const STATUS_MASK: u32 = 0b11;
@@ -217,12 +222,13 @@ impl WindowChange {
             epoch_starts: to_distances(self.epochs.entries().iter().map(|(_, start)| start.get())),
             ..Columns::default()
         };
-        let mut indexes: BTreeMap<&MemberId, u32> = BTreeMap::new();
+        let mut indexes: BTreeMap<(&MemberId, Duration), u32> = BTreeMap::new();
         for record in records() {
             let status = match &record.status {
                 StoredStatus::Available => AVAILABLE,
-                StoredStatus::Locked(member) => {
-                    let index = *indexes.entry(member).or_insert_with(|| {
+                StoredStatus::Locked(member, duration) => {
+                    let index = *indexes.entry((member, *duration)).or_insert_with(|| {
+                        columns.lock_durations_ms.push(duration.as_millis() as u64);
                         columns.members.push(member.to_string());
                         columns.members.len() as u32 - 1
                     });
@@ -251,7 +257,11 @@ impl WindowChange {
             let state = states.next()?;
             let status = match state & STATUS_MASK {
                 AVAILABLE => StoredStatus::Available,
-                LOCKED => StoredStatus::Locked(members.get(holders.next()? as usize)?.clone()),
+                LOCKED => {
+                    let index = holders.next()? as usize;
+                    let duration_ms = columns.lock_durations_ms.get(index).copied().unwrap_or(0);
+                    StoredStatus::Locked(members.get(index)?.clone(), Duration::from_millis(duration_ms))
+                }
                 REJECTED => StoredStatus::Dead(DeadReason::Rejected),
                 _ => StoredStatus::Dead(DeadReason::Exhausted),
             };

@@ -4,10 +4,10 @@
 //! failure. It stores start offsets only in topics in which the queue has none, and so never resets a queue.
 
 use clap::Args;
-use highwater_browse::{StartPosition, apply_queue_reset, plan_queue_reset};
+use highwater_browse::{StartPosition, apply_queue_reset, dead_letters_to_redrive, plan_queue_reset};
 use highwater_client::{Admin, ErrorCode, StartAt, TopicName};
 use highwater_types::is_internal_topic;
-use highwater_types::share::normalize_group_config;
+use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, normalize_group_config};
 use highwater_types::shell::quote;
 use highwater_types::words::join;
 
@@ -91,7 +91,9 @@ impl Create {
             self.configs.add_defaults(queue, &current)?;
             let set = self.configs.to_configs()?;
             let change = ConfigChange { queue, topics: &topics, current, set, unset: &[], is_dry_run: self.dry_run };
-            Box::pin(self.configs.apply(&client, change)).await?
+            let configs = Box::pin(self.configs.apply(&client, change)).await?;
+            warn_of_old_dead_letters(&admin, queue, &configs).await;
+            configs
         };
         let unfinished = |failure: Failure| match failure.code {
             Some(ErrorCode::NonEmptyGroup) => {
@@ -123,6 +125,19 @@ impl Create {
             }
         }
         Ok(())
+    }
+}
+
+/// Dead letters name their queue, so those of a deleted queue belong to the next one of that name.
+async fn warn_of_old_dead_letters(admin: &Admin, queue: &str, configs: &Configs) {
+    if let Some(topic) = configs.get(DEAD_LETTER_TOPIC_KEY)
+        && admin.describe_topic_configs(topic).await.is_ok()
+        && let Ok(ranges) = dead_letters_to_redrive(admin, queue, topic).await
+        && ranges.values().any(|range| !range.is_empty())
+    {
+        print_message(format!(
+            "warning: {topic} has records already; a redrive also delivers the dead letters of an earlier queue {queue}"
+        ));
     }
 }
 

@@ -146,6 +146,9 @@ fn a_renewed_lock_keeps_its_duration_when_the_config_is_lowered() {
         queue.pass(20_000);
     }
     assert_eq!(queue.fetch(1, 1), []);
+    queue.fail_over(Offset::new(1));
+    queue.pass(20_000);
+    assert_eq!(queue.fetch(1, 1), [], "at the next leader");
 }
 
 #[test]
