@@ -9,8 +9,19 @@ use prost::Message as _;
 fn main() -> Result<(), Box<dyn Error>> {
     // A symbolic link to the root's `proto/`. `cargo package` follows it, so the package contains the files.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
-    let client = ["common", "data", "metadata", "admin", "coordinator", "queue", "insight", "records", "backup"]
-        .map(|f| format!("highwater/v1/{f}.proto"));
+    let client = [
+        "common",
+        "data",
+        "metadata",
+        "admin",
+        "coordinator",
+        "queue",
+        "insight",
+        "records",
+        "backup",
+        "cluster_configs",
+    ]
+    .map(|f| format!("highwater/v1/{f}.proto"));
     let internal = ["replication", "controller", "raft", "transaction", "share", "report", "group_backup", "upload"]
         .map(|f| format!("highwater/internal/v1/{f}.proto"));
     println!("cargo:rerun-if-changed={}", root.display());

@@ -247,6 +247,12 @@ impl Description {
             AdminCommand::AlterGroupConfigs { group, set, unset, .. } => {
                 ("alter group configs", group.to_string(), list(describe_configs(set, unset), ", ", String::from))
             }
+            AdminCommand::AlterClusterConfigs { change, .. } => {
+                let describe = |(key, value): (&String, &Option<String>)| {
+                    value.as_ref().map_or_else(|| format!("{key} unset"), |value| format!("{key}={value}"))
+                };
+                ("alter cluster configs", "the cluster".to_owned(), list(&change.values, ", ", describe))
+            }
             AdminCommand::RestoreTopic(restore) => ("restore topic", restore.name.clone(), describe_restore(restore)),
             AdminCommand::EnableQueues => ("enable queues", "the cluster".to_owned(), String::new()),
         };

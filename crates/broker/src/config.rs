@@ -131,9 +131,6 @@ impl BrokerConfig {
                 "each listener needs a name of its own; broker.listen has the name DEFAULT, and broker.internal_listen the name NODES",
             );
         }
-        if self.settings.internal_topics_replication_factor == 0 {
-            return wrong("an internal topic needs at least one replica");
-        }
         Ok(())
     }
 }

@@ -25,7 +25,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     completion::respond_to_shell(commands::Cli::command);
-    let cli = commands::Cli::parse();
+    let cli = match commands::Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => match commands::help::hint(&std::env::args_os().collect::<Vec<_>>()) {
+            Some(own) if error.kind() == clap::error::ErrorKind::InvalidSubcommand => {
+                return failure::Failure::usage(format!("there is no such command; use `highwater {own}`")).report();
+            }
+            _ => error.exit(),
+        },
+    };
     #[cfg(feature = "mutations")]
     if let Ok(name) = std::env::var("HIGHWATER_MUTATION") {
         use highwater_types::mutation::{Mutation, turn_on};

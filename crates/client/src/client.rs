@@ -156,6 +156,12 @@ impl Client {
         self.inner.topic(name).await
     }
 
+    /// Creates a missing topic if the cluster has `auto.create.topics.enable`, and the user may create it. Otherwise does
+    /// nothing. A producer's `send` and a consumer's `assign` do this by themselves.
+    pub async fn auto_create_topic(&self, name: &str) {
+        self.inner.auto_create_topic(name).await;
+    }
+
     /// Returns the cluster's metadata as this client knows it now.
     pub fn metadata(&self) -> Arc<ClusterMetadata> {
         self.inner.image()
@@ -368,6 +374,18 @@ impl ClientInner {
     pub async fn topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
         TopicName::new(name).ok()?;
         self.wait_for_partition(name, PartitionId::new(0)).await
+    }
+
+    /// See [`Client::auto_create_topic`]. After a failure, the caller finds the topic missing and reports that.
+    pub async fn auto_create_topic(self: &Arc<Self>, name: &str) {
+        let image = self.image();
+        if image.auto_creates_topics
+            && image.topic(name).is_none()
+            && let Err(error) =
+                Box::pin(Admin::new(Arc::clone(self)).create_topic(crate::NewTopic::new(name, 0, 0))).await
+        {
+            tracing::debug!(%error, "automatic creation of a topic failed");
+        }
     }
 
     /// Returns the topic like [`topic`](Self::topic), and waits in the same way for `partition`, which may have been

@@ -51,13 +51,13 @@ mod rejection_log;
 mod setters;
 
 pub use admin::{
-    Activity, Admin, BrokerActivity, BrokerCheck, BrokerStatus, ClientActivity, ClusterCheck, ClusterDescription,
-    ClusterEvent, ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, Explanation,
-    Finding, GroupActivity, GroupAlteration, GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol,
-    HangingTransaction, MemberDescription, MovePlan, MovingPartition, NewTopic, PartitionDescription, PartitionLag,
-    ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress,
-    RestoredCluster, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry, TransactionDescription,
-    UserDescription,
+    Activity, Admin, AffectedTopic, BrokerActivity, BrokerCheck, BrokerStatus, ClientActivity, ClusterAlteration,
+    ClusterCheck, ClusterConfigEntry, ClusterDescription, ClusterEvent, ControllerCheck, ControllerDescription,
+    DataDirCheck, DataDirContents, EventFilter, Explanation, Finding, GroupActivity, GroupAlteration, GroupConfigEntry,
+    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, MovingPartition,
+    NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription,
+    ReplicaLocation, ReplicaMove, ReplicaProgress, RestoredCluster, Severity, Subject, TopicActivity, TopicAlteration,
+    TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};

@@ -5,8 +5,9 @@
 //! - Only pages of the console change anything, and only by POST. The browser says where a request comes from: in
 //!   `Sec-Fetch-Site` or, over plain HTTP from another machine, in `Origin`.
 //! - Links may lead to the console, but its pages can't be loaded as parts of other pages.
-//! - Without a login, the console on this machine responds only to `localhost` and to IP addresses. Otherwise a page of
-//!   `evil.example` could read the responses, once that name points to 127.0.0.1 (DNS rebinding).
+//! - Without a login and TLS, the console responds only to `localhost`, IP addresses and configured names. Otherwise a page of
+//!   `evil.example` could read the responses, once that name points to the console (DNS rebinding). The browser's address
+//!   says nothing about that: behind a published port, it is that of the container's gateway.
 
 use std::net::IpAddr;
 
@@ -40,13 +41,14 @@ pub fn check_origin(method: &Method, headers: &HeaderMap, host: &str) -> Result<
 }
 
 /// Fails if `host` is a name that others could make point to this machine.
-pub fn check_host(host: &str) -> Result<(), CrossSiteError> {
+pub fn check_host(host: &str, allowed: &[String]) -> Result<(), CrossSiteError> {
     let authority = host.parse::<Authority>();
     let name = authority.as_ref().map_or("", |authority| authority.host());
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     // No DNS server is asked for these names (RFC 6761).
     let is_local = name.eq_ignore_ascii_case("localhost") || name.to_ascii_lowercase().ends_with(".localhost");
-    if is_address || is_local { Ok(()) } else { Err(CrossSiteError::OtherName(name.to_owned())) }
+    let is_allowed = allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(name));
+    if is_address || is_local || is_allowed { Ok(()) } else { Err(CrossSiteError::OtherName(name.to_owned())) }
 }
 
 #[cfg(test)]
@@ -88,11 +90,13 @@ mod tests {
 
     #[test]
     fn a_name_that_others_could_point_to_this_machine_is_rejected() {
-        for own in [HOST, "localhost:8092", "localhost", "[::1]:8092", "app.localhost:80", "LOCALHOST"] {
-            assert_eq!(check_host(own), Ok(()), "{own}");
+        let allowed = ["b1.example".to_owned()];
+        for own in [HOST, "localhost:8092", "localhost", "[::1]:8092", "app.localhost:80", "LOCALHOST", "B1.example:80"]
+        {
+            assert_eq!(check_host(own, &allowed), Ok(()), "{own}");
         }
         for foreign in ["evil.example:8092", "127.0.0.1.evil.example", "localhost.evil.example", "notlocalhost", ""] {
-            assert!(check_host(foreign).is_err(), "{foreign}");
+            assert!(check_host(foreign, &allowed).is_err(), "{foreign}");
         }
     }
 }

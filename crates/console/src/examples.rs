@@ -141,7 +141,7 @@ pub fn queue() -> QueueReport {
 
 fn add_topic(image: &mut ClusterImage, id: TopicId, name: &str, partitions: Vec<PartitionState>) {
     let name = TopicName::new(name).unwrap();
-    let topic = TopicState { id, name, partitions, configs: BTreeMap::new() };
+    let topic = TopicState::new(id, name, partitions, BTreeMap::new());
     image.replay(&Record::TopicCreated { topic }).unwrap();
 }
 

@@ -120,7 +120,7 @@ impl From<CrossSiteError> for Problem {
             CrossSiteError::OtherSite => "The request comes from a page of another site.".to_owned(),
             CrossSiteError::OtherName(name) => format!(
                 "Without a login, the console responds only to the name localhost and to IP addresses, and not to \
-                 {name:?}. So no other site can read it through your browser."
+                 {name:?}. So no other site can read it through your browser. The setting console.allowed_hosts adds names."
             ),
         };
         Self::new(StatusCode::FORBIDDEN, "The request is rejected", why)

@@ -142,8 +142,10 @@ impl Console {
         cross_site::check_origin(&request.method, &request.headers, host)?;
         let broker = self.brokers.borrow().clone().ok_or_else(Problem::no_broker)?;
         let context = PageContext::new(broker, Arc::clone(&self.options), peer, request).await?;
-        if !context.has_logged_in() && peer.address.is_none_or(|address| address.is_loopback()) {
-            cross_site::check_host(host)?;
+        if !context.has_logged_in()
+            && let Some(allowed) = &self.options.allowed_hosts
+        {
+            cross_site::check_host(host, allowed)?;
         }
         if !request.method.is_safe() {
             context.check_writable()?;
@@ -223,6 +225,7 @@ mod tests {
         let options = ConsoleOptions {
             cluster_name: Some("production".to_owned()),
             is_read_only: false,
+            allowed_hosts: None,
             schemas: crate::examples::no_schemas(),
         };
         let served = tokio::spawn(serve(Box::new(QueuedListener(accepted)), broker, options));

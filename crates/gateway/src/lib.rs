@@ -31,7 +31,7 @@ pub use highwater_settings::GatewayLimits;
 use server::RecordsService;
 use service::Service;
 use state::GatewayState;
-pub use thin_client::ClientControl;
+pub use thin_client::{AutoCreate, ClientControl};
 
 /// The service's full name, as health checks and reflection use it.
 pub const SERVICE_NAME: &str = "highwater.v1.Records";

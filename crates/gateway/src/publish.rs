@@ -38,6 +38,7 @@ pub(crate) async fn accept(
     failed_before: Option<u64>,
 ) -> Result<Accepted, v1::Error> {
     check(thin_client, &request)?;
+    thin_client.auto_create_topic(&request.topic).await;
     if !request.publisher_id.is_empty() {
         return Box::pin(publisher::publish(state, thin_client, &request, failed_before)).await.map(Accepted::Stored);
     }

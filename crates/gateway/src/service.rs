@@ -89,6 +89,7 @@ impl Records for Service {
         responses.hold(self.state.admit_stream(&thin_client).map_err(status)?);
         let client = self.state.client().await.map_err(status)?;
         let topic = request.get_ref().topic.clone();
+        thin_client.auto_create_topic(&topic).await;
         let reading = Reading::open(client, thin_client.clone(), request.into_inner(), &self.state.limits).await;
         let reading = reading.inspect_err(|error| thin_client.note_error(&topic, error)).map_err(status)?;
         let state = Arc::clone(&self.state);

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use highwater_protocol::v1;
 use highwater_security::{
     Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, ResourceType, UsageMeter,
@@ -29,7 +30,11 @@ pub struct ClientControl {
     pub quotas: Arc<dyn UsageMeter>,
     /// Is told of each request that fails to publish to a topic, or to begin reading one.
     pub errors: Arc<dyn ErrorLog>,
+    pub auto_create: Arc<AutoCreate>,
 }
+
+/// Returns the creation of a topic on behalf of a client. `None`: the topic exists, or topics are not created automatically.
+pub type AutoCreate = dyn Fn(&ClientIdentity, &str) -> Option<BoxFuture<'static, ()>> + Send + Sync;
 
 /// The client that has sent a call.
 #[derive(Clone)]
@@ -56,6 +61,13 @@ impl ThinClient {
         }
         let authorized = self.control.access.authorize(&self.identity, operation, ResourceType::Topic, topic);
         authorized.map_err(v1::Error::from)
+    }
+
+    /// Creates a missing topic, if the cluster does that on first use and the client has the permission.
+    pub async fn auto_create_topic(&self, topic: &str) {
+        if let Some(creation) = (self.control.auto_create)(&self.identity, topic) {
+            creation.await;
+        }
     }
 
     /// Returns whether the client may write to at least one topic.

@@ -14,7 +14,7 @@ use highwater_protocol::{PartitionKey, status_from_error, topic_id_bytes};
 use highwater_replica::Clock;
 use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, KafkaConfigError, Offset, PartitionId, RequestError,
-    TOPIC_CONFIG_KEYS, topic_config_unset_by_kafka, topic_configs_from_kafka,
+    kafka_topic_config, listed_topic_configs, topic_configs_from_kafka,
 };
 use tonic::{Request, Response, Status};
 
@@ -64,8 +64,7 @@ fn topic_configs<'a>(
 
 /// Returns the keys under which a topic stores these configs.
 fn stored_keys(keys: &[String]) -> Result<BTreeSet<String>, Status> {
-    let stored = keys.iter().filter_map(|key| topic_config_unset_by_kafka(key).transpose());
-    stored.map(|key| key.map(str::to_owned).map_err(invalid_config)).collect()
+    keys.iter().map(|key| Ok(kafka_topic_config(key).map_err(invalid_config)?.stored_key().to_owned())).collect()
 }
 
 fn invalid_config(error: KafkaConfigError) -> Status {
@@ -144,12 +143,12 @@ impl Admin for AdminService {
     ) -> RpcResult<DescribeTopicConfigsResponse> {
         let topic = self.requests.topic(&caller_of(&request), &request.get_ref().name).await;
         respond(topic, |topic| {
-            let configs = TOPIC_CONFIG_KEYS.iter().map(|info| {
+            let configs = listed_topic_configs(&topic.configs).map(|info| {
                 let set = topic.configs.get(info.key);
                 TopicConfigEntry {
                     key: info.key.to_owned(),
                     value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
-                    overridden: set.is_some(),
+                    overridden: set.is_some() && !topic.defaulted.contains(info.key),
                     help: info.help.to_owned(),
                 }
             });

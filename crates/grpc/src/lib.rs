@@ -8,6 +8,7 @@ mod admin_wire;
 mod backups;
 mod budget_wait;
 mod caller;
+mod cluster_configs;
 mod coordinator;
 mod coordinator_wire;
 mod data;

@@ -42,18 +42,20 @@ const CONFIGS_FOR_PRODUCERS: [&str; 2] = ["cleanup.policy", "max.message.bytes"]
 pub struct MetadataService {
     link: ClusterLink,
     access: Arc<AccessControl>,
+    /// The broker's setting `kafka.auto_create_topics`.
+    auto_create_topics: bool,
 }
 
 impl MetadataService {
-    pub fn new(link: ClusterLink, access: Arc<AccessControl>) -> Self {
-        Self { link, access }
+    pub fn new(link: ClusterLink, access: Arc<AccessControl>, auto_create_topics: bool) -> Self {
+        Self { link, access, auto_create_topics }
     }
 }
 
 #[tonic::async_trait]
 impl Metadata for MetadataService {
     async fn get_metadata(&self, request: Request<GetMetadataRequest>) -> Result<Response<MetadataUpdate>, Status> {
-        let view = ClientView::from_request(request, &self.access, |request| request.topics)?;
+        let view = ClientView::from_request(request, self, |request| request.topics)?;
         let first = self.link.reached(MetadataVersion::new(1));
         if tokio::time::timeout(FIRST_IMAGE_TIMEOUT, first).await.is_err() {
             let message = "this broker has not heard from a controller yet; ask another one, or try again";
@@ -69,7 +71,7 @@ impl Metadata for MetadataService {
         &self,
         request: Request<WatchMetadataRequest>,
     ) -> Result<Response<Self::WatchMetadataStream>, Status> {
-        let view = ClientView::from_request(request, &self.access, |request| request.topics)?;
+        let view = ClientView::from_request(request, self, |request| request.topics)?;
         Ok(Response::new(Box::pin(watch_updates(self.link.clone(), view))))
     }
 }
@@ -82,12 +84,14 @@ struct ClientView {
     /// The client gets the brokers' addresses for the name of its listener.
     caller: Caller,
     access: Arc<AccessControl>,
+    /// The broker's setting `kafka.auto_create_topics`.
+    auto_create_topics: bool,
 }
 
 impl ClientView {
     fn from_request<T>(
         request: Request<T>,
-        access: &Arc<AccessControl>,
+        service: &MetadataService,
         topics: impl FnOnce(T) -> Vec<String>,
     ) -> Result<Self, Status> {
         let caller = caller_of(&request);
@@ -101,7 +105,12 @@ impl ClientView {
             TopicName::new(name)
                 .map_err(|error| status_from_error(v1::Error::new(ErrorCode::InvalidTopicName, error.to_string())))?;
         }
-        Ok(Self { topics: topics.into_iter().collect(), caller, access: Arc::clone(access) })
+        Ok(Self {
+            topics: topics.into_iter().collect(),
+            caller,
+            access: Arc::clone(&service.access),
+            auto_create_topics: service.auto_create_topics,
+        })
     }
 
     /// Fails if the client has named a topic that it may not describe. The response is the same whether the topic
@@ -112,6 +121,11 @@ impl ClientView {
 
     fn describe(&self, topic: &TopicState) -> TopicInfo {
         topic_info(topic, &self.access, &self.caller)
+    }
+
+    /// The clients within nodes act for users who may lack the permission, so they create nothing.
+    fn auto_creates_topics(&self, image: &ClusterImage) -> bool {
+        !self.caller.is_node && image.cluster_configs.auto_creates_topics(self.auto_create_topics)
     }
 
     fn wants(&self, topic: &TopicState) -> bool {
@@ -144,6 +158,7 @@ fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Resu
             let is_restored = step.before.restorations != step.image.restorations;
             let is_whole = is_first
                 || is_restored
+                || view.auto_creates_topics(&step.before) != view.auto_creates_topics(&step.image)
                 || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
             if is_whole && let Err(error) = view.check_access() {
                 images.close();
@@ -167,6 +182,7 @@ fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
         removed_topics: Vec::new(),
         cluster_id: image.cluster_id.clone(),
         restorations: Some(image.restorations),
+        auto_create_topics: view.auto_creates_topics(image),
         term_ids: image.terms.iter().map(|term| term.id).collect(),
     }
 }
@@ -219,6 +235,7 @@ pub(super) fn topic_info(topic: &TopicState, access: &AccessControl, caller: &Ca
         topic_id: topic_id_bytes(topic.id),
         name: topic.name.as_str().to_owned(),
         partitions: (0..).zip(&topic.partitions).map(|(index, state)| partition_info(index, state)).collect(),
+        defaulted_configs: configs.clone().filter_map(|(key, _)| topic.defaulted.get(key).cloned()).collect(),
         configs: configs.map(|(key, value)| (key.clone(), value.clone())).collect(),
     }
 }

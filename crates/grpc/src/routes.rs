@@ -10,6 +10,7 @@ use highwater_protocol::internal::transaction_markers_server::TransactionMarkers
 use highwater_protocol::internal::uploads_server::UploadsServer;
 use highwater_protocol::v1::admin_server::AdminServer;
 use highwater_protocol::v1::backups_server::BackupsServer;
+use highwater_protocol::v1::cluster_configs_server::ClusterConfigsServer;
 use highwater_protocol::v1::coordinator_server::CoordinatorServer;
 use highwater_protocol::v1::insight_server::InsightServer;
 use highwater_protocol::v1::metadata_server::MetadataServer;
@@ -17,6 +18,7 @@ use highwater_protocol::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
 use tonic::service::Routes;
 
 use super::admin::AdminService;
+use super::cluster_configs::ClusterConfigsService;
 use super::coordinator::CoordinatorService;
 use super::data::DataService;
 use super::health::Health;
@@ -55,13 +57,15 @@ fn shared_services(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Rou
     let BrokerApi { link, admin, coordinator, insight, access, quotas, clock, .. } = api;
     let admin = AdminService::new(Arc::clone(admin), Arc::clone(insight), Arc::clone(quotas), clock.clone());
     let coordinator = CoordinatorService::new(Arc::clone(coordinator));
+    let metadata = MetadataService::new(link.clone(), Arc::clone(access), api.config.kafka.auto_create_topics);
     Routes::new(DataService::new(parts))
-        .add_service(MetadataServer::new(MetadataService::new(link.clone(), Arc::clone(access))))
+        .add_service(MetadataServer::new(metadata))
         .add_service(AdminServer::new(admin).max_decoding_message_size(MESSAGE_SIZE_MAX))
         .add_service(CoordinatorServer::new(coordinator).max_decoding_message_size(MESSAGE_SIZE_MAX))
         .add_service(QueuesService::new(parts, api))
         .add_service(InsightServer::new(InsightService(Arc::clone(insight))))
         .add_service(BackupsServer::new(BackupsService(Arc::clone(&api.backups))))
+        .add_service(ClusterConfigsServer::new(ClusterConfigsService(api.clone())))
         .add_service(health.service())
 }
 

@@ -7,6 +7,7 @@
 mod control;
 mod files;
 mod node;
+mod platform;
 mod ports;
 pub mod proxy;
 mod ready;

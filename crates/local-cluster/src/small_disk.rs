@@ -1,13 +1,13 @@
 //! A small in-memory file system for the data of a broker, which can be filled up.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, statvfs};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, UnmountFlags};
+
+use crate::platform;
 
 /// The file that takes up space. It is beside the broker's data dir and not in it, because the broker would not
 /// expect it there.
@@ -30,8 +30,7 @@ impl SmallDisk {
     /// Mounts a file system of `bytes` at `at`, and creates the directory `data` on it.
     pub fn mount(at: &Path, bytes: u64) -> io::Result<Self> {
         std::fs::create_dir_all(at)?;
-        let options = CString::new(format!("size={bytes},mode=0700")).map_err(io::Error::other)?;
-        rustix::mount::mount("tmpfs", at, "tmpfs", MountFlags::NODEV | MountFlags::NOSUID, options.as_c_str())?;
+        platform::mount_tmpfs(at, bytes)?;
         let disk = Self { at: at.to_owned(), data: at.join("data") };
         std::fs::create_dir(&disk.data)?;
         Ok(disk)
@@ -72,7 +71,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        if let Err(error) = rustix::mount::unmount(&self.at, UnmountFlags::DETACH) {
+        if let Err(error) = platform::unmount(&self.at) {
             tracing::warn!(at = %self.at.display(), %error, "a small disk could not be unmounted");
         }
     }

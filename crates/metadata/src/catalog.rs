@@ -35,6 +35,9 @@ pub struct Catalog {
     pub users: BTreeMap<String, BTreeMap<ScramMechanism, ScramCredential>>,
     pub quotas: ClientQuotas,
     pub group_configs: GroupConfigs,
+    /// A restore only names these. Each topic has the defaults among its own configs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cluster_configs: BTreeMap<String, String>,
     /// The groups of each partition of `__consumer_offsets`. `None`: its coordinator has never responded.
     pub coordinators: Vec<Option<CoordinatorGroups>>,
 }
@@ -95,6 +98,7 @@ impl Catalog {
             users,
             quotas: ClientQuotas::clone(&image.quotas),
             group_configs: GroupConfigs::clone(&image.group_configs),
+            cluster_configs: image.cluster_configs.lasting(),
             coordinators: Vec::new(),
         }
     }
@@ -120,6 +124,7 @@ impl Catalog {
                 .map(|topic| (topic.id, &topic.configs, topic.partitions.len(), image.inherited_directories(topic.id)))
         }
         (&old.access, &old.quotas, &old.group_configs) != (&new.access, &new.quotas, &new.group_configs)
+            || old.cluster_configs != new.cluster_configs
             || old.tiers.purges != new.tiers.purges
             || topics(old).ne(topics(new))
     }
@@ -236,7 +241,7 @@ impl CatalogTopic {
     /// Returns the form in which the bucket has the topic's records.
     pub fn records(&self) -> BackedUpRecords {
         let (name, configs) = (self.name.clone(), self.configs.clone());
-        let tier = TopicState { id: self.id, name, partitions: Vec::new(), configs }.config().tier;
+        let tier = TopicState::new(self.id, name, Vec::new(), configs).config().tier;
         match (tier.is_enabled, tier.is_backed_up) {
             (true, _) => BackedUpRecords::Tiered,
             (false, true) => BackedUpRecords::Snapshots,

@@ -38,8 +38,9 @@ impl Changes {
             | Record::TopicConfigured { topic, .. }
             | Record::PartitionsAdded { topic, .. } => _ = self.topics.insert(*topic),
             Record::PartitionChanged { partition, .. } => _ = self.topics.insert(partition.topic),
-            // Counters, terms and the feature level are looked up when they are needed.
+            // Counters, terms, cluster configs and the feature level are looked up when they are needed.
             Record::FeatureRaised { .. }
+            | Record::ClusterConfigured { .. }
             | Record::ProducerIdsAllocated { .. }
             | Record::TermBegan { .. }
             | Record::MetadataRestored { .. } => {}

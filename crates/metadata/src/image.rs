@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::backup::Backups;
+use crate::cluster_configs::ClusterConfigs;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;
@@ -137,11 +138,24 @@ pub struct TopicState {
     pub name: TopicName,
     /// The partitions, in the order of their numbers, without gaps.
     pub partitions: Vec<PartitionState>,
-    /// The valid overrides of the topic's configs.
+    /// The valid configs that override the built-in defaults: the topic's own, and the defaults of the cluster.
     pub configs: BTreeMap<String, String>,
+    /// The keys in `configs` whose values are [defaults of the cluster](crate::ClusterConfigs).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub defaulted: BTreeSet<String>,
 }
 
 impl TopicState {
+    /// Describes a topic whose configs are all its own.
+    pub const fn new(
+        id: TopicId,
+        name: TopicName,
+        partitions: Vec<PartitionState>,
+        configs: BTreeMap<String, String>,
+    ) -> Self {
+        Self { id, name, partitions, configs, defaulted: BTreeSet::new() }
+    }
+
     /// Returns the effective configuration. An override that this version of the program does not know is ignored.
     pub fn config(&self) -> TopicConfig {
         TopicConfig::from_overrides(&self.configs).unwrap_or_else(|_| {
@@ -199,6 +213,8 @@ pub struct ClusterImage {
     /// The configs of groups. A change creates a new `Arc`, as for `access`.
     #[serde(default, skip_serializing_if = "GroupConfigs::is_empty")]
     pub group_configs: Arc<GroupConfigs>,
+    #[serde(default, skip_serializing_if = "ClusterConfigs::is_empty")]
+    pub cluster_configs: ClusterConfigs,
     /// The records in the bucket.
     #[serde(default, skip_serializing_if = "Tiers::is_empty")]
     pub tiers: Tiers,

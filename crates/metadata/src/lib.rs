@@ -32,6 +32,7 @@ mod balance;
 mod broker_reports;
 mod catalog;
 mod changes;
+mod cluster_configs;
 mod command;
 mod copies_found;
 mod decide;
@@ -66,6 +67,7 @@ pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use catalog::{Catalog, CatalogGroup, CatalogTopic, CoordinatorGroups};
 pub use changes::Changes;
+pub use cluster_configs::{AffectedTopic, ClusterConfigChange, ClusterConfigs};
 pub use command::{
     AdminCommand, AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election,
     ElectionOutcome, IsrMember, KnownMetadata, ListChange, NodeCommand, PartitionLogEnd, PlanBasis, QuotaChange,

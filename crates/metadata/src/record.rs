@@ -1,6 +1,6 @@
 //! Metadata records. An image changes only by replaying them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_security::Acl;
@@ -11,6 +11,7 @@ use highwater_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupChange;
+use crate::cluster_configs::ClusterConfigs;
 use crate::command::{CredentialChange, QuotaChange, ThrottleChange};
 use crate::event::{FenceReason, derive_events};
 use crate::features::{UnsupportedLevel, deserialize_supported};
@@ -77,6 +78,13 @@ pub enum Record {
     TopicConfigured {
         topic: TopicId,
         configs: BTreeMap<String, String>,
+        /// See [`TopicState::defaulted`].
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        defaulted: BTreeSet<String>,
+    },
+    /// Replaces all cluster configs. Records for the topics that get other defaults follow.
+    ClusterConfigured {
+        configs: ClusterConfigs,
     },
     /// New partitions. Their numbers follow the topic's last partition.
     PartitionsAdded {
@@ -214,6 +222,7 @@ impl Record {
             | Self::MoveThrottleChanged(_)
             | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
             Self::GroupConfigured { .. } => FeatureLevel::QUEUES,
+            Self::ClusterConfigured { .. } => FeatureLevel::CLUSTER_CONFIGS,
             Self::TieringEnabled { .. }
             | Self::TieringDisabled { .. }
             | Self::TierChanged { .. }
@@ -274,7 +283,9 @@ impl ClusterImage {
                 self.topics.insert(topic.id, Arc::new(topic.clone()));
             }
             Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
-            Record::TopicConfigured { topic, configs } => {
+            Record::ClusterConfigured { configs } => self.cluster_configs.clone_from(configs),
+            Record::TopicConfigured { topic, configs, defaulted } => {
+                self.topic_mut(*topic)?.defaulted.clone_from(defaulted);
                 let before = std::mem::replace(&mut self.topic_mut(*topic)?.configs, configs.clone());
                 self.backups.note_changed_configs(*topic, &before, configs);
             }

@@ -153,7 +153,7 @@ impl TestReplicas {
             configs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let name = format!("topic-{}", self.next_topic).parse().unwrap();
         let partitions = vec![state; partitions as usize];
-        self.replay(Record::TopicCreated { topic: TopicState { id, name, partitions, configs } });
+        self.replay(Record::TopicCreated { topic: TopicState::new(id, name, partitions, configs) });
         self.apply().await;
         id
     }

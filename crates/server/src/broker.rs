@@ -306,7 +306,13 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
 fn gateway(api: &BrokerApi, internal_port: u16) -> Gateway {
     let quotas = Arc::new(ServiceQuotas { meter: Arc::clone(&api.quotas), clock: api.clock.clone() });
     let bootstrap = own_address(&api.config, internal_port);
-    let control = ClientControl { access: api.access.clone(), quotas, errors: api.clients.clone() };
+    let broker = api.clone();
+    let control = ClientControl {
+        access: api.access.clone(),
+        quotas,
+        errors: api.clients.clone(),
+        auto_create: Arc::new(move |client, topic| broker.auto_create_topic(client, topic)),
+    };
     Gateway::new(bootstrap, control, api.config.gateway.clone(), api.env.clone(), api.ending.clone())
         .join_traces(api.records.is_traced())
 }

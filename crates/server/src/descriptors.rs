@@ -34,12 +34,19 @@ impl DescriptorShares {
     }
 }
 
+/// Returns the soft limits that are worth trying, the highest first. macOS begins with 256 and no hard limit, but can reject a
+/// value above `kern.maxfilesperproc`.
+fn limits_to_try(limit: Rlimit) -> impl Iterator<Item = u64> {
+    let halves = std::iter::successors(Some(limit.maximum.unwrap_or(1 << 20)), |higher| Some(higher / 2));
+    halves.take_while(move |higher| limit.current.is_some_and(|current| current < *higher))
+}
+
 /// Raises the limit of open files as far as the system allows, and divides it between connections and partitions.
 /// `connections` is the configured maximum.
 pub fn share_out(connections: usize) -> DescriptorShares {
     let limit = getrlimit(Resource::Nofile);
-    // If this fails, the limit stays as the system has set it.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    // If all fail, the limit stays as the system has set it.
+    limits_to_try(limit).any(|higher| setrlimit(Resource::Nofile, Rlimit { current: Some(higher), ..limit }).is_ok());
     let open_files = getrlimit(Resource::Nofile).current;
     let shares = DescriptorShares::compute(open_files, connections);
     let DescriptorShares { connections_max, partitions_max } = shares;
@@ -58,6 +65,14 @@ pub fn share_out(connections: usize) -> DescriptorShares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limit_is_raised_also_where_the_hard_limit_is_rejected() {
+        let raised = |current, maximum| limits_to_try(Rlimit { current, maximum }).find(|limit| *limit <= 24_576);
+        assert_eq!(raised(Some(256), None), Some(16_384));
+        assert_eq!(raised(Some(1024), Some(5000)), Some(5000));
+        assert_eq!(raised(Some(20_000), None), None, "it is never lowered");
+    }
 
     #[test]
     fn connections_and_partitions_together_leave_descriptors_for_the_rest() {

@@ -2,6 +2,7 @@
 //!
 //! - [`config`]: the file, environment variables and flags, and their checks.
 //! - `process`: everything that belongs to a real process: log, signals, TLS files, the console and the metrics port.
+//! - `dev`: one node for development, also in a container that was set up for Kafka.
 //! - `watchdog`: notices from outside that the runtime of a process is stuck.
 //! - `node`: starts, restarts and stops the controller and the broker. The simulation calls it as well.
 //! - `broker`: binds the ports of a broker, and connects the protocols to its request layer.
@@ -10,6 +11,7 @@ mod broker;
 mod bucket;
 pub mod config;
 mod descriptors;
+mod dev;
 mod end_signal;
 mod error;
 mod key_source;
@@ -28,6 +30,7 @@ mod watchdog;
 mod web_console;
 
 pub use bucket::check_configured_bucket;
+pub use dev::DevNode;
 pub use end_signal::EndSignal;
 pub use error::ServerError;
 pub use metrics_token::{TokenFileError, check_token_file, read_token};

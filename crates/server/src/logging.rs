@@ -5,6 +5,7 @@
 //! missing.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd as _;
@@ -13,9 +14,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use highwater_metadata::ClusterImage;
 use highwater_settings::{LogFormat, LogSettings};
+use highwater_types::TimestampMs;
+use tokio::sync::watch;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
+use tracing_subscriber::{Registry, reload};
 
 /// The most bytes of lines that are queued.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
@@ -117,15 +122,57 @@ impl Drop for LogGuard {
     }
 }
 
-/// Starts the log of this process.
-pub fn start(config: &LogSettings) -> io::Result<LogGuard> {
+/// The filter of the running log.
+pub struct LogLevel {
+    filter: reload::Handle<Targets, Registry>,
+    /// The setting `log.level`.
+    configured: String,
+    /// The cluster config that is in use instead.
+    of_cluster: parking_lot::Mutex<Option<String>>,
+}
+
+impl LogLevel {
+    fn set(&self, of_cluster: Option<&str>) {
+        *self.of_cluster.lock() = of_cluster.map(str::to_owned);
+        let level = of_cluster.unwrap_or(&self.configured);
+        let Ok(filter) = parse_filter(level) else { return };
+        // An administrator must not be able to turn the audit log off.
+        let filter = filter.with_targets(of_cluster.map(|_| ("audit", tracing::Level::INFO)));
+        if self.filter.reload(filter).is_ok() {
+            tracing::warn!("the log level is now {level}");
+        }
+    }
+
+    /// Uses the cluster config `log.level` while it is set, and the node's own setting otherwise.
+    pub async fn follow(&self, mut images: watch::Receiver<Arc<ClusterImage>>, now_ms: impl Fn() -> i64) -> Infallible {
+        loop {
+            let (configs, now) = (images.borrow_and_update().cluster_configs.clone(), now_ms());
+            let (level, until) = configs.log_level(TimestampMs::new(now)).unzip();
+            if self.of_cluster.lock().as_deref() != level {
+                self.set(level);
+            }
+            let left = until.map_or(Duration::MAX, |until| Duration::from_millis(until.get().abs_diff(now)));
+            tokio::select! {
+                biased;
+                Ok(()) = images.changed() => {}
+                () = tokio::time::sleep(left) => {}
+            }
+        }
+    }
+}
+
+fn parse_filter(level: &str) -> io::Result<Targets> {
     // The libraries below log much at level "info" that does not help whoever runs a server. openraft logs a dozen
     // errors a second while a controller is down, which the controller reports in its own words. If the configured
     // level holds directives (`target=level`), only these count.
-    let level = &config.level.0;
     let quiet = ["sled", "h2", "hyper", "tower", "tonic"].map(|target| format!("{target}=warn")).join(",");
-    let directives = if level.contains('=') { level.clone() } else { format!("{level},{quiet},openraft=off") };
-    let filter: Targets = directives.parse().map_err(io::Error::other)?;
+    let directives = if level.contains('=') { level.to_owned() } else { format!("{level},{quiet},openraft=off") };
+    directives.parse().map_err(io::Error::other)
+}
+
+/// Starts the log of this process.
+pub fn start(config: &LogSettings) -> io::Result<(LogGuard, LogLevel)> {
+    let (filter, handle) = reload::Layer::new(parse_filter(&config.level.0)?);
     let (queue, waiting) = LogQueue::new();
     // This is a duplicate of standard error. Through `std::io::stderr`, a write that waits would hold a lock that other
     // threads need.
@@ -143,7 +190,7 @@ pub fn start(config: &LogSettings) -> io::Result<LogGuard> {
         LogFormat::Text => registry.with(logs.with_ansi(console::colors_enabled_stderr())).init(),
         LogFormat::Json => registry.with(logs.json().flatten_event(true)).init(),
     }
-    Ok(LogGuard(queue))
+    Ok((LogGuard(queue), LogLevel { filter: handle, configured: config.level.0.clone(), of_cluster: None.into() }))
 }
 
 #[cfg(test)]

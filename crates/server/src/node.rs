@@ -11,10 +11,12 @@ use highwater_broker::authentication::TokenVerifier;
 use highwater_broker::{BrokerConfig, ListenerConfig};
 use highwater_controller::{Controller, ControllerConfig, ControllerHandle, MetaStore};
 use highwater_env::Env;
+use highwater_metadata::ClusterImage;
 use highwater_settings::{BrokerSettings, Config, ControllerSettings, Limits};
 use highwater_storage::{Disk, RealDisk};
 use highwater_tier::Bucket;
 use highwater_types::HostPort;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::broker::{Broker, BrokerHandle};
@@ -122,7 +124,10 @@ impl Node {
             let started = Controller::start_on(listener, setup.config.clone(), node.env.clone(), store).await;
             node.controller = Some(started.map_err(|error| setup.failure(error))?);
         }
-        if let Some(setup) = &node.broker_setup {
+        if let Some(setup) = &mut node.broker_setup {
+            for own in setup.config.settings.controllers.iter_mut().filter(|at| at.port == 0) {
+                own.port = node.controller.as_ref().map_or(0, ControllerHandle::port);
+            }
             node.broker = Some(setup.start(&node.env).await?);
         }
         Ok(node)
@@ -138,6 +143,14 @@ impl Node {
 
     pub(crate) fn broker(&self) -> Option<&BrokerHandle> {
         self.broker.as_ref()
+    }
+
+    pub(crate) fn watch_image(&self) -> Option<watch::Receiver<Arc<ClusterImage>>> {
+        self.controller().map(ControllerHandle::watch_image).or_else(|| Some(self.broker_api()?.link.subscribe()))
+    }
+
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.env.clock.now_ms()
     }
 
     /// Waits until the broker or the controller can't go on.

@@ -20,9 +20,10 @@ use crate::broker::BrokerHandle;
 use crate::bucket::StartingBucket;
 use crate::config::{find_unknown_variables, variable_names};
 use crate::descriptors::{self, DescriptorShares};
+use crate::dev::DevNode;
 use crate::end_signal::EndSignal;
 use crate::error::ServerError;
-use crate::logging;
+use crate::logging::{self, LogLevel};
 use crate::metrics_endpoint::{self, Scrape};
 use crate::metrics_token::watch_token_file;
 use crate::node::{Node, NodeFailure, NodeSetup};
@@ -38,8 +39,8 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 const NODE_STACK_BYTES: usize = 8 << 20;
 
 /// Runs a server until a signal ends it, or until it fails. `file` is where `config` was read from.
-pub fn run(config: Config, file: Option<&Path>) -> Result<(), ServerError> {
-    let _logging =
+pub fn run(config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Result<(), ServerError> {
+    let (_logging, log_level) =
         logging::start(&config.log).map_err(|error| ServerError::Failed(format!("can't start the log: {error}")))?;
     log_configuration_file(file);
     let shares = descriptors::share_out(config.limits.connections_max);
@@ -57,7 +58,8 @@ pub fn run(config: Config, file: Option<&Path>) -> Result<(), ServerError> {
         let mut end = EndSignal::new()?;
         let health = RuntimeHealth::default();
         tokio::spawn(watch_runtime(runtime.metrics(), health.clone()));
-        supervise(runtime, async || end.wait().await, move |stop| serve(config, shares, health, stop)).await
+        supervise(runtime, async || end.wait().await, move |stop| serve(config, dev, log_level, shares, health, stop))
+            .await
     })
 }
 
@@ -113,6 +115,8 @@ fn log_configuration_file(file: Option<&Path>) {
 
 async fn serve(
     config: Config,
+    dev: Option<DevNode>,
+    log_level: LogLevel,
     shares: DescriptorShares,
     runtime: RuntimeHealth,
     stop: CancellationToken,
@@ -122,16 +126,18 @@ async fn serve(
     for problem in find_unknown_variables(variable_names()) {
         warn!("ignored {problem}");
     }
-    if config.is_alone() {
+    if let Some(dev) = &dev {
+        dev.log_warnings();
+    } else if config.is_alone() {
         info!(
-            "this server is a cluster of its own: its topics have one replica, unless \
+            "this server is a cluster of its own: new topics get one replica for each broker, up to 3, unless \
              controller.default_replication_factor or broker.internal_topics_replication_factor says otherwise"
         );
     }
     let tls = server_tls(&config)?;
     let env = match &tls {
         Some(tls) => Env { net: tls.clone(), ..Env::real() },
-        None => Env::real(),
+        None => dev.as_ref().map_or_else(Env::real, DevNode::env),
     };
     let tokens = if config.node.roles.broker() { token_verifier(&config.security).await? } else { None };
     let metrics_token = watch_token_file(&config.node)?;
@@ -151,13 +157,14 @@ async fn serve(
     let readiness = Readiness::new(node.controller().map(ControllerHandle::progress));
     let scrape =
         Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, readiness, runtime };
-    let observers = Observers { scrapes: watch::Sender::new(scrape), console: console.map(BoundConsole::serve) };
+    let observers =
+        Observers { scrapes: watch::Sender::new(scrape), console: console.map(BoundConsole::serve), log_level };
     observers.set_broker(node.broker());
     let metrics = metrics_listener.map(|(listener, at)| {
         info!(host = at.host, port = listener.port(), "metrics");
         tokio::spawn(metrics_endpoint::serve(listener, observers.scrapes.subscribe(), metrics_token))
     });
-    let why = run_until_end(&stop, &mut node, config.broker.id, started, &observers).await;
+    let why = run_until_end(&stop, &mut node, config.broker.id, started, &observers, dev.as_ref()).await;
     info!("shutting down");
     let stopping = Instant::now();
     // After a failure, this starts the deadline of the shutdown.
@@ -184,12 +191,16 @@ async fn run_until_end(
     id: BrokerId,
     started: Instant,
     observers: &Observers,
+    dev: Option<&DevNode>,
 ) -> Option<String> {
     loop {
         let announce = async {
             if let Some(broker) = node.broker()
                 && broker.ready().await
             {
+                if let Some(dev) = dev {
+                    dev.set_topic_defaults(broker.api()).await;
+                }
                 info!(broker = %id, port = broker.port(), after_ms = millis(started), "serving");
                 if let Some(console) = &observers.console {
                     info!("the console for browsers is at {}", console.url());
@@ -197,6 +208,7 @@ async fn run_until_end(
             }
             std::future::pending().await
         };
+        let follow_level = async { Some(observers.log_level.follow(node.watch_image()?, || node.now_ms()).await) };
         let why = tokio::select! {
             biased;
             () = stop.cancelled() => return None,
@@ -205,6 +217,7 @@ async fn run_until_end(
                 NodeFailure::RestartBroker(why) => why,
             },
             () = announce => return None,
+            Some(never) = follow_level => match never {},
         };
         warn!(broker = %id, why, "restarting the broker within this process");
         observers.set_broker(None);
@@ -215,10 +228,11 @@ async fn run_until_end(
     }
 }
 
-/// The metrics and the console of this process. They keep running while the broker is replaced.
+/// The metrics, the console and the log of this process. They keep running while the broker is replaced.
 struct Observers {
     scrapes: watch::Sender<Scrape>,
     console: Option<RunningConsole>,
+    log_level: LogLevel,
 }
 
 impl Observers {

@@ -7,7 +7,7 @@ use highwater_broker::DEFAULT_LISTENER;
 use highwater_console::{ConsoleBroker, ConsoleOptions, DECODED_BYTES_MAX};
 use highwater_env::{Env, Listener, ListenerRole, TcpNet};
 use highwater_schema::{RegistryConfig, SchemaSources, Schemas};
-use highwater_settings::{Config, ConsoleSettings};
+use highwater_settings::Config;
 use highwater_types::HostPort;
 use tokio::sync::watch;
 use tracing::warn;
@@ -31,7 +31,7 @@ impl BoundConsole {
     /// Binds the port of the console. Returns `None` if the settings ask for none.
     pub async fn bind(config: &Config, env: &Env) -> Result<Option<Self>, ServerError> {
         let Some(at) = config.console_listen() else { return Ok(None) };
-        let options = load_options(&config.console).map_err(|why| ServerError::Config(format!("[console]: {why}")))?;
+        let options = load_options(config).map_err(|why| ServerError::Config(format!("[console]: {why}")))?;
         let bound = match bind(env, &at, at.port).await {
             // A console that only this machine can reach is a convenience. A port that is in use must not keep the
             // server from starting.
@@ -70,7 +70,11 @@ impl RunningConsole {
 }
 
 /// Reads the files that the settings name. The registry is not asked, so a server starts without it.
-fn load_options(settings: &ConsoleSettings) -> Result<ConsoleOptions, String> {
+fn load_options(config: &Config) -> Result<ConsoleOptions, String> {
+    let settings = &config.console;
+    let further = config.kafka.advertised_listeners.0.iter().map(|(_, at)| at.clone());
+    let own = config.broker.advertised.clone().into_iter().chain(config.console_listen()).chain(further);
+    let hosts = own.map(|at| at.host).chain(settings.allowed_hosts.clone());
     let url = settings.schema_registry.as_deref().map(str::parse).transpose();
     let registry = url.map_err(|why| format!("schema_registry {why}"))?.map(|url| RegistryConfig {
         url,
@@ -83,6 +87,7 @@ fn load_options(settings: &ConsoleSettings) -> Result<ConsoleOptions, String> {
     Ok(ConsoleOptions {
         cluster_name: settings.cluster_name.clone(),
         is_read_only: settings.read_only,
+        allowed_hosts: (!config.console_protocol().is_encrypted()).then(|| hosts.collect()),
         schemas: Arc::new(schemas),
     })
 }

@@ -13,6 +13,12 @@ use crate::{
 /// The number of replicas of a topic, in a cluster of several processes, if no setting says otherwise.
 pub const DEFAULT_REPLICATION_FACTOR: u32 = 3;
 
+/// Returns the number of replicas for a result of [`Config::replication_factor`], in a cluster of so many `brokers`. A node
+/// can't tell from its settings whether other brokers will join it.
+pub fn replication_factor_with(brokers: usize, setting: u32) -> u32 {
+    if setting == 0 { brokers.clamp(1, DEFAULT_REPLICATION_FACTOR as usize) as u32 } else { setting }
+}
+
 /// The port of the console, if no setting says otherwise.
 pub const CONSOLE_PORT: u16 = 8092;
 /// The name of the listener at `broker.listen`.
@@ -82,8 +88,8 @@ impl Config {
     /// Returns whether this process is a whole cluster: one controller and one broker, without others.
     pub fn is_alone(&self) -> bool {
         let controller = &self.controller;
-        let bootstraps = self.node.roles.controller() && controller.voters.0.is_empty() && !controller.join;
-        bootstraps && self.node.roles.broker() && self.broker.controllers.is_empty()
+        let bootstraps = self.node.roles.controller() && controller.voters.0.len() <= 1 && !controller.join;
+        bootstraps && self.node.roles.broker() && self.broker.controllers.iter().all(|at| at == controller.endpoint())
     }
 
     /// Returns the address on which the console listens. Port 0 stands for any free port. `None`: there is no console.
@@ -120,14 +126,10 @@ impl Config {
         format!("{scheme}://{}", HostPort::new(host, at.port))
     }
 
-    /// Returns the number of replicas for a setting, of which 0 stands for [`DEFAULT_REPLICATION_FACTOR`], or for 1 if
-    /// this process is a whole cluster.
+    /// Returns the number of replicas for a setting, of which 0 stands for [`DEFAULT_REPLICATION_FACTOR`]. If this process can
+    /// be a whole cluster, 0 stays, and [`replication_factor_with`] decides when a topic is created.
     pub fn replication_factor(&self, setting: u32) -> u32 {
-        match setting {
-            0 if self.is_alone() => 1,
-            0 => DEFAULT_REPLICATION_FACTOR,
-            given => given,
-        }
+        if setting == 0 && !self.is_alone() { DEFAULT_REPLICATION_FACTOR } else { setting }
     }
 
     /// Returns the controllers that the broker connects to at its start. Without `broker.controllers`, these are the
@@ -167,6 +169,16 @@ mod tests {
             }),
             at("10.0.0.1:80")
         );
+    }
+
+    #[test]
+    fn the_only_voter_has_as_many_replicas_as_brokers_and_a_quorum_waits_for_three() {
+        let factors = |voters: &str| {
+            let mut config = Config::default();
+            config.controller.voters = crate::SettingValue::from_text(voters).unwrap();
+            [1, 2, 5].map(|brokers| replication_factor_with(brokers, config.replication_factor(0)))
+        };
+        assert_eq!(["", "1@a:1", "1@a:1,2@b:1,3@c:1"].map(factors), [[1, 2, 3], [1, 2, 3], [3, 3, 3]]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ mod unit;
 mod values;
 
 pub use addresses::{ConsoleAddress, Listeners, Voters};
-pub use config::{CONSOLE_PORT, DEFAULT_REPLICATION_FACTOR};
+pub use config::{CONSOLE_PORT, DEFAULT_REPLICATION_FACTOR, replication_factor_with};
 pub use per_listener::PerListener;
 pub use setting::Setting;
 pub use table::{

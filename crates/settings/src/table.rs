@@ -117,7 +117,8 @@ settings! {
         /// Default number of partitions of a new topic.
         default_partitions: u32 = 1, allowed 1..;
 
-        /// Default replication factor of a new topic. 0: 3, or 1 on a server that is a cluster of its own.
+        /// Default replication factor of a new topic. 0: 3. A server with both roles that is the only
+        /// controller takes the number of brokers if that is less.
         default_replication_factor: u32 = 0;
 
         /// Maximum number of partitions of all topics together, without the internal ones. Replicas do not count.
@@ -215,7 +216,8 @@ settings! {
         shutdown_timeout_ms: u64 = 10_000, allowed 1..;
 
         /// Replicas of __consumer_offsets and __transaction_state, which are created at their first use, once there are
-        /// as many brokers. 0: 3, or 1 on a server that is a cluster of its own.
+        /// as many brokers. 0: 3. A server with both roles that is the only
+        /// controller takes the number of brokers if that is less.
         // With fewer brokers, a client that connects early would fix the topics at too few replicas.
         internal_topics_replication_factor: u32 = 0;
 
@@ -268,8 +270,8 @@ settings! {
         /// named: as it listens.
         advertised_listeners: Listeners = Listeners::default();
 
-        /// Creates a topic that does not exist when a Kafka client asks about it, with the controller's default
-        /// numbers of partitions and replicas. A misspelt name then creates a topic.
+        /// Creates a topic on its first use, by Kafka's protocol or gRPC, with the controller's default numbers of partitions
+        /// and replicas. A misspelt name then creates a topic. The cluster config auto.create.topics.enable overrides this.
         auto_create_topics: bool = false;
 
         /// The largest request of a Kafka client; a connection that announces a larger one is closed.
@@ -482,6 +484,10 @@ settings! {
     [console] ConsoleSettings {
         /// The name of the cluster on each page, such as production. Empty: the cluster id.
         cluster_name: Option<String> = None;
+
+        /// Further host names by which browsers may reach a console without TLS and login. IP addresses, localhost and the
+        /// broker's advertised names always work. Other names are rejected, against DNS rebinding.
+        allowed_hosts: Vec<String> = Vec::new();
 
         /// true: the console changes nothing, whatever the ACLs allow.
         read_only: bool = false;

@@ -1,5 +1,6 @@
 //! Topic configuration: one table of keys with defaults, allowed values and help, and the parsed form of it.
 
+pub mod cluster;
 pub(crate) mod kafka;
 
 use std::collections::BTreeMap;
@@ -271,7 +272,28 @@ impl TopicConfig {
         for (key, value) in overrides {
             config.set(key, value)?;
         }
+        if config.durability == Durability::Replicated {
+            kafka::check_no_flush(overrides)?;
+        }
         Ok(config)
+    }
+
+    /// Returns whether these configs can delete a record that `before` keeps.
+    pub fn keeps_less_than(&self, before: &Self) -> bool {
+        let limits = |config: &Self| {
+            let by_retention = |limit: Option<u64>| limit.filter(|_| config.cleanup_policy.deletes());
+            let by_compaction = |limit: u64| config.cleanup_policy.compacts().then_some(limit);
+            [
+                by_retention(config.retention_ms),
+                by_retention(config.retention_bytes),
+                by_compaction(config.compaction_lag_ms_min),
+                by_compaction(config.delete_retention_ms),
+            ]
+            .map(|limit| limit.unwrap_or(u64::MAX))
+        };
+        let allows_truncation =
+            before.unclean_election == UncleanElection::None && self.unclean_election != UncleanElection::None;
+        allows_truncation || limits(self).into_iter().zip(limits(before)).any(|(after, before)| after < before)
     }
 
     /// Returns `min.insync.replicas`, capped at the replication factor (T15). A topic with one replica and

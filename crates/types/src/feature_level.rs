@@ -25,8 +25,10 @@ impl FeatureLevel {
     pub const QUEUES: Self = Self(2);
     /// Tiers in the metadata. An older broker would apply retention to records that are not uploaded.
     pub const TIERS: Self = Self(3);
+    /// Cluster configs in the metadata.
+    pub const CLUSTER_CONFIGS: Self = Self(4);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::TIERS;
+    pub const SUPPORTED: Self = Self::CLUSTER_CONFIGS;
 
     pub const fn new(level: u32) -> Self {
         Self(level)

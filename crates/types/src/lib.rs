@@ -31,10 +31,11 @@ pub mod utc;
 pub mod words;
 
 pub use certificate::{CertificateValidity, PeerCertificate, TlsStatus};
+pub use config::cluster as cluster_config;
 pub use config::kafka::{
     ConfigSupport, ConfigType, DescribedConfig, KAFKA_TOPIC_CONFIGS, KafkaConfigError, KafkaConfigInfo,
-    ValueTranslation, changed_list, describe_topic_configs, kafka_topic_config, topic_config_is_list,
-    topic_config_is_noted, topic_config_unset_by_kafka, topic_configs_from_kafka,
+    ValueTranslation, changed_list, describe_topic_configs, kafka_topic_config, listed_topic_configs,
+    topic_config_is_list, topic_config_is_noted, topic_configs_from_kafka,
 };
 pub use config::{
     ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability,

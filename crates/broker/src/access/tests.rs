@@ -39,7 +39,7 @@ fn a_topic_is_protected_until_no_partition_serves_it_and_its_id_does_not_give_it
     newest.version = MetadataVersion::new(2);
     let mut applied = newest.clone();
     let name = TopicName::new("salaries").unwrap();
-    let topic = TopicState { id, name, partitions: Vec::new(), configs: BTreeMap::new() };
+    let topic = TopicState::new(id, name, Vec::new(), BTreeMap::new());
     applied.replay(&Record::TopicCreated { topic }).unwrap();
     let [newest, applied] = [newest, applied].map(|image| watch::Sender::new(Arc::new(image)));
     access.follow(newest.subscribe(), applied.subscribe());

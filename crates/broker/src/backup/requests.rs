@@ -138,6 +138,11 @@ impl BackupRequests {
         let (key, catalog) = self.read_by_key(context, catalog).await?;
         let change = AdminChange::new(caller, "restore groups", key.backup.to_string());
         let mut restored = change.end(self.add_groups(caller, &catalog).await)?;
+        let current = context.link.image().cluster_configs.lasting();
+        for (key, value) in catalog.cluster_configs.iter().filter(|(key, _)| !current.contains_key(*key)) {
+            let command = format!("highwater cluster config set {key}={value}");
+            restored.warnings.push(format!("a cluster config is not restored; new topics need `{command}`"));
+        }
         let without_response = "a coordinator did not respond when the catalog was written";
         match catalog.groups_read_at(key.written_at) {
             None => restored.warnings.push(format!("groups may be missing: {without_response}")),

@@ -11,6 +11,7 @@ use highwater_env::LogLimiter;
 use highwater_metadata::AdminCommand;
 use highwater_replica::partition::{TransactionEnd, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
+use highwater_settings::replication_factor_with;
 use highwater_types::{ErrorCode, GROUPS_TOPIC, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -177,7 +178,7 @@ impl Coordinators {
         let create = AdminCommand::CreateTopic {
             name: name.to_owned(),
             partitions,
-            replication_factor: self.replication_factor,
+            replication_factor: replication_factor_with(image.brokers.len(), self.replication_factor),
             configs: internal_configs(self.segment_bytes),
             assignments: Vec::new(),
             validate_only: false,

@@ -12,7 +12,7 @@ use highwater_metadata::{
 use highwater_security::Operation;
 use highwater_types::{
     ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError,
-    TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic,
+    TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
 
 use super::{Caller, LogDir, unexpected_response};
@@ -273,7 +273,7 @@ impl AdminRequests {
 
     pub async fn alter_topic(&self, caller: &Caller, mut change: AlterTopic) -> Result<TopicState, RequestError> {
         let adds_partitions = change.partitions != 0 || !change.new_partitions.is_empty();
-        // A request without any change needs `AlterConfigs` too: it may have set a config to its only allowed value.
+        // A request without any change needs `AlterConfigs` too.
         if change.changes_configs() || !adds_partitions {
             self.access.check_topic(caller, Operation::AlterConfigs, &change.name)?;
         }
@@ -281,12 +281,13 @@ impl AdminRequests {
             self.access.check_topic(caller, Operation::Alter, &change.name)?;
         }
         // Kafka's AlterConfigs unsets all keys that it does not list. During an upgrade, the active controller may be of
-        // version 0.2.0, and rejects this key.
-        let image = self.link.image();
-        if image.topic_by_name(&change.name).is_some_and(|topic| !topic.configs.contains_key(ACCEPTS_DEAD_LETTERS_KEY))
-            && !change.set_configs.contains_key(ACCEPTS_DEAD_LETTERS_KEY)
-        {
-            change.unset_configs.remove(ACCEPTS_DEAD_LETTERS_KEY);
+        // an earlier version, and rejects those that it does not know.
+        if let Some(topic) = self.link.image().topic_by_name(&change.name) {
+            let is_new = |key: &str| {
+                key == ACCEPTS_DEAD_LETTERS_KEY || (topic_config_is_noted(key) && !topic_config_is_list(key))
+            };
+            let is_set = |key: &str| topic.configs.contains_key(key) || change.set_configs.contains_key(key);
+            change.unset_configs.retain(|key| !is_new(key) || is_set(key));
         }
         let command = AdminCommand::AlterTopic {
             name: change.name,

@@ -8,6 +8,7 @@
 mod access;
 mod admin;
 mod cluster;
+mod cluster_configs;
 mod cordon;
 mod deadlines;
 mod group_configs;

@@ -136,7 +136,7 @@ mod tests {
     /// Returns the page that `write` makes for a cluster with the topic `orders`.
     fn scrape(write: impl FnOnce(&ClusterImage, &mut Page)) -> Exposition {
         let name = TopicName::new("orders").unwrap();
-        let topic = TopicState { id: ORDERS, name, partitions: Vec::new(), configs: BTreeMap::new() };
+        let topic = TopicState::new(ORDERS, name, Vec::new(), BTreeMap::new());
         let (mut image, mut page) = (ClusterImage::default(), Page::default());
         image.replay(&Record::TopicCreated { topic }).unwrap();
         write(&image, &mut page);

@@ -3,6 +3,7 @@
 mod balance;
 mod begun;
 mod carry_out;
+mod config;
 mod copied;
 mod data_dirs;
 mod describe;
@@ -42,6 +43,8 @@ enum ClusterCommand {
     Start(node::Start),
     Describe(describe::Describe),
     Health(health::Health),
+    #[command(subcommand)]
+    Config(config::Config),
     Balance(balance::Balance),
     RemoveBroker(balance::RemoveBroker),
     Drain(drain::Drain),
@@ -91,6 +94,7 @@ impl Cluster {
             ClusterCommand::Start(command) => block_on(command.run()),
             ClusterCommand::Describe(command) => block_on(command.run()),
             ClusterCommand::Health(command) => block_on(command.run()),
+            ClusterCommand::Config(command) => block_on(command.run()),
             ClusterCommand::Balance(command) => block_on(command.run()),
             ClusterCommand::RemoveBroker(command) => block_on(command.run()),
             ClusterCommand::Drain(command) => block_on(command.run()),

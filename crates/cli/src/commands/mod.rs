@@ -14,6 +14,7 @@ mod events;
 mod explain;
 mod group;
 mod health;
+pub mod help;
 mod kubernetes;
 mod log;
 mod produce;
@@ -36,19 +37,16 @@ use crate::failure::{Failure, Outcome};
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  tried, and failed
-  2  an argument or a configuration is wrong; nothing was tried
+  0  success
+  1  the operation failed
+  2  invalid argument or configuration; nothing was tried
   3  the cluster can't be reached
-  4  done, but what came of it is not what was promised (quickstart, bench)";
+  4  verification failed (quickstart, bench)";
 
-/// Highwater: a replicated, partitioned log.
-///
-/// Producers append records to topic partitions, brokers replicate them, consumers read what is committed. This one
-/// binary is the server and every tool.
+/// Highwater: a replicated, partitioned log for Apache Kafka clients and gRPC clients.
 #[derive(Debug, Parser)]
 #[command(name = "highwater", version, after_long_help = EXIT_CODES, propagate_version = true)]
-#[command(arg_required_else_help = true, max_term_width = 110)]
+#[command(arg_required_else_help = true, max_term_width = 110, help_template = help::template())]
 pub struct Cli {
     /// Some brokers of the cluster, before the command instead of after it.
     // These arguments are global: clap passes their values on to the subcommand's arguments of the same names, and the
@@ -84,6 +82,7 @@ enum Command {
     Acl(acl::AclCommands),
     Quota(quota::Quota),
     Certificates(certificates::Certificates),
+    #[command(hide = true)]
     Kubernetes(kubernetes::Kubernetes),
     Health(health::Health),
     Log(log::Log),

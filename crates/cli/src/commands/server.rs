@@ -1,16 +1,20 @@
 //! `highwater server`: a controller, a broker, or both in one process.
 
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use highwater_server::config::{SettingFlags, load};
+use highwater_server::config::{SettingFlags, load, variable_names};
+use highwater_server::{DevNode, EndSignal};
 
+use crate::args::block_on;
 use crate::failure::{Failure, Outcome};
+use crate::output::print_message;
 
 /// Timeout for writing the reason of a failure before the process ends.
 const LAST_MESSAGE_MAX: Duration = Duration::from_secs(2);
+const FILE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Run a controller, a broker, or both.
 ///
@@ -20,13 +24,28 @@ const LAST_MESSAGE_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
+  highwater server --dev                               # data in ./highwater-data
+  highwater server --dev --broker-listen 127.0.0.1:0   # on a free port
   highwater server --config /etc/highwater.toml
-  highwater server                     # both roles in one process, data in ./highwater-data
-  HIGHWATER_BROKER_ID=2 highwater server -c h.toml --broker-listen 0.0.0.0:9092 --broker-advertised b2:9092")]
+
+Every setting also has a flag and a variable: broker.id is --broker-id and HIGHWATER_BROKER_ID.
+`--help` lists them all, with their defaults.")]
 pub struct Server {
     /// The configuration file.
     #[arg(long, short = 'c', env = "HIGHWATER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Run one node for development and tests, without security.
+    ///
+    /// Topics are created on first use, and groups start without a delay. The node listens on 127.0.0.1.
+    #[arg(long)]
+    dev: bool,
+    /// With --dev: listen on all addresses, and read Kafka's KAFKA_* variables. The container image sets this.
+    #[arg(long, env = "HIGHWATER_CONTAINER", hide_short_help = true)]
+    container: bool,
+    /// Wait until the configuration file exists and ends with a line break. For a container whose published port is known
+    /// only after its start.
+    #[arg(long, requires = "config", hide_short_help = true)]
+    wait_for_config: bool,
     /// End at once when standard input closes: for a process that must not outlive the one that started it.
     #[arg(long, hide = true)]
     end_with_stdin: bool,
@@ -36,16 +55,41 @@ pub struct Server {
 
 impl Server {
     pub fn run(self) -> Outcome {
-        let config = load(self.config.as_deref(), &self.settings).map_err(Failure::usage)?;
         if self.end_with_stdin {
             std::thread::spawn(exit_when_stdin_closes);
         }
-        let outcome = highwater_server::run(config, self.config.as_deref()).map_err(Failure::from);
+        let file = self.config.as_deref();
+        if let Some(file) = file.filter(|_| self.wait_for_config) {
+            block_on(wait_for_file(file))?;
+        }
+        let (config, dev) = if self.dev {
+            let (config, dev) = DevNode::load(file, &self.settings, self.container).map_err(Failure::usage)?;
+            (config, Some(dev))
+        } else {
+            if self.container && variable_names().any(|name| name.starts_with("KAFKA_")) {
+                print_message("warning: the KAFKA_* variables have no effect without --dev");
+            }
+            (load(file, &self.settings).map_err(Failure::usage)?, None)
+        };
+        let outcome = highwater_server::run(config, file, dev).map_err(Failure::from);
         if let Err(failure) = &outcome {
             exit_if_stderr_blocks(failure.kind as i32);
         }
         outcome
     }
+}
+
+async fn wait_for_file(file: &Path) -> Outcome {
+    print_message(format!("waiting for {}", file.display()));
+    // The first process of a container ignores signals that it does not handle.
+    let mut end = EndSignal::new()?;
+    let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+    while std::fs::read(file).map_or_else(is_missing, |text| !text.ends_with(b"\n")) {
+        if tokio::time::timeout(FILE_POLL_INTERVAL, end.wait()).await.is_ok() {
+            return Err(Failure::failed(format!("stopped before {} was written", file.display())));
+        }
+    }
+    Ok(())
 }
 
 /// Ends the process when standard input closes. That happens when the parent process ends, even if it was killed.

@@ -276,6 +276,11 @@ fn describe_changed(topic: &highwater_client::TopicMetadata) -> TopicOut {
     for (key, reason) in config.iter().flat_map(highwater_types::TopicConfig::ineffective_tier_configs) {
         print_message(format!("warning: topic {}: {key} has no effect {reason}", topic.name));
     }
+    for info in highwater_types::listed_topic_configs(&topic.configs) {
+        if highwater_types::topic_config_is_noted(info.key) {
+            print_message(format!("note: topic {}: {} is stored, and has {}", topic.name, info.key, info.help));
+        }
+    }
     TopicOut::from_metadata(topic)
 }
 

@@ -8,6 +8,7 @@
 mod access;
 mod backups;
 mod check;
+mod cluster_configs;
 mod groups;
 mod insight;
 mod lag;
@@ -21,6 +22,7 @@ mod types;
 pub use access::{QuotaDescription, UserDescription};
 pub use backups::RestoredCluster;
 pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDirCheck};
+pub use cluster_configs::{AffectedTopic, ClusterAlteration, ClusterConfigEntry};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
 pub use insight::{
     Activity, BrokerActivity, ClientActivity, ClusterEvent, EventFilter, Explanation, Finding, GroupActivity, Severity,

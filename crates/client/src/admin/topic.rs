@@ -78,5 +78,5 @@ pub(super) fn matches_request(topic: &TopicMetadata, request: &v1::CreateTopicRe
         topic.partitions.iter().map(replicas).eq(asked)
     };
     let asked: BTreeMap<_, _> = request.configs.clone().into_iter().collect();
-    placed && topic.configs == asked
+    placed && topic.configs.iter().filter(|(key, _)| !topic.defaulted_configs.contains(key)).eq(&asked)
 }

@@ -24,6 +24,7 @@ pub struct ClusterMetadata {
     cluster_id: String,
     /// The controllers' terms in the last snapshot. They tell a cluster from an earlier one with the same id.
     term_ids: Arc<[u64]>,
+    pub(crate) auto_creates_topics: bool,
     brokers: BTreeMap<BrokerId, BrokerMetadata>,
     topics: BTreeMap<TopicName, Arc<TopicMetadata>>,
 }
@@ -51,9 +52,11 @@ pub struct TopicMetadata {
     pub name: TopicName,
     /// The partitions, in the order of their ids.
     pub partitions: Vec<PartitionMetadata>,
-    /// The configs that were set on the topic. Configs that have their default are not listed. A user without the
+    /// The configs that were set on the topic, or as defaults of the cluster. A user without the
     /// permission `DescribeConfigs` on the topic sees only `cleanup.policy` and `max.message.bytes`.
     pub configs: BTreeMap<String, String>,
+    /// The keys in `configs` whose values are defaults of the cluster.
+    pub defaulted_configs: Vec<String>,
 }
 
 /// A partition and its replicas.
@@ -145,7 +148,12 @@ impl ClusterMetadata {
             return None;
         }
         let mut next = if update.snapshot || other_cluster {
-            Self { cluster_id: self.cluster_id.clone(), term_ids: update.term_ids[..].into(), ..Self::default() }
+            Self {
+                cluster_id: self.cluster_id.clone(),
+                term_ids: update.term_ids[..].into(),
+                auto_creates_topics: update.auto_create_topics,
+                ..Self::default()
+            }
         } else {
             self.clone()
         };
@@ -277,7 +285,7 @@ pub(crate) fn topic_from_wire(
     let partitions = stated.into_values().enumerate().take_while(|(index, p)| p.id.get() as usize == *index);
     let partitions = partitions.map(|(_, partition)| partition).collect();
     let configs = info.configs.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-    Some(TopicMetadata { id, name, partitions, configs })
+    Some(TopicMetadata { id, name, partitions, configs, defaulted_configs: info.defaulted_configs.clone() })
 }
 
 #[cfg(test)]

@@ -260,6 +260,7 @@ impl Producer {
             return Err(ProduceError::unsent(name, ErrorCode::InvalidTopicName, error.to_string()));
         }
         let partition = record.partition.unwrap_or(PartitionId::new(0));
+        shared.client.auto_create_topic(name).await;
         loop {
             let Some(topic) = shared.client.topic_with(name, partition).await else {
                 let why = shared.client.unknown_topic_message(name);

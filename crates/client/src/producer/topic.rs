@@ -144,6 +144,7 @@ mod tests {
             name: TopicName::new("t").unwrap(),
             partitions: (0..partitions).map(partition).collect(),
             configs: BTreeMap::new(),
+            defaulted_configs: Vec::new(),
         });
         let mut queues = TopicQueues::new(Arc::clone(&topic));
         queues.apply_metadata(&topic, &ProducerConfig { batch_bytes: 1000, ..Default::default() });

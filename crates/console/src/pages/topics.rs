@@ -8,7 +8,7 @@ use highwater_broker::requests::DescribedPartition;
 use highwater_findings::{GroupReport, Subject};
 use highwater_metadata::TopicState;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
-use highwater_types::{Offset, PartitionId, RequestError, TOPIC_CONFIG_KEYS, TopicPartition, is_internal_topic};
+use highwater_types::{Offset, PartitionId, RequestError, TopicPartition, is_internal_topic, listed_topic_configs};
 
 use super::{PageResult, findings, queues};
 use crate::context::{PageContext, ViewerPermissions as _};
@@ -138,14 +138,14 @@ fn lane_offsets(state: &DescribedPartition, readers: Vec<(usize, i64)>) -> LaneO
 }
 
 fn settings(topic: &TopicState) -> Vec<Setting<'static>> {
-    let setting = |info: &'static highwater_types::ConfigKeyInfo| {
+    let setting = |info: highwater_types::ConfigKeyInfo| {
         let set = topic.configs.get(info.key);
         Setting {
             key: info.key,
             value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
             help: info.help,
-            is_default: set.is_none(),
+            is_default: set.is_none() || topic.defaulted.contains(info.key),
         }
     };
-    TOPIC_CONFIG_KEYS.iter().map(setting).collect()
+    listed_topic_configs(&topic.configs).map(setting).collect()
 }

@@ -146,7 +146,7 @@ mod tests {
         let replicas = vec![b(1), b(2), b(3)];
         let state = PartitionState { leader: Some(b(leader)), ..PartitionState::new(replicas.clone(), replicas) };
         let id = TopicId::from_u128(7);
-        let topic = TopicState { id, name: "t".parse().unwrap(), partitions: vec![state], configs: BTreeMap::new() };
+        let topic = TopicState::new(id, "t".parse().unwrap(), vec![state], BTreeMap::new());
         image.topics.insert(id, topic.into());
         (image, TopicPartition::new(id, PartitionId::new(0)))
     }

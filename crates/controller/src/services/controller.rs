@@ -70,6 +70,11 @@ fn unexpected(response: &CommandResponse) -> Status {
 }
 
 impl ControllerCalls {
+    fn default_replication_factor(&self) -> u32 {
+        let brokers = self.applied.image().member_brokers().count();
+        highwater_settings::replication_factor_with(brokers, self.config.settings.default_replication_factor)
+    }
+
     /// Fails if this is not the active controller, with an error that names the active one.
     fn check_active(&self) -> Result<Role, Status> {
         let role = *self.role.borrow();
@@ -142,7 +147,7 @@ impl ControllerService for ControllerCalls {
             heartbeat_interval_ms: self.config.broker_heartbeat_ms(),
             session_timeout_ms: self.config.settings.session_timeout_ms,
             default_partitions: self.config.settings.default_partitions,
-            default_replication_factor: self.config.settings.default_replication_factor,
+            default_replication_factor: self.default_replication_factor(),
             metadata_version: decided.version.get(),
         };
         // The channel is empty, so there is room for a message.
@@ -197,7 +202,7 @@ impl ControllerService for ControllerCalls {
         let settings = &self.config.settings;
         let command = match command {
             Command::Admin(command) => {
-                command.with_defaults(settings.default_partitions, settings.default_replication_factor).into()
+                command.with_defaults(settings.default_partitions, self.default_replication_factor()).into()
             }
             Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
             Command::Node(

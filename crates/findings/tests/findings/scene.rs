@@ -51,7 +51,7 @@ impl Scene {
             };
             let partitions = partitions.iter().map(partition).collect();
             let id = TopicId::from_u128(id);
-            image.topics.insert(id, Arc::new(TopicState { id, name: name(topic), partitions, configs: [].into() }));
+            image.topics.insert(id, Arc::new(TopicState::new(id, name(topic), partitions, [].into())));
         }
         // Reading the image from a snapshot adds the index of the topics' names.
         let image = Arc::new(ClusterImage::from_json(&image.to_json()).unwrap());

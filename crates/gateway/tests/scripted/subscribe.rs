@@ -58,7 +58,12 @@ impl TestGateway {
         let permissions = Arc::new(TestPermissions::default());
         let quotas = Arc::new(TestQuotas::default());
         let errors = Arc::new(TestErrors::default());
-        let control = ClientControl { access: permissions.clone(), quotas: quotas.clone(), errors: errors.clone() };
+        let control = ClientControl {
+            access: permissions.clone(),
+            quotas: quotas.clone(),
+            errors: errors.clone(),
+            auto_create: Arc::new(|_, _| None),
+        };
         let gateway = Gateway::new(fake.bootstrap(), control, limits, Env::real(), ending.clone());
         let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         let port = listener.port();

@@ -138,13 +138,11 @@ fn topic_result(created: Result<TopicState, ItemError>, validate_only: bool) -> 
     let (error_code, message) = code_and_message(&created);
     let result = CreatableTopicResult::default().with_error_code(error_code).with_error_message(message);
     let Ok(topic) = created else { return result.with_num_partitions(-1).with_replication_factor(-1) };
-    let overrides = topic.configs;
     let config = |config: highwater_types::DescribedConfig| {
         CreatableTopicConfigs::default()
             .with_name(StrBytes::from_static_str(config.key))
-            .with_config_source(config_source(&config))
+            .with_config_source(config_source(&topic, &config))
             .with_value(Some(StrBytes::from_string(config.value)))
-            .with_read_only(config.read_only)
     };
     let replication_factor = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
     result
@@ -152,7 +150,7 @@ fn topic_result(created: Result<TopicState, ItemError>, validate_only: bool) -> 
         .with_topic_id(if validate_only { Uuid::nil() } else { uuid_of(topic.id) })
         .with_num_partitions(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
         .with_replication_factor(i16::try_from(replication_factor).unwrap_or(i16::MAX))
-        .with_configs(Some(describe_topic_configs(&overrides).into_iter().map(config).collect()))
+        .with_configs(Some(describe_topic_configs(&topic.configs).into_iter().map(config).collect()))
 }
 
 /// Removes what only clients with the permission DESCRIBE_CONFIGS are told about a new topic (KIP-525).
@@ -221,7 +219,7 @@ mod tests {
         };
         let set = to_broker_request(&with("unclean.leader.election.enable", Some("true")), false).unwrap().configs;
         assert_eq!(set.into_iter().collect::<Vec<_>>(), [("unclean.leader.election".into(), "proactive".into())]);
-        assert!(to_broker_request(&with("compression.type", Some("producer")), false).unwrap().configs.is_empty());
+        assert_eq!(to_broker_request(&with("compression.type", Some("lz4")), false).unwrap().configs.len(), 1);
         for wrong in [with("compression.type", Some("zstd")), with("retention.ms", None), with("no.such", Some("1"))] {
             assert_eq!(rejected(&wrong), ResponseError::InvalidConfig);
         }

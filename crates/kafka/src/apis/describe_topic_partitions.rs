@@ -164,12 +164,12 @@ mod tests {
         let mut image = ClusterImage::default();
         for (id, (name, partitions)) in (1..).zip(topics) {
             let partition = PartitionState::new(vec![BrokerId::new(1)], vec![BrokerId::new(1)]);
-            let topic = TopicState {
-                id: TopicId::from_u128(id),
-                name: TopicName::new(*name).unwrap(),
-                partitions: vec![partition; *partitions],
-                configs: BTreeMap::new(),
-            };
+            let topic = TopicState::new(
+                TopicId::from_u128(id),
+                TopicName::new(*name).unwrap(),
+                vec![partition; *partitions],
+                BTreeMap::new(),
+            );
             image.replay(&Record::TopicCreated { topic }).unwrap();
         }
         image

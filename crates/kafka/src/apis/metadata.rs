@@ -41,7 +41,7 @@ impl Handler for Metadata {
         let mut failed = BTreeMap::new();
         if let Some(topics) = &topics
             && request.allow_auto_topic_creation
-            && call.listener.config.auto_create_topics
+            && call.listener.api.auto_creates_topics()
         {
             failed = create_missing_topics(&call.listener, &call.caller(), topics).await;
         }

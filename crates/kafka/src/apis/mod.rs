@@ -8,7 +8,7 @@ mod admin_items;
 mod alter_replica_log_dirs;
 mod api_versions;
 mod codes;
-mod configs;
+pub(crate) mod configs;
 mod create_partitions;
 mod create_topics;
 mod delete_records;

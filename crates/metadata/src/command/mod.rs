@@ -162,6 +162,11 @@ pub enum AdminCommand {
     AlterMoveThrottles {
         changes: Vec<ThrottleChange>,
     },
+    AlterClusterConfigs {
+        change: crate::ClusterConfigChange,
+        /// The time at which the log level reverts, if the change sets it.
+        log_level_until: highwater_types::TimestampMs,
+    },
     /// Sets and unsets configs of a group, which need not exist. Either all changes apply, or none.
     AlterGroupConfigs {
         group: GroupId,
@@ -246,6 +251,10 @@ pub enum CommandResponse {
     PartitionsReassigned {
         partitions: Vec<(TopicPartition, Result<(), CommandError>)>,
     },
+    /// The topics whose configs have changed, by name.
+    ClusterConfigured {
+        topics: Vec<crate::AffectedTopic>,
+    },
     /// The topic after the command.
     Topic {
         topic: TopicState,
@@ -280,6 +289,7 @@ impl AdminCommand {
             | Self::AlterTopic { validate_only, .. }
             | Self::AlterQuotas { validate_only, .. }
             | Self::AlterGroupConfigs { validate_only, .. } => *validate_only,
+            Self::AlterClusterConfigs { change, .. } => change.validate_only,
             Self::DeleteTopic { .. }
             | Self::DeleteTopicById { .. }
             | Self::ElectLeaders { .. }

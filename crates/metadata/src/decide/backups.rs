@@ -52,8 +52,11 @@ pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -
             if let Some(old) = image.topic(*topic)
                 && let Some(configs) = image.backups.recovered_configs(old, configs)
             {
-                let new = TopicState { configs, ..TopicState::clone(old) };
-                records.push(Record::TopicConfigured { topic: *topic, configs: new.configs.clone() });
+                let configs = image.cluster_configs.shield_from_defaults(configs);
+                let mut defaulted = old.defaulted.clone();
+                defaulted.retain(|key| configs.get(key) == old.configs.get(key));
+                let new = TopicState { configs: configs.clone(), ..TopicState::clone(old) };
+                records.push(Record::TopicConfigured { topic: *topic, configs, defaulted });
                 records.extend(tiers::follow_configs(image, &new));
             }
             [*topic].into()
@@ -88,7 +91,8 @@ pub(super) fn restore_topic(
     }
     let partitions = u32::try_from(restore.partitions.len()).unwrap_or(u32::MAX);
     let size = TopicSize { partitions, replication_factor: restore.replication_factor, assignments: &[] };
-    let mut topic = new_topic(image, disks, &restore.name, &size, &restore.configs, seed)?;
+    let configs = image.cluster_configs.shield_from_defaults(restore.configs.clone());
+    let mut topic = new_topic(image, disks, &restore.name, &size, &configs, seed)?;
     for (state, source) in topic.partitions.iter_mut().zip(&restore.partitions) {
         state.leader_epoch = LeaderEpoch::new(source.leader_epoch.get().saturating_add(LEADER_EPOCHS_SKIPPED));
     }

@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod brokers;
+mod cluster_configs;
 mod cut;
 mod groups;
 mod leaders;
@@ -90,6 +91,7 @@ impl Decision {
                 | Record::LoginSecretChosen { .. }
                 | Record::QuotaChanged(_)
                 | Record::MoveThrottleChanged(_)
+                | Record::ClusterConfigured { .. }
                 | Record::GroupConfigured { .. }
                 | Record::TieringEnabled { .. }
                 | Record::TieringDisabled { .. }
@@ -205,6 +207,9 @@ fn decide_admin_command(
         AdminCommand::AlterMoveThrottles { changes } => brokers::alter_move_throttles(image, changes),
         AdminCommand::AlterGroupConfigs { group, set, unset, validate_only: _ } => {
             groups::alter_group_configs(image, group, set, unset)
+        }
+        AdminCommand::AlterClusterConfigs { change, log_level_until } => {
+            cluster_configs::alter(image, change, *log_level_until)
         }
         AdminCommand::RestoreTopic(restore) => backups::restore_topic(image, disks, restore, seed),
         AdminCommand::EnableQueues => {

@@ -60,8 +60,12 @@ impl ConfigChanges<'_> {
         self.set.keys().chain(self.unset).chain(lists).all(|key| topic_config_is_noted(key))
     }
 
-    /// Applies the changes to the current overrides.
-    fn apply(&self, configs: &mut BTreeMap<String, String>) -> Result<(), CommandError> {
+    /// Applies the changes to the topic's own configs. `defaults` are those of the cluster.
+    fn apply(
+        &self,
+        configs: &mut BTreeMap<String, String>,
+        defaults: &BTreeMap<String, String>,
+    ) -> Result<(), CommandError> {
         check_configs(self.set)?;
         for key in self.unset {
             if self.set.contains_key(key) {
@@ -80,7 +84,7 @@ impl ConfigChanges<'_> {
                 );
                 return Err(invalid_config(message));
             }
-            let current = configs.get(key).map_or(default, String::as_str);
+            let current = configs.get(key).or(defaults.get(key)).map_or(default, String::as_str);
             let changed = BTreeMap::from([(key.clone(), changed_list(current, items, *add))]);
             check_configs(&changed)?;
             configs.extend(changed);
@@ -141,7 +145,9 @@ pub(super) fn new_topic(
     };
     check_file_descriptors(image, &replicas)?;
     let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect();
-    Ok(TopicState { id: new_topic_id(image, &name, seed), name, partitions, configs: configs.clone() })
+    let mut topic = TopicState::new(new_topic_id(image, &name, seed), name, partitions, BTreeMap::new());
+    topic.set_configs(configs.clone(), &image.cluster_configs.topic_defaults());
+    check_configs(&topic.configs).map(|()| topic)
 }
 
 pub(super) fn delete_topic(image: &ClusterImage, name: &str) -> Result<Decision, CommandError> {
@@ -171,8 +177,10 @@ pub(super) fn alter_topic(
         check_not_internal(name)?;
     }
     let mut new = old.clone();
-    changes.apply(&mut new.configs)?;
-    let mut records = if new.configs == old.configs { Vec::new() } else { configure(image, old, &mut new)? };
+    let (mut own, defaults) = (old.own_configs(), image.cluster_configs.topic_defaults());
+    changes.apply(&mut own, &defaults)?;
+    new.set_configs(own, &defaults);
+    let mut records = if new == *old { Vec::new() } else { configure(image, old, &mut new)? };
     let current = u32::try_from(old.partitions.len()).unwrap_or(u32::MAX);
     let added = u32::try_from(growth.assignments.len()).unwrap_or(u32::MAX);
     let partitions = if growth.partitions == 0 { current.saturating_add(added) } else { growth.partitions };
@@ -192,8 +200,17 @@ pub(super) fn alter_topic(
 }
 
 /// Returns the records that give the topic `old` the configs of `new`, and changes the partitions of `new` as they do.
-fn configure(image: &ClusterImage, old: &TopicState, new: &mut TopicState) -> Result<Vec<Record>, CommandError> {
-    let mut records = vec![Record::TopicConfigured { topic: old.id, configs: new.configs.clone() }];
+pub(super) fn configure(
+    image: &ClusterImage,
+    old: &TopicState,
+    new: &mut TopicState,
+) -> Result<Vec<Record>, CommandError> {
+    // A later version may have stored a key that this one does not know.
+    if let Err(error @ ConfigError::BadValue { .. }) = TopicConfig::from_overrides(&new.configs) {
+        return Err(invalid_config(format!("topic {}: {error}", new.name)));
+    }
+    let (configs, defaulted) = (new.configs.clone(), new.defaulted.clone());
+    let mut records = vec![Record::TopicConfigured { topic: old.id, configs, defaulted }];
     records.extend(tiers::apply_configs(image, new)?);
     apply_configs_to_partitions(image, old, new, &mut records);
     Ok(records)

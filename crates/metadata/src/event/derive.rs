@@ -75,6 +75,7 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
         | Record::LoginSecretChosen { .. }
         | Record::QuotaChanged(_)
         | Record::MoveThrottleChanged(_)
+        | Record::ClusterConfigured { .. }
         | Record::GroupConfigured { .. }
         | Record::TieringEnabled { .. }
         | Record::TieringDisabled { .. }

@@ -92,7 +92,7 @@ mod tests {
 
     async fn begin_large_topic(test: &mut TestReplicas) {
         let partitions = vec![PartitionState::new(vec![broker(ME)], vec![broker(ME)]); LOGS];
-        let topic = TopicState { id: LARGE, name: "large".parse().unwrap(), partitions, configs: BTreeMap::new() };
+        let topic = TopicState::new(LARGE, "large".parse().unwrap(), partitions, BTreeMap::new());
         test.replay(Record::TopicCreated { topic });
         apply_in_a_hurry(test).await;
     }

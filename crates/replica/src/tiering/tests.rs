@@ -128,7 +128,7 @@ impl Tiered {
         let topic = self.partition().tp().topic;
         let mut configs = self.replicas.image.topics[&topic].configs.clone();
         configs.extend(changes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
-        self.replicas.replay(Record::TopicConfigured { topic, configs });
+        self.replicas.replay(Record::TopicConfigured { topic, configs, defaulted: [].into() });
     }
 
     /// Decides the broker's proposals for a simulated minute, in which all of its tasks have run many times.

@@ -374,7 +374,8 @@ fn check_endpoint(
     wrong: &mut impl FnMut(&'static str, String),
 ) {
     match advertised {
-        Some(at) if at.is_unspecified() || at.port == 0 => {
+        // Port 0 stands for the port on which the node listens.
+        Some(at) if at.is_unspecified() => {
             wrong(advertised_setting, format!("is {at}, which nobody can connect to"));
         }
         None if listen.is_unspecified() => {

@@ -3,7 +3,7 @@
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
-use highwater_settings::{SETTINGS, Setting};
+use highwater_settings::{Config, SETTINGS, Setting};
 
 use super::load::Origin;
 
@@ -52,14 +52,20 @@ impl FromArgMatches for SettingFlags {
 
 impl Args for SettingFlags {
     fn augment_args(command: Command) -> Command {
+        let defaults = Config::default();
         let args = SETTINGS.iter().map(|setting| {
+            let help = match setting.get(&defaults).to_string() {
+                default if default.is_empty() => setting.help.to_owned(),
+                default => format!("{} [default: {default}]", setting.help),
+            };
             Arg::new(setting.flag.as_str())
                 .long(setting.flag.as_str())
                 .env(setting.variable.as_str())
                 .hide_env_values(true)
                 .value_name(setting.placeholder.as_str())
-                .help(setting.help)
-                .help_heading("Settings (over the file)")
+                .help(help)
+                .hide_short_help(true)
+                .help_heading("Settings")
         });
         command.args(args)
     }

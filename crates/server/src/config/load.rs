@@ -63,7 +63,12 @@ impl fmt::Display for ConfigProblems {
 /// Reads the settings from `file`, if there is one, and from `flags`, which override it. `flags` also holds the
 /// settings from environment variables.
 pub fn load(file: Option<&Path>, flags: &SettingFlags) -> Result<Config, ConfigProblems> {
-    let mut loader = Loader::default();
+    load_over(Config::default(), file, flags)
+}
+
+/// Does the same as [`load`], with other defaults.
+pub(crate) fn load_over(config: Config, file: Option<&Path>, flags: &SettingFlags) -> Result<Config, ConfigProblems> {
+    let mut loader = Loader { config, ..Loader::default() };
     if let Some(path) = file {
         match std::fs::read_to_string(path) {
             Ok(text) => loader.apply_file(path, &text),

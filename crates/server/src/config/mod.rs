@@ -6,6 +6,8 @@ mod flags;
 mod load;
 mod print;
 
+pub(crate) use flags::GivenSetting;
 pub use flags::{SettingFlags, variable_names};
+pub(crate) use load::{Origin, load_over};
 pub use load::{find_unknown_variables, load};
 pub use print::print_default;

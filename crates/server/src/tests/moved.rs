@@ -293,7 +293,7 @@ async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_rep
     let (mut test, tp) = start_with_last_copy().await;
     let other = partition_of(TopicId::from_u128(7), 0);
     let partitions = vec![PartitionState::new(vec![broker(2)], vec![broker(2)])];
-    let topic = TopicState { id: other.topic, name: "other".parse().unwrap(), partitions, configs: Default::default() };
+    let topic = TopicState::new(other.topic, "other".parse().unwrap(), partitions, Default::default());
     test.replay(Record::TopicCreated { topic });
     for tp in [tp, other] {
         test.change(tp, |state| {

@@ -238,7 +238,7 @@ async fn a_changed_topic_config_applies_to_the_next_append() {
     let large = "x".repeat(5_000);
     assert_eq!(test.produce_to(tp, Acks::All, batch(&[&large])).await.error, None);
     let configs = [("max.message.bytes".to_owned(), "2000".to_owned())].into();
-    test.replay(Record::TopicConfigured { topic, configs });
+    test.replay(Record::TopicConfigured { topic, configs, defaulted: [].into() });
     test.apply().await;
     assert_eq!(error_code(&test.produce_to(tp, Acks::All, batch(&[&large])).await.error), ErrorCode::BatchTooLarge);
 }

@@ -5,7 +5,7 @@
 //! disk's own threads. The simulated disk runs it inline, after simulated time, so that a simulation stays
 //! deterministic.
 
-#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+mod platform;
 mod read_ahead;
 mod real;
 mod removal;

@@ -103,9 +103,7 @@ impl Chunk {
             let read = rustix::io::pread(&file, buffer.as_mut(), self.offset);
             self.speed.lock().end_read(began.elapsed(), Instant::now());
             // The probe has brought a page into the page cache, which would mislead the next probe.
-            #[cfg(target_os = "linux")]
-            let _ =
-                rustix::fs::fadvise(&file, self.offset, READ_AHEAD_BYTES.try_into().ok(), rustix::fs::Advice::DontNeed);
+            super::platform::NATIVE.evict(&file, self.offset, READ_AHEAD_BYTES);
             (read == Ok(CHUNK_LEN)).then(|| Bytes::from_owner(buffer))
         };
         self.bytes.get_or_init(read).as_ref()
@@ -212,24 +210,6 @@ impl ReadAhead {
             .find(|chunk| (chunk.file, chunk.offset) == (file, offset))
             .map(|chunk| Arc::clone(&chunk.chunk))
     }
-}
-
-/// Opens `file` once more, for direct reads, if the page cache lacks the chunk at `offset`.
-#[cfg(target_os = "linux")]
-pub(super) fn open_direct_if_uncached(file: &File, offset: u64) -> Option<File> {
-    use std::os::fd::AsRawFd as _;
-
-    use rustix::fs::{Mode, OFlags};
-    use rustix::io::{Errno, ReadWriteFlags, preadv2};
-
-    // The probe is in the middle, because the kernel's own read-ahead may have cached the beginning.
-    let middle = offset + READ_AHEAD_BYTES / 2;
-    if preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], middle, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN) {
-        return None;
-    }
-    // The file's own name may belong to another file by now.
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok().map(File::from)
 }
 
 #[derive(Default)]

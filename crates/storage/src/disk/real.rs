@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
-use rustix::fs::{FallocateFlags, FlockOperation, StatVfs, Timespec, Timestamps};
+use rustix::fs::{FlockOperation, StatVfs, Timespec, Timestamps};
 
-use super::read_ahead::ReadAhead;
+use super::platform::{NATIVE, Platform, Portable};
+use super::read_ahead::{Announced, READ_AHEAD_BYTES, ReadAhead};
 use super::removal::FileRemover;
 use super::threads::DiskThreads;
 use super::{DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode};
@@ -25,6 +26,7 @@ const BUFFERS_MAX: usize = 1024;
 /// The operating system's file system.
 pub struct RealDisk {
     threads: Arc<ThreadPools>,
+    platform: &'static dyn Platform,
 }
 
 struct ThreadPools {
@@ -41,6 +43,11 @@ impl RealDisk {
         Self::with_remover(FileRemover::new(space_of))
     }
 
+    /// Creates a disk that makes only the calls that macOS has too, so that tests can run them on Linux.
+    pub fn portable() -> Self {
+        Self { platform: &Portable, ..Self::new() }
+    }
+
     pub(super) fn with_remover(remover: FileRemover) -> Self {
         let threads = ThreadPools {
             sync: DiskThreads::new("disk-sync", 16),
@@ -48,7 +55,7 @@ impl RealDisk {
             remover,
             read_ahead: ReadAhead::default(),
         };
-        Self { threads: Arc::new(threads) }
+        Self { threads: Arc::new(threads), platform: NATIVE }
     }
 }
 
@@ -105,7 +112,7 @@ impl Disk for RealDisk {
         let file = options.open(path)?;
         let id = id_of(&file.metadata()?);
         self.threads.remover.note_opened(id);
-        let file = RealFile { file, id, threads: self.threads.clone() };
+        let file = RealFile { file, id, threads: self.threads.clone(), platform: self.platform };
         // A removal that did not know of this handle yet may have emptied the file.
         match file.file.metadata()?.nlink() {
             0 => Err(io::ErrorKind::NotFound.into()),
@@ -175,7 +182,7 @@ impl Disk for RealDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(RealLock { file }))
+        Ok(Box::new(RealLock { scope: self.platform.lock_scope(&file), file }))
     }
 
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()> {
@@ -188,11 +195,13 @@ impl Disk for RealDisk {
     }
 
     fn with_own_threads(self: Arc<Self>) -> Arc<dyn Disk> {
-        Arc::new(Self::new())
+        Arc::new(Self { platform: self.platform, ..Self::new() })
     }
 }
 
 struct RealLock {
+    /// See [`Platform::lock_scope`].
+    scope: Option<String>,
     file: File,
 }
 
@@ -200,35 +209,16 @@ impl DiskLock for RealLock {
     /// The identity consists of the kernel's boot id, the device and the inode. A copy of the directory has another
     /// inode, and another machine has another boot id.
     fn identity(&self) -> Option<String> {
-        if !is_on_local_file_system(&self.file) {
-            return None;
-        }
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let file = self.file.metadata().ok()?;
-        Some(format!("{}/{:x}/{:x}", boot.trim(), file.dev(), file.ino()))
+        Some(format!("{}/{:x}/{:x}", self.scope.as_ref()?, file.dev(), file.ino()))
     }
-}
-
-/// Returns whether the file is on a local file system, where the kernel knows all holders of a lock. A file system that
-/// is not in the list counts as a remote one.
-#[cfg(target_os = "linux")]
-fn is_on_local_file_system(file: &File) -> bool {
-    /// The magic numbers of ext2 to ext4, XFS, Btrfs, tmpfs, overlayfs, ZFS and F2FS, from `linux/magic.h` and the
-    /// sources of these file systems.
-    const LOCAL: [u32; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xf2f5_2010];
-    // The width of the type depends on the platform. The magic numbers have 32 bits.
-    rustix::fs::fstatfs(file).is_ok_and(|stat| LOCAL.contains(&(stat.f_type as u32)))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn is_on_local_file_system(_file: &File) -> bool {
-    false
 }
 
 struct RealFile {
     file: File,
     id: FileId,
     threads: Arc<ThreadPools>,
+    platform: &'static dyn Platform,
 }
 
 impl Drop for RealFile {
@@ -288,17 +278,14 @@ impl DiskFile for RealFile {
         Ok(bytes)
     }
 
-    #[cfg(target_os = "linux")]
     fn prefetch(&self, offset: u64, len: u64) {
-        // If this fails, the consumer waits for the disk as if nothing had been announced.
-        let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(len), rustix::fs::Advice::WillNeed);
+        self.platform.prefetch(&self.file, offset, len);
     }
 
-    #[cfg(target_os = "linux")]
     fn prefetch_chunk(&self, offset: u64) {
-        use super::read_ahead::{Announced, READ_AHEAD_BYTES, open_direct_if_uncached};
-
-        match self.threads.read_ahead.announce(self.id, offset, || open_direct_if_uncached(&self.file, offset)) {
+        // The probe is in the middle, because the kernel's own read-ahead may have cached the beginning.
+        let open = || self.platform.open_direct_if_uncached(&self.file, offset + READ_AHEAD_BYTES / 2);
+        match self.threads.read_ahead.announce(self.id, offset, open) {
             Announced::New(chunk) => self.threads.read.submit(Box::new(move || _ = chunk.load())),
             Announced::Known => {}
             Announced::Declined => self.prefetch(offset, READ_AHEAD_BYTES),
@@ -324,8 +311,8 @@ impl DiskFile for RealFile {
     }
 
     fn modified(&self) -> io::Result<Option<TimestampMs>> {
-        let stat = rustix::fs::fstat(&self.file)?;
-        let ms = stat.st_mtime.saturating_mul(1000).saturating_add_unsigned(stat.st_mtime_nsec / 1_000_000);
+        let stat = self.file.metadata()?;
+        let ms = stat.mtime().saturating_mul(1000).saturating_add(stat.mtime_nsec() / 1_000_000);
         Ok(Some(TimestampMs::new(ms)))
     }
 
@@ -337,17 +324,8 @@ impl DiskFile for RealFile {
         Ok(rustix::fs::futimens(&self.file, &Timestamps { last_access, last_modification })?)
     }
 
-    // Reserves space with KEEP_SIZE, so that the length of a file stays the length of its data. Measured on ext4
-    // (virtual disk, 2 cores, pwrite and fdatasync in turn, two runs, steps of 64 MiB):
-    // - Reserving space ahead takes the p99 of a 1 MiB write from 3.7 and 4.4 ms to 0.23 and 0.29 ms.
-    // - The p50 of fdatasync hardly changes (4 KiB: 0.20 to 0.19 ms).
-    // - KEEP_SIZE makes no difference that could be measured.
-    // - Writing zeroes ahead halves the time of fdatasync (4 KiB: 0.11 ms), but then everything is written twice.
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, offset, len) {
-            Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
-            result => Ok(result?),
-        }
+        self.platform.allocate(&self.file, offset, len)
     }
 
     fn sync_blocking(&self) -> io::Result<()> {
@@ -359,13 +337,11 @@ impl DiskFile for RealFile {
         run_on_threads(&threads.sync, move || self.sync_blocking())
     }
 
-    #[cfg(target_os = "linux")]
     fn sync_and_evict(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>> {
         let threads = self.threads.clone();
         run_on_threads(&threads.sync, move || {
             self.sync_blocking()?;
-            // If this fails, the pages stay in the cache until the kernel needs the memory.
-            let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+            self.platform.evict(&self.file, 0, 0);
             Ok(())
         })
     }

@@ -1,13 +1,12 @@
 //! Topic configs under the names and values that Kafka's tools use, and how Highwater treats each one.
 //!
-//! A config that Highwater has, under the same or another name, is honoured. A config that Highwater does not
-//! have is rejected, with two exceptions: Kafka's own default value, which asks for nothing, and a value that
-//! describes what Highwater does anyway. These are accepted and not stored. Two configs that tools set on their own
-//! during moves are stored, so that the tools can read them back, and have no effect.
+//! A config that Highwater has, under the same or another name, is honoured. One that only tunes Kafka's implementation is
+//! noted: it is stored and returned, so that tools see no drift, and has no effect. A value that promises what Highwater
+//! does not do is rejected.
 
 use std::collections::BTreeMap;
 
-use super::{ACCEPTS_DEAD_LETTERS_KEY, ConfigError, TOPIC_CONFIG_KEYS, TopicConfig};
+use super::{ACCEPTS_DEAD_LETTERS_KEY, ConfigError, ConfigKeyInfo, TOPIC_CONFIG_KEYS, TopicConfig};
 
 /// The type of a config's value, as Kafka's protocol states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,11 +36,9 @@ impl ConfigType {
 pub enum ConfigSupport {
     /// The config sets Highwater's own config `key`. `values` says how its values are translated.
     Honoured { key: &'static str, values: ValueTranslation },
-    /// The config can't be changed: Highwater always behaves like `value`. The `accepted` values are allowed
-    /// and have no effect. `why` is told to a client that asks for another value.
-    Fixed { value: &'static str, accepted: &'static [&'static str], why: &'static str },
-    /// The value is stored, and has no effect. `why` is told to a client that reads the config.
-    Noted { why: &'static str },
+    /// The value is stored, and has no effect. `why` is told to a client that reads the config. A config without a `default`
+    /// was removed in Kafka 4, and is listed only while it is set.
+    Noted { default: Option<&'static str>, why: &'static str },
 }
 
 /// The translation of a config's values between Kafka and Highwater.
@@ -79,51 +76,48 @@ const fn mapped(
     KafkaConfigInfo { key, config_type, support: ConfigSupport::Honoured { key: to, values } }
 }
 
-const fn fixed(
+const fn noted(
     key: &'static str,
     config_type: ConfigType,
-    value: &'static str,
-    accepted: &'static [&'static str],
+    default: Option<&'static str>,
     why: &'static str,
 ) -> KafkaConfigInfo {
-    KafkaConfigInfo { key, config_type, support: ConfigSupport::Fixed { value, accepted, why } }
+    KafkaConfigInfo { key, config_type, support: ConfigSupport::Noted { default, why } }
 }
 
-const fn noted(key: &'static str, config_type: ConfigType, why: &'static str) -> KafkaConfigInfo {
-    KafkaConfigInfo { key, config_type, support: ConfigSupport::Noted { why } }
-}
-
-const FLUSH: &str = "the config durability decides when records are synced to disk";
-const THROTTLE: &str = "a throttle holds for all replicas that a move adds";
-const COMPRESSED: &str = "brokers store batches as the producer compressed them";
+const FLUSH: &str = "no effect: with durability=sync, every record is fsynced before it counts";
+const THROTTLE: &str = "no effect: a throttle holds for all replicas that a move adds";
+const COMPRESSED: &str = "no effect: brokers store batches as the producer compressed them";
+const FORMAT: &str = "no effect: all batches have format v2";
 
 /// All topic configs that Kafka clients can set and read, sorted by name.
 pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     honoured("backup.enable", ConfigType::Boolean),
     honoured("cleanup.policy", ConfigType::List),
-    fixed("compression.gzip.level", ConfigType::Int, "-1", &["-1"], COMPRESSED),
-    fixed("compression.lz4.level", ConfigType::Int, "9", &["9"], COMPRESSED),
-    fixed("compression.type", ConfigType::String, "producer", &["producer"], COMPRESSED),
-    fixed("compression.zstd.level", ConfigType::Int, "3", &["3"], COMPRESSED),
+    noted("compression.gzip.level", ConfigType::Int, Some("-1"), COMPRESSED),
+    noted("compression.lz4.level", ConfigType::Int, Some("9"), COMPRESSED),
+    noted("compression.type", ConfigType::String, Some("producer"), COMPRESSED),
+    noted("compression.zstd.level", ConfigType::Int, Some("3"), COMPRESSED),
     honoured("delete.retention.ms", ConfigType::Long),
     honoured("durability", ConfigType::String),
     honoured(ACCEPTS_DEAD_LETTERS_KEY, ConfigType::Boolean),
-    fixed(
+    noted(
         "file.delete.delay.ms",
         ConfigType::Long,
-        "0",
-        &["0", "60000"],
-        "files are deleted as soon as nobody reads them",
+        Some("0"),
+        "no effect: files are deleted as soon as nobody reads them",
     ),
-    fixed("flush.messages", ConfigType::Long, LARGEST, &[LARGEST], FLUSH),
-    fixed("flush.ms", ConfigType::Long, LARGEST, &[LARGEST], FLUSH),
-    noted("follower.replication.throttled.replicas", ConfigType::List, THROTTLE),
+    noted("flush.messages", ConfigType::Long, Some(LARGEST), FLUSH),
+    noted("flush.ms", ConfigType::Long, Some(LARGEST), FLUSH),
+    noted("follower.replication.throttled.replicas", ConfigType::List, Some(""), THROTTLE),
     honoured("index.interval.bytes", ConfigType::Int),
-    noted("leader.replication.throttled.replicas", ConfigType::List, THROTTLE),
+    noted("leader.replication.throttled.replicas", ConfigType::List, Some(""), THROTTLE),
     honoured("local.retention.bytes", ConfigType::Long),
     honoured("local.retention.ms", ConfigType::Long),
     mapped("max.compaction.lag.ms", ConfigType::Long, "max.compaction.lag.ms", ValueTranslation::LargestIsNone),
     honoured("max.message.bytes", ConfigType::Int),
+    noted("message.downconversion.enable", ConfigType::Boolean, None, FORMAT),
+    noted("message.format.version", ConfigType::String, None, FORMAT),
     mapped(
         "message.timestamp.after.max.ms",
         ConfigType::Long,
@@ -136,30 +130,29 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
         "message.timestamp.before.max.ms",
         ValueTranslation::LargestIsNone,
     ),
+    noted("message.timestamp.difference.max.ms", ConfigType::Long, None, "no effect: any limit is rejected"),
     honoured("message.timestamp.type", ConfigType::String),
     honoured("min.cleanable.dirty.ratio", ConfigType::Double),
     honoured("min.compaction.lag.ms", ConfigType::Long),
     honoured("min.insync.replicas", ConfigType::Int),
-    fixed("preallocate", ConfigType::Boolean, "true", &["true", "false"], "segment files are preallocated"),
+    noted("preallocate", ConfigType::Boolean, Some("true"), "no effect: segment files are preallocated"),
     honoured("remote.log.copy.disable", ConfigType::Boolean),
     honoured("remote.log.delete.on.disable", ConfigType::Boolean),
     honoured("remote.storage.enable", ConfigType::Boolean),
     honoured("retention.bytes", ConfigType::Long),
     honoured("retention.ms", ConfigType::Long),
     honoured("segment.bytes", ConfigType::Int),
-    fixed(
+    noted(
         "segment.index.bytes",
         ConfigType::Int,
-        "10485760",
-        &["10485760"],
-        "an index has the size that its segment and index.interval.bytes give it",
+        Some("10485760"),
+        "no effect: an index has the size that its segment and index.interval.bytes give it",
     ),
-    fixed(
+    noted(
         "segment.jitter.ms",
         ConfigType::Long,
-        "0",
-        &["0"],
-        "segments are rolled by segment.ms and segment.bytes alone",
+        Some("0"),
+        "no effect: segments are rolled by segment.ms and segment.bytes alone",
     ),
     honoured("segment.ms", ConfigType::Long),
     honoured("unclean.leader.election", ConfigType::String),
@@ -176,8 +169,6 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
 pub enum KafkaConfigError {
     #[error("there is no topic config {key:?}; known are {}", known_keys())]
     UnknownKey { key: String },
-    #[error("topic config {key} can't be {value:?}, only {}: {why}", accepted.join(" or "))]
-    NotChangeable { key: &'static str, value: String, accepted: &'static [&'static str], why: &'static str },
     #[error(
         "topic configs {one} and {other} are two names of the same config, and state different values: set only one \
          of them"
@@ -200,7 +191,6 @@ pub fn kafka_topic_config(key: &str) -> Result<&'static KafkaConfigInfo, KafkaCo
 }
 
 /// Translates the configs that a client of either protocol sets into Highwater's own keys and values, and checks them all.
-/// Values that have no effect are left out (see [`ConfigSupport`]).
 pub fn topic_configs_from_kafka<'a>(
     set: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<BTreeMap<String, String>, KafkaConfigError> {
@@ -215,10 +205,6 @@ pub fn topic_configs_from_kafka<'a>(
         }
         match info.support {
             ConfigSupport::Noted { .. } => _ = configs.insert(key.to_owned(), value.to_owned()),
-            ConfigSupport::Fixed { accepted, .. } if accepted.contains(&value) => {}
-            ConfigSupport::Fixed { accepted, why, .. } => {
-                return Err(KafkaConfigError::NotChangeable { key: info.key, value: value.to_owned(), accepted, why });
-            }
             ConfigSupport::Honoured { key: native, values } => {
                 let value = values.to_native(value)?;
                 if let (Some(other), Some(before)) = (given.insert(native, key), configs.get(native)) {
@@ -240,12 +226,6 @@ pub fn topic_configs_from_kafka<'a>(
     Ok(configs)
 }
 
-/// Returns the config that goes back to its default when a Kafka client deletes `key`. Returns `None` if `key` is never
-/// stored.
-pub fn topic_config_unset_by_kafka(key: &str) -> Result<Option<&'static str>, KafkaConfigError> {
-    Ok(kafka_topic_config(key)?.stored_key())
-}
-
 /// Returns whether `key` is a config that is stored for tools, and has no effect ([`ConfigSupport::Noted`]).
 pub fn topic_config_is_noted(key: &str) -> bool {
     kafka_topic_config(key).is_ok_and(|info| matches!(info.support, ConfigSupport::Noted { .. }))
@@ -259,11 +239,34 @@ pub(super) fn check_noted_config(key: &str, value: &str) -> Result<(), ConfigErr
     let is_replica = |item: &str| {
         item.trim().split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
     };
-    if value.is_empty() || value == "*" || value.split(',').all(is_replica) {
-        return Ok(());
+    let (is_valid, allowed) = match (key, info.config_type) {
+        ("compression.type", _) => (
+            ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"].contains(&value),
+            "producer, uncompressed, gzip, snappy, lz4 or zstd",
+        ),
+        ("message.timestamp.difference.max.ms", _) => {
+            (value == LARGEST, "set message.timestamp.before.max.ms and message.timestamp.after.max.ms instead")
+        }
+        (_, ConfigType::List) => (
+            value.is_empty() || value == "*" || value.split(',').all(is_replica),
+            "*, or PARTITION:BROKER for each replica, such as 0:1,0:2",
+        ),
+        (_, ConfigType::Boolean) => (value.parse::<bool>().is_ok(), "true or false"),
+        (_, ConfigType::Int) => (value.parse::<i32>().is_ok(), "a whole number"),
+        (_, ConfigType::Long) => (value.parse::<i64>().is_ok_and(|number| number >= 0), "a whole number from 0"),
+        (_, ConfigType::String | ConfigType::Double) => (value.len() <= 32, "at most 32 bytes"),
+    };
+    if is_valid { Ok(()) } else { Err(ConfigError::BadValue { key: info.key, value: value.to_owned(), allowed }) }
+}
+
+/// Fails if `configs` ask for fsyncs. Only a topic with `durability=sync` does at least what they promise.
+pub(super) fn check_no_flush(configs: &BTreeMap<String, String>) -> Result<(), ConfigError> {
+    for key in ["flush.messages", "flush.ms"] {
+        if let Some(value) = configs.get(key).filter(|value| *value != LARGEST) {
+            return Err(ConfigError::BadValue { key, value: value.clone(), allowed: "it needs durability=sync" });
+        }
     }
-    let allowed = "*, or PARTITION:BROKER for each replica, such as 0:1,0:2";
-    Err(ConfigError::BadValue { key: info.key, value: value.to_owned(), allowed })
+    Ok(())
 }
 
 /// A config in the form in which Kafka clients read it.
@@ -275,30 +278,18 @@ pub struct DescribedConfig {
     /// True if the value is set on the topic. Otherwise it is the default.
     pub overridden: bool,
     pub config_type: ConfigType,
-    /// True if the value always stays the same; see [`ConfigSupport::Fixed`].
-    pub read_only: bool,
     pub documentation: &'static str,
 }
 
 /// Returns all configs of a topic on which `overrides` are set.
 pub fn describe_topic_configs(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
     let one = |info: &KafkaConfigInfo| match info.support {
-        ConfigSupport::Fixed { value, why, .. } => DescribedConfig {
+        ConfigSupport::Noted { default, why } => DescribedConfig {
             key: info.key,
-            value: value.to_owned(),
-            default: value.to_owned(),
-            overridden: false,
-            config_type: info.config_type,
-            read_only: true,
-            documentation: why,
-        },
-        ConfigSupport::Noted { why } => DescribedConfig {
-            key: info.key,
-            value: overrides.get(info.key).cloned().unwrap_or_default(),
-            default: String::new(),
+            value: overrides.get(info.key).map(String::as_str).or(default).unwrap_or_default().to_owned(),
+            default: default.unwrap_or_default().to_owned(),
             overridden: overrides.contains_key(info.key),
             config_type: info.config_type,
-            read_only: false,
             documentation: why,
         },
         ConfigSupport::Honoured { key, values } => {
@@ -311,17 +302,30 @@ pub fn describe_topic_configs(overrides: &BTreeMap<String, String>) -> Vec<Descr
                 default: values.to_kafka(default),
                 overridden: set.is_some(),
                 config_type: info.config_type,
-                read_only: false,
                 documentation,
             }
         }
     };
-    KAFKA_TOPIC_CONFIGS.iter().map(one).collect()
+    let is_listed = |info: &&KafkaConfigInfo| {
+        overrides.contains_key(info.key) || !matches!(info.support, ConfigSupport::Noted { default: None, .. })
+    };
+    KAFKA_TOPIC_CONFIGS.iter().filter(is_listed).map(one).collect()
+}
+
+/// Returns the rows of Highwater's own configs, and then those of the noted configs among `overrides`.
+pub fn listed_topic_configs(overrides: &BTreeMap<String, String>) -> impl Iterator<Item = ConfigKeyInfo> {
+    let noted = KAFKA_TOPIC_CONFIGS.iter().filter_map(|info| match info.support {
+        ConfigSupport::Noted { default, why } if overrides.contains_key(info.key) => {
+            Some(ConfigKeyInfo { key: info.key, default: default.unwrap_or_default(), allowed: "", help: why })
+        }
+        ConfigSupport::Noted { .. } | ConfigSupport::Honoured { .. } => None,
+    });
+    TOPIC_CONFIG_KEYS.iter().copied().chain(noted)
 }
 
 /// Returns whether a topic stores a list under `key`.
 pub fn topic_config_is_list(key: &str) -> bool {
-    KAFKA_TOPIC_CONFIGS.iter().any(|info| info.config_type == ConfigType::List && info.stored_key() == Some(key))
+    KAFKA_TOPIC_CONFIGS.iter().any(|info| info.config_type == ConfigType::List && info.stored_key() == key)
 }
 
 /// Adds `items` to the comma-separated list `current`, or removes them from it. Keeps the order, and lists each
@@ -344,12 +348,11 @@ pub fn changed_list(current: &str, items: &str, add: bool) -> String {
 }
 
 impl KafkaConfigInfo {
-    /// Returns the key under which a topic stores the config. Returns `None` if it is never stored.
-    pub const fn stored_key(&self) -> Option<&'static str> {
+    /// Returns the key under which a topic stores the config.
+    pub const fn stored_key(&self) -> &'static str {
         match self.support {
-            ConfigSupport::Honoured { key, .. } => Some(key),
-            ConfigSupport::Noted { .. } => Some(self.key),
-            ConfigSupport::Fixed { .. } => None,
+            ConfigSupport::Honoured { key, .. } => key,
+            ConfigSupport::Noted { .. } => self.key,
         }
     }
 }
@@ -404,7 +407,6 @@ mod tests {
                 ConfigSupport::Honoured { key, .. } => {
                     assert!(TOPIC_CONFIG_KEYS.iter().any(|native| native.key == key))
                 }
-                ConfigSupport::Fixed { value, accepted, .. } => assert!(accepted.contains(&value), "{}", info.key),
                 ConfigSupport::Noted { .. } => assert!(!TOPIC_CONFIG_KEYS.iter().any(|native| native.key == info.key)),
             }
         }
@@ -432,12 +434,7 @@ mod tests {
         for (row, info) in rows.iter().zip(KAFKA_TOPIC_CONFIGS) {
             let expected = match info.support {
                 ConfigSupport::Honoured { .. } => format!("| `{}` | honoured |", info.key),
-                ConfigSupport::Noted { why } => format!("| `{}` | noted | | {why} |", info.key),
-                ConfigSupport::Fixed { accepted, why, .. } => {
-                    let told = |value: &&str| if value.is_empty() { "empty".to_owned() } else { format!("`{value}`") };
-                    let accepted: Vec<String> = accepted.iter().map(told).collect();
-                    format!("| `{}` | fixed | {} | {why} |", info.key, accepted.join(" or "))
-                }
+                ConfigSupport::Noted { why, .. } => format!("| `{}` | noted | {why} |", info.key),
             };
             assert!(row.starts_with(&expected), "{row} is not {expected}");
         }
@@ -459,17 +456,25 @@ mod tests {
         assert_eq!(described(&[], "max.compaction.lag.ms").value, LARGEST);
         let set = described(&[("retention.ms", "5")], "retention.ms");
         assert_eq!((set.value.as_str(), set.overridden, set.default.as_str()), ("5", true, "604800000"));
-        assert_eq!(topic_config_unset_by_kafka("unclean.leader.election.enable"), Ok(Some("unclean.leader.election")));
-        assert_eq!(topic_config_unset_by_kafka("compression.type"), Ok(None));
     }
 
     #[test]
-    fn unsupported_values_are_rejected_and_values_without_effect_are_not_stored() {
-        assert_eq!(from_kafka(&[("compression.type", "producer"), ("flush.ms", LARGEST)]), Ok(vec![]));
-        let error = from_kafka(&[("compression.type", "zstd")]).unwrap_err().to_string();
-        assert!(error.contains("compression.type can't be \"zstd\", only producer"), "{error}");
-        let error = from_kafka(&[("flush.messages", "1")]).unwrap_err().to_string();
-        assert!(error.contains("durability"), "{error}");
+    fn harmless_configs_are_read_back_as_they_were_set() {
+        for (key, value) in
+            [("compression.type", "lz4"), ("flush.messages", "1"), ("message.format.version", "3.0-IV1")]
+        {
+            assert_eq!(from_kafka(&[(key, value)]), Ok(vec![(key.to_owned(), value.to_owned())]));
+            let read = described(&[(key, value)], key);
+            assert!(read.overridden && read.value == value && read.documentation.starts_with("no effect"), "{read:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_values_and_promises_that_are_not_kept_are_rejected() {
+        assert!(from_kafka(&[("compression.type", "rar")]).is_err());
+        assert!(from_kafka(&[("message.timestamp.difference.max.ms", "1000")]).is_err());
+        let error = from_kafka(&[("flush.messages", "1"), ("durability", "replicated")]).unwrap_err().to_string();
+        assert!(error.contains("durability=sync"), "{error}");
         assert!(matches!(from_kafka(&[("no.such", "1")]), Err(KafkaConfigError::UnknownKey { .. })));
         assert!(matches!(from_kafka(&[("retention.ms", "soon")]), Err(KafkaConfigError::Config(_))));
         assert!(matches!(from_kafka(&[("unclean.leader.election.enable", "maybe")]), Err(KafkaConfigError::Config(_))));
@@ -483,10 +488,9 @@ mod tests {
         for value in ["*", "0:1", "0:1,0:2,17:1"] {
             assert_eq!(from_kafka(&[(key, value)]), Ok(vec![(key.to_owned(), value.to_owned())]));
             let read = described(&[(key, value)], key);
-            assert_eq!((read.value.as_str(), read.overridden, read.read_only), (value, true, false));
+            assert_eq!((read.value.as_str(), read.overridden), (value, true));
         }
         assert_eq!((described(&[], key).value.as_str(), described(&[], key).overridden), ("", false));
-        assert_eq!(topic_config_unset_by_kafka(key), Ok(Some(key)));
         assert!(topic_config_is_noted(key) && topic_config_is_list(key) && !topic_config_is_noted("cleanup.policy"));
         for wrong in ["0", "0:", "a:1", "0:1;0:2", "0:1:2"] {
             assert!(matches!(from_kafka(&[(key, wrong)]), Err(KafkaConfigError::Config(_))), "{wrong}");

@@ -46,7 +46,7 @@ impl TestCoordinator {
         let replicas = vec![BrokerId::new(1), BrokerId::new(2)];
         let configs = [("durability".to_owned(), "replicated".to_owned())].into();
         let partitions = vec![PartitionState::new(replicas.clone(), replicas)];
-        let topic = TopicState { id, name: TOPIC.parse().unwrap(), partitions, configs };
+        let topic = TopicState::new(id, TOPIC.parse().unwrap(), partitions, configs);
         broker.replay(Record::TopicCreated { topic });
         broker.apply().await;
         Self::start_on(broker, TopicPartition::new(id, P), Duration::from_millis(10)).await

@@ -92,7 +92,7 @@ impl TopicOut {
         let config = |(name, value): (&String, &String)| ConfigOut {
             name: name.clone(),
             value: value.clone(),
-            overridden: true,
+            overridden: !topic.defaulted_configs.contains(name),
             help: String::new(),
         };
         Self {

@@ -1,20 +1,13 @@
-//! AlterConfigs and IncrementalAlterConfigs: change the configs of topics and groups. AlterConfigs replaces all configs
+//! AlterConfigs and IncrementalAlterConfigs: change configs of topics, groups and brokers. AlterConfigs replaces all configs
 //! of a resource, so those that it does not list get their defaults. IncrementalAlterConfigs changes only the configs
 //! that it lists (KIP-339).
-//!
-//! The configs of a broker are in its configuration file. Only the throttles that `kafka-reassign-partitions.sh` and
-//! Cruise Control set during a move can be changed (KIP-73). They are a part of the metadata.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use highwater_broker::requests::{AlterGroupConfigs, AlterTopic};
-use highwater_metadata::{ListChange, MoveThrottle, ThrottleChange};
+use highwater_metadata::ListChange;
 use highwater_security::Operation;
-use highwater_types::{
-    BrokerId, ConfigSupport, ConfigType, KAFKA_TOPIC_CONFIGS, changed_list, kafka_topic_config,
-    topic_config_unset_by_kafka, topic_configs_from_kafka,
-};
+use highwater_types::{ConfigType, KAFKA_TOPIC_CONFIGS, kafka_topic_config, topic_configs_from_kafka};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
@@ -27,6 +20,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
+use super::cluster::BrokerChange;
 use super::{BROKER, GROUP, TOPIC, group, unsupported_resource_type};
 use crate::apis::admin_items::{ItemError, code_and_message, duplicates, run_concurrently};
 use crate::apis::{Call, CloseConnection, Handler};
@@ -42,7 +36,7 @@ pub(super) const SUBTRACT: i8 = 3;
 enum ResourceChange {
     Topic(AlterTopic),
     Group(AlterGroupConfigs),
-    Throttles(Vec<ThrottleChange>),
+    Broker(BrokerChange),
 }
 
 pub(in crate::apis) struct AlterConfigs;
@@ -64,7 +58,7 @@ impl Handler for AlterConfigs {
         let to_change = |resource_type, name: &str, configs: &Vec<AlterableConfig>| match resource_type {
             TOPIC => replacement(name, configs, validate_only).map(ResourceChange::Topic),
             GROUP => group::replacement(name, configs, validate_only).map(ResourceChange::Group),
-            BROKER => Err(unchangeable_broker_config()),
+            BROKER => BrokerChange::replacement(name, configs).map(ResourceChange::Broker),
             resource_type => Err(unsupported_resource_type(resource_type)),
         };
         let altered = alter(call, resources.collect(), to_change, validate_only).await;
@@ -102,7 +96,7 @@ impl Handler for IncrementalAlterConfigs {
         let to_change = |resource_type, name: &str, changes: &Vec<Change>| match resource_type {
             TOPIC => incremental_change(name, changes, validate_only).map(ResourceChange::Topic),
             GROUP => group::incremental_change(name, changes, validate_only).map(ResourceChange::Group),
-            BROKER => throttle_changes(name, changes).map(ResourceChange::Throttles),
+            BROKER => BrokerChange::incremental(name, changes).map(ResourceChange::Broker),
             resource_type => Err(unsupported_resource_type(resource_type)),
         };
         let altered = alter(call, resources.collect(), to_change, validate_only).await;
@@ -159,44 +153,9 @@ async fn apply(call: &Call, change: ResourceChange, validate_only: bool) -> Resu
     match change {
         ResourceChange::Topic(change) => _ = admin.alter_topic(&caller, change).await?,
         ResourceChange::Group(change) => admin.alter_group_configs(&caller, change).await?,
-        ResourceChange::Throttles(_) if validate_only => {}
-        ResourceChange::Throttles(changes) => admin.alter_move_throttles(&caller, changes).await?,
+        ResourceChange::Broker(change) => change.apply(call, validate_only).await?,
     }
     Ok(())
-}
-
-fn unchangeable_broker_config() -> ItemError {
-    ItemError::invalid(
-        "the configs of a broker can't be changed at run time: change its configuration file, and restart it",
-    )
-}
-
-/// Returns the changes of throttles. Fails if there are changes of other configs. `broker` is the id in the request. An
-/// empty one stands for the default of all brokers.
-fn throttle_changes(broker: &str, changes: &[Change]) -> Result<Vec<ThrottleChange>, ItemError> {
-    check_unique(changes.iter().map(|change| &*change.name))?;
-    let broker = match broker {
-        "" => None,
-        id => Some(id.parse::<BrokerId>().map_err(|_| ItemError::invalid(format!("{id:?} is no broker id")))?),
-    };
-    let to_change = |change: &Change| {
-        let throttle = MoveThrottle::ALL.into_iter().find(|throttle| throttle.key() == &*change.name);
-        let throttle = throttle.ok_or_else(unchangeable_broker_config)?;
-        let bytes_per_second = match change.config_operation {
-            SET => Some(parse_rate(throttle.key(), change.value.as_deref().unwrap_or_default())?),
-            DELETE => None,
-            _ => return Err(ItemError::invalid(format!("{} can only be set or deleted", throttle.key()))),
-        };
-        Ok(ThrottleChange { broker, throttle, bytes_per_second })
-    };
-    changes.iter().map(to_change).collect()
-}
-
-fn parse_rate(key: &str, value: &str) -> Result<u64, ItemError> {
-    value.parse().ok().filter(|rate| *rate > 0).ok_or_else(|| {
-        let message = format!("{key} must be a number of bytes per second from 1 on, not {value:?}");
-        ItemError::new(ResponseError::InvalidConfig, message)
-    })
 }
 
 /// Returns a change that sets these configs, and sets all others of the topic back to their defaults.
@@ -204,8 +163,7 @@ fn replacement(name: &str, configs: &[AlterableConfig], validate_only: bool) -> 
     check_unique(configs.iter().map(|config| &*config.name))?;
     let set = configs.iter().map(|config| Ok((&*config.name, value_of(&config.name, config.value.as_ref())?)));
     let set = topic_configs_from_kafka(set.collect::<Result<Vec<_>, ItemError>>()?)?;
-    let not_listed =
-        KAFKA_TOPIC_CONFIGS.iter().filter_map(|info| info.stored_key()).filter(|key| !set.contains_key(*key));
+    let not_listed = KAFKA_TOPIC_CONFIGS.iter().map(|info| info.stored_key()).filter(|key| !set.contains_key(*key));
     let unset_configs = not_listed.map(str::to_owned).collect();
     let name = name.to_owned();
     Ok(AlterTopic { name, set_configs: set, unset_configs, validate_only, ..AlterTopic::default() })
@@ -222,21 +180,12 @@ fn incremental_change(name: &str, changes: &[Change], validate_only: bool) -> Re
         let operation = change.config_operation;
         let info = kafka_topic_config(key)?;
         match operation {
-            SET => set.push((key, Cow::from(value_of(key, change.value.as_ref())?))),
-            DELETE => unset_configs.extend(topic_config_unset_by_kafka(key)?.map(str::to_owned)),
+            SET => set.push((key, value_of(key, change.value.as_ref())?)),
+            DELETE => _ = unset_configs.insert(info.stored_key().to_owned()),
             APPEND | SUBTRACT if info.config_type == ConfigType::List => {
                 let items = value_of(key, change.value.as_ref())?;
                 let add = operation == APPEND;
-                let list_change = |key: &str| ListChange { key: key.to_owned(), items: items.to_owned(), add };
-                match info.support {
-                    ConfigSupport::Honoured { key, .. } => list_changes.push(list_change(key)),
-                    ConfigSupport::Noted { .. } => list_changes.push(list_change(key)),
-                    // This config has a fixed value here. The change is allowed if its result is that value, so it is
-                    // checked like setting the result.
-                    ConfigSupport::Fixed { value, .. } => {
-                        set.push((key, changed_list(value, items, add).into()));
-                    }
-                }
+                list_changes.push(ListChange { key: info.stored_key().to_owned(), items: items.to_owned(), add });
             }
             APPEND | SUBTRACT => {
                 let message = format!("topic config {key} is not a list, so it has no items to append or subtract");
@@ -251,7 +200,7 @@ fn incremental_change(name: &str, changes: &[Change], validate_only: bool) -> Re
             }
         }
     }
-    let set_configs = topic_configs_from_kafka(set.iter().map(|(key, value)| (*key, &**value)))?;
+    let set_configs = topic_configs_from_kafka(set)?;
     let name = name.to_owned();
     Ok(AlterTopic { name, set_configs, unset_configs, list_changes, validate_only, ..AlterTopic::default() })
 }
@@ -271,6 +220,9 @@ pub(super) fn value_of<'a>(key: &str, value: Option<&'a StrBytes>) -> Result<&'a
 
 #[cfg(test)]
 mod tests {
+    use highwater_metadata::{MoveThrottle, ThrottleChange};
+    use highwater_types::BrokerId;
+
     use super::*;
 
     fn text(text: &str) -> StrBytes {
@@ -308,7 +260,7 @@ mod tests {
             error(&[config("retention.ms", Some("5")), config("retention.ms", Some("6"))]),
             ResponseError::InvalidRequest
         );
-        assert_eq!(error(&[config("flush.ms", Some("6"))]), ResponseError::InvalidConfig);
+        assert_eq!(error(&[config("flush.ms", Some("soon"))]), ResponseError::InvalidConfig);
     }
 
     #[test]
@@ -324,14 +276,16 @@ mod tests {
         assert_eq!(planned.list_changes, [list(true, "delete")]);
         let (set, unset) = set_and_unset(planned);
         assert_eq!(set, [pair("max.compaction.lag.ms", "-1")]);
-        assert_eq!(unset, ["unclean.leader.election"]);
+        assert_eq!(unset, ["compression.type", "unclean.leader.election"]);
         let planned = incremental_change("t", &[change(SUBTRACT, "cleanup.policy", Some("compact"))], true).unwrap();
         assert!(planned.validate_only && planned.set_configs.is_empty());
         assert_eq!(planned.list_changes, [list(false, "compact")]);
     }
 
     #[test]
-    fn of_the_configs_of_a_broker_only_throttles_of_moves_can_be_changed() {
+    fn throttles_of_moves_can_be_changed_and_settings_of_the_file_can_not() {
+        let throttle_changes =
+            |name, changes: &[Change]| BrokerChange::incremental(name, changes).map(|change| change.throttles);
         let all = MoveThrottle::ALL.map(|throttle| change(DELETE, throttle.key(), None));
         let expected = |broker: Option<u32>| {
             let broker = broker.map(BrokerId::new);
@@ -346,7 +300,7 @@ mod tests {
         assert_eq!(error(change(SET, key, Some("0"))), ResponseError::InvalidConfig);
         assert_eq!(error(change(SET, key, None)), ResponseError::InvalidConfig);
         assert_eq!(error(change(APPEND, key, Some("1"))), ResponseError::InvalidRequest);
-        assert_eq!(error(change(DELETE, "log.retention.ms", None)), ResponseError::InvalidRequest);
+        assert_eq!(error(change(DELETE, "log.dirs", None)), ResponseError::InvalidRequest);
         assert_eq!(throttle_changes("x", &all).unwrap_err().error, ResponseError::InvalidRequest);
     }
 

@@ -3,8 +3,8 @@
 
 use highwater_broker::controller_link::TopicDefaults;
 use highwater_broker::{BrokerConfig, ListenerConfig};
-use highwater_settings::KafkaSettings;
-use highwater_types::{ConfigType, HostPort, TOPIC_CONFIG_KEYS};
+use highwater_settings::{KafkaSettings, Setting};
+use highwater_types::{ConfigType, HostPort};
 
 /// A setting of a broker under its name in Kafka.
 pub(super) struct BrokerSetting {
@@ -24,9 +24,6 @@ const SETTINGS: &[(&str, ConfigType, &str, Get)] = {
     &[
         ("advertised.listeners", List, "kafka.advertised_listeners", |broker, _| {
             listeners(broker, |it| it.advertised.as_ref().unwrap_or(&it.listen))
-        }),
-        ("auto.create.topics.enable", Boolean, "kafka.auto_create_topics", |_, kafka| {
-            kafka.auto_create_topics.to_string()
         }),
         ("broker.id", Int, "broker.id", |broker, _| broker.settings.id.to_string()),
         ("broker.rack", Text, "broker.rack", |broker, _| broker.settings.rack.clone().unwrap_or_default()),
@@ -84,19 +81,16 @@ const SETTINGS: &[(&str, ConfigType, &str, Get)] = {
     ]
 };
 
-/// Defaults for topics. In Kafka they are settings of the broker: its name there, its type, and the name of the topic
-/// config.
-const TOPIC_DEFAULTS: &[(&str, ConfigType, &str)] = &[
-    ("log.cleaner.delete.retention.ms", ConfigType::Long, "delete.retention.ms"),
-    ("log.cleanup.policy", ConfigType::List, "cleanup.policy"),
-    ("log.message.timestamp.type", ConfigType::String, "message.timestamp.type"),
-    ("log.retention.bytes", ConfigType::Long, "retention.bytes"),
-    ("log.retention.ms", ConfigType::Long, "retention.ms"),
-    ("log.roll.ms", ConfigType::Long, "segment.ms"),
-    ("log.segment.bytes", ConfigType::Int, "segment.bytes"),
-    ("message.max.bytes", ConfigType::Int, "max.message.bytes"),
-    ("min.insync.replicas", ConfigType::Int, "min.insync.replicas"),
-];
+/// The default size of new topics, which is in the configuration of the controllers: Kafka's name, and the setting.
+const REPLICATION_FACTOR: (&str, &str) = ("default.replication.factor", "controller.default_replication_factor");
+const PARTITIONS: (&str, &str) = ("num.partitions", "controller.default_partitions");
+
+/// Returns the setting that has the effect of Kafka's broker config `key`. Its unit may differ.
+pub fn setting_of_broker_config(key: &str) -> Option<&'static Setting> {
+    let mut names = SETTINGS.iter().map(|&(key, _, name, _)| (key, name)).chain([REPLICATION_FACTOR, PARTITIONS]);
+    let (_, name) = names.find(|(known, _)| *known == key)?;
+    highwater_settings::SETTINGS.iter().find(|setting| setting.name == name)
+}
 
 /// Formats listeners as Kafka does, such as `EXTERNAL://0.0.0.0:9092`. `at` returns the address to show.
 fn listeners(broker: &BrokerConfig, at: fn(&ListenerConfig) -> &HostPort) -> String {
@@ -104,16 +98,12 @@ fn listeners(broker: &BrokerConfig, at: fn(&ListenerConfig) -> &HostPort) -> Str
     formatted.collect::<Vec<_>>().join(",")
 }
 
-/// Returns the default size of new topics, which is in the configuration of the controllers.
 fn topic_size_settings(defaults: TopicDefaults) -> [BrokerSetting; 2] {
-    let setting = |key, value: u32, documentation| {
+    let setting = |(key, documentation), value: u32| {
         let (value, config_type) = (value.to_string(), ConfigType::Int);
         BrokerSetting { key, value, is_default: false, config_type, documentation }
     };
-    [
-        setting("default.replication.factor", defaults.replication_factor, "controller.default_replication_factor"),
-        setting("num.partitions", defaults.partitions, "controller.default_partitions"),
-    ]
+    [setting(REPLICATION_FACTOR, defaults.replication_factor), setting(PARTITIONS, defaults.partitions)]
 }
 
 /// Returns all settings that Kafka has a name for, sorted by name. `defaults` is `None` until a controller has sent
@@ -131,17 +121,7 @@ pub(super) fn describe(
         let is_default = !key.ends_with(".id") && value == get(&broker_default, &kafka_default);
         BrokerSetting { key, value, is_default, config_type, documentation }
     });
-    let topic_defaults = TOPIC_DEFAULTS.iter().filter_map(|&(key, config_type, topic_key)| {
-        let info = TOPIC_CONFIG_KEYS.iter().find(|info| info.key == topic_key)?;
-        Some(BrokerSetting {
-            key,
-            value: info.default.to_owned(),
-            is_default: true,
-            config_type,
-            documentation: info.help,
-        })
-    });
-    let mut all: Vec<_> = own.chain(topic_defaults).chain(defaults.into_iter().flat_map(topic_size_settings)).collect();
+    let mut all: Vec<_> = own.chain(defaults.into_iter().flat_map(topic_size_settings)).collect();
     all.sort_by_key(|setting| setting.key);
     all
 }
@@ -166,7 +146,7 @@ mod tests {
             ..BrokerConfig::default()
         };
         let defaults = TopicDefaults { partitions: 6, replication_factor: 3 };
-        let kafka = KafkaSettings { auto_create_topics: true, ..KafkaSettings::default() };
+        let kafka = KafkaSettings::default();
         let settings = describe(&broker, &kafka, Some(defaults));
         let setting = |key: &str| {
             settings
@@ -177,16 +157,11 @@ mod tests {
         assert_eq!(setting("node.id"), Some(("7", false)));
         assert_eq!(setting("listeners"), Some(("A://0.0.0.0:9094,B://0.0.0.0:9094", false)));
         assert_eq!(setting("advertised.listeners"), Some(("A://0.0.0.0:9094,B://b.example:1", false)));
-        assert_eq!(setting("auto.create.topics.enable"), Some(("true", false)));
         assert_eq!(setting("replica.lag.time.max.ms"), Some(("10000", true)));
         assert_eq!(setting("num.partitions"), Some(("6", false)));
         assert_eq!(setting("default.replication.factor"), Some(("3", false)));
         assert_eq!(setting("connections.max.idle.ms"), Some(("600000", true)));
-        assert_eq!(
-            settings.len(),
-            SETTINGS.len() + TOPIC_DEFAULTS.len() + 2,
-            "each setting and each default for topics is listed"
-        );
+        assert_eq!(settings.len(), SETTINGS.len() + 2);
         assert!(settings.is_sorted_by(|one, next| one.key < next.key));
     }
 }

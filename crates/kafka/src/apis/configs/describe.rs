@@ -1,7 +1,7 @@
 //! DescribeConfigs: returns the configs of topics, groups and brokers, with their sources and defaults.
 
 use highwater_broker::requests::names;
-use highwater_metadata::{MoveThrottle, MoveThrottles};
+use highwater_metadata::{MoveThrottle, MoveThrottles, TopicState};
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ConfigType, describe_topic_configs};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::{
     ALL_BROKERS_SOURCE, BROKER, BROKER_FILE_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE, GROUP, GROUP_CONFIG_SOURCE, TOPIC,
-    TOPIC_CONFIG_SOURCE, broker, group, overrides, type_code, unsupported_resource_type,
+    broker, config_source, find_topic, group, type_code, unsupported_resource_type,
 };
 use crate::apis::admin_items::{ItemError, code_and_message};
 use crate::apis::{Call, CloseConnection, Handler};
@@ -66,8 +66,7 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
         TOPIC => {
             let image = call.listener.api.link.image();
             call.access().check_topic(&call.caller(), Operation::DescribeConfigs, &resource.resource_name)?;
-            let configs = describe_topic_configs(overrides(&image, &resource.resource_name)?);
-            Ok(configs.into_iter().map(topic_config).collect())
+            Ok(topic_configs(find_topic(&image, &resource.resource_name)?))
         }
         GROUP => {
             let image = call.listener.api.link.image();
@@ -76,11 +75,13 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
             Ok(configs.into_iter().map(|config| dynamic_config(config, GROUP_CONFIG_SOURCE)).collect())
         }
         BROKER => {
-            call.access().check_cluster(&call.caller(), Operation::DescribeConfigs)?;
+            let (of_cluster, _) = call.listener.api.cluster_configs(&call.caller())?;
+            let of_cluster = of_cluster.into_iter().map(|config| dynamic_config(config, ALL_BROKERS_SOURCE));
             let image = call.listener.api.link.image();
             // An empty name stands for what was set at run time for all brokers.
             if resource.resource_name.is_empty() {
-                return Ok(throttle_configs(&image.throttles, None));
+                let set = of_cluster.filter(|config| config.config_source == ALL_BROKERS_SOURCE);
+                return Ok(set.chain(throttle_configs(&image.throttles, None)).collect());
             }
             let me = call.listener.api.config.settings.id;
             if resource.resource_name.parse() != Ok(me.get()) {
@@ -92,17 +93,21 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
             let defaults = call.listener.api.link.status().borrow().topic_defaults;
             let settings = broker::describe(&call.listener.api.config, &call.listener.config, defaults);
             let settings = settings.into_iter().map(broker_config);
-            Ok(settings.chain(throttle_configs(&image.throttles, Some(me))).collect())
+            Ok(settings.chain(of_cluster).chain(throttle_configs(&image.throttles, Some(me))).collect())
         }
         resource_type => Err(unsupported_resource_type(resource_type)),
     }
 }
 
-fn topic_config(config: highwater_types::DescribedConfig) -> DescribeConfigsResourceResult {
-    dynamic_config(config, TOPIC_CONFIG_SOURCE)
+fn topic_configs(topic: &TopicState) -> Vec<DescribeConfigsResourceResult> {
+    let configs = describe_topic_configs(&topic.configs).into_iter();
+    configs
+        .map(|config| (config_source(topic, &config), config))
+        .map(|(source, config)| dynamic_config(config, source))
+        .collect()
 }
 
-/// Encodes a config of a topic or group. `own_source` is the source of the values that are set on such a resource.
+/// Encodes a config that clients can change. `own_source` is the source of its value if that is set.
 fn dynamic_config(config: highwater_types::DescribedConfig, own_source: i8) -> DescribeConfigsResourceResult {
     let name = StrBytes::from_static_str(config.key);
     // An empty text is not a number, so a number without a value is null.
@@ -117,7 +122,6 @@ fn dynamic_config(config: highwater_types::DescribedConfig, own_source: i8) -> D
     DescribeConfigsResourceResult::default()
         .with_config_source(if config.overridden { own_source } else { DEFAULT_SOURCE })
         .with_config_type(type_code(config.config_type))
-        .with_read_only(config.read_only)
         .with_documentation(Some(StrBytes::from_static_str(config.documentation)))
         .with_synonyms(synonyms)
         .with_value(encode(&config.value))
@@ -173,6 +177,7 @@ mod tests {
 
     use highwater_metadata::{ClusterImage, Record, ThrottleChange};
 
+    use super::super::TOPIC_CONFIG_SOURCE;
     use super::*;
 
     /// Cruise Control waits until it reads the throttle that it has set.
@@ -199,8 +204,9 @@ mod tests {
 
     #[test]
     fn a_topic_config_has_the_source_of_its_value_and_its_default() {
-        let own = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
-        let configs: Vec<_> = describe_topic_configs(&own).into_iter().map(topic_config).collect();
+        let set = BTreeMap::from(["retention.ms", "segment.ms"].map(|key| (key.to_owned(), "5".to_owned())));
+        let topic = TopicState::new(highwater_types::TopicId::from_u128(1), "t".parse().unwrap(), Vec::new(), set);
+        let configs = topic_configs(&TopicState { defaulted: ["segment.ms".to_owned()].into(), ..topic });
         let config = |key: &str| configs.iter().find(|config| &*config.name == key).unwrap();
         let values = |key: &str| {
             let synonyms = &config(key).synonyms;
@@ -213,6 +219,6 @@ mod tests {
         assert_eq!(values("retention.ms"), [("5".into(), TOPIC_CONFIG_SOURCE), ("604800000".into(), DEFAULT_SOURCE)]);
         assert_eq!((config("cleanup.policy").config_source, config("cleanup.policy").config_type), (DEFAULT_SOURCE, 7));
         assert_eq!(values("cleanup.policy"), [("delete".into(), DEFAULT_SOURCE)]);
-        assert!(config("compression.type").read_only && !config("retention.ms").read_only);
+        assert_eq!(config("segment.ms").config_source, ALL_BROKERS_SOURCE);
     }
 }

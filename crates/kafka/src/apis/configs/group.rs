@@ -23,7 +23,6 @@ pub(super) fn describe(set: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
             value,
             overridden,
             config_type: info.config_type,
-            read_only: false,
             documentation: info.help,
         }
     });

@@ -1,16 +1,18 @@
-//! The APIs of configs. Clients can read and change the configs of topics and groups, and read those of brokers.
+//! The APIs of configs. Clients can read and change the configs of topics, groups and the cluster.
 
 mod alter;
 mod broker;
+mod cluster;
 mod describe;
 mod group;
 mod list;
 
-use highwater_metadata::ClusterImage;
-use highwater_types::{ConfigType, DescribedConfig};
+use highwater_metadata::{ClusterImage, TopicState};
+use highwater_types::{ConfigType, DescribedConfig, kafka_topic_config};
 use kafka_protocol::error::ResponseError;
 
 pub(super) use alter::{AlterConfigs, IncrementalAlterConfigs};
+pub use broker::setting_of_broker_config;
 pub(super) use describe::DescribeConfigs;
 pub(super) use list::ListConfigResources;
 
@@ -32,8 +34,14 @@ const DEFAULT_SOURCE: i8 = 5;
 const GROUP_CONFIG_SOURCE: i8 = 8;
 
 /// Returns the source from which a topic's config gets its value.
-pub(super) const fn config_source(config: &DescribedConfig) -> i8 {
-    if config.overridden { TOPIC_CONFIG_SOURCE } else { DEFAULT_SOURCE }
+pub(super) fn config_source(topic: &TopicState, config: &DescribedConfig) -> i8 {
+    if kafka_topic_config(config.key).is_ok_and(|info| topic.defaulted.contains(info.stored_key())) {
+        ALL_BROKERS_SOURCE
+    } else if config.overridden {
+        TOPIC_CONFIG_SOURCE
+    } else {
+        DEFAULT_SOURCE
+    }
 }
 
 const fn type_code(config_type: ConfigType) -> i8 {
@@ -55,13 +63,9 @@ fn unsupported_resource_type(resource_type: i8) -> ItemError {
     ))
 }
 
-/// Returns the configs that are set on a topic, without defaults.
-fn overrides<'a>(
-    image: &'a ClusterImage,
-    name: &str,
-) -> Result<&'a std::collections::BTreeMap<String, String>, ItemError> {
+fn find_topic<'a>(image: &'a ClusterImage, name: &str) -> Result<&'a TopicState, ItemError> {
     if let Err(wrong) = highwater_types::TopicName::new(name) {
         return Err(ItemError::new(ResponseError::InvalidTopicException, wrong.to_string()));
     }
-    image.topic_by_name(name).map(|topic| &topic.configs).ok_or_else(|| ItemError::unknown_topic(name))
+    image.topic_by_name(name).map(|topic| &**topic).ok_or_else(|| ItemError::unknown_topic(name))
 }

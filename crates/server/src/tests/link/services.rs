@@ -122,7 +122,7 @@ async fn a_broker_without_an_image_does_not_show_an_empty_cluster() {
     let fake = Fake::start(1).await;
     fake.set_active(None);
     let link = start(config(&fake.endpoints, 1));
-    let service = MetadataService::new(link, open_access());
+    let service = MetadataService::new(link, open_access(), false);
     let asked = service.get_metadata(Request::new(GetMetadataRequest::default()));
     let waited = tokio::time::timeout(Duration::from_millis(300), asked).await;
     assert!(waited.is_err(), "{waited:?}");
@@ -183,7 +183,7 @@ async fn a_watcher_gets_a_snapshot_and_then_only_changes_of_its_topics() {
     fake.create_topic("a", &[1], &[]);
     fake.create_topic("b", &[1], &[]);
     caught_up(&fake, &link).await;
-    let service = MetadataService::new(link.clone(), open_access());
+    let service = MetadataService::new(link.clone(), open_access(), false);
     let request = WatchMetadataRequest { topics: vec!["a".into()] };
     let mut updates = service.watch_metadata(Request::new(request)).await.unwrap().into_inner();
     let first = within(updates.next()).await.unwrap().unwrap();
@@ -212,7 +212,7 @@ async fn metadata_is_filtered_by_topic_name_and_an_invalid_name_is_rejected() {
     let (fake, link) = unfenced(1).await;
     fake.create_topic("a", &[1], &[]);
     caught_up(&fake, &link).await;
-    let service = MetadataService::new(link, open_access());
+    let service = MetadataService::new(link, open_access(), false);
     let ask = |names: &[&str]| {
         let topics = names.iter().map(|n| (*n).to_owned()).collect();
         service.get_metadata(Request::new(GetMetadataRequest { topics }))
@@ -227,7 +227,7 @@ async fn clients_get_the_addresses_of_the_listener_that_they_connected_to() {
     let outside = NamedEndpoint { name: "OUTSIDE".to_owned(), endpoint: HostPort::new("outside", 7) };
     let link = start(LinkConfig { listeners: vec![outside], ..config(&fake.endpoints, 1) });
     caught_up(&fake, &link).await;
-    let service = MetadataService::new(link.clone(), open_access());
+    let service = MetadataService::new(link.clone(), open_access(), false);
     let hosts = async |listener| {
         let mut request = Request::new(GetMetadataRequest::default());
         request.extensions_mut().insert(ConnectionInfo::by(listener));
@@ -515,7 +515,7 @@ async fn a_request_to_move_a_log_goes_to_the_broker_that_has_it() {
 #[tokio::test]
 async fn watchers_are_sent_to_other_brokers_once_there_has_been_no_controller_for_longer_than_an_election() {
     let (fake, link) = unfenced(1).await;
-    let service = MetadataService::new(link.clone(), open_access());
+    let service = MetadataService::new(link.clone(), open_access(), false);
     let mut updates = service.watch_metadata(Request::new(WatchMetadataRequest::default())).await.unwrap().into_inner();
     assert!(within(updates.next()).await.unwrap().is_ok());
     link.pretend_active(None);

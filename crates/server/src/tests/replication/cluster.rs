@@ -170,7 +170,7 @@ impl Cluster {
         let state = PartitionState::new(ids(replicas), ids(isr));
         let configs = configs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let name = format!("topic-{}", self.next_topic).parse().unwrap();
-        let topic = TopicState { id, name, partitions: vec![state; partitions as usize], configs };
+        let topic = TopicState::new(id, name, vec![state; partitions as usize], configs);
         self.decide(Record::TopicCreated { topic }).await;
         id
     }

@@ -1,0 +1,98 @@
+//! The calls on files that only some operating systems have.
+//!
+//! All of them are optimizations. Durability needs none: `File::sync_data` and `File::sync_all` use `F_FULLFSYNC` on macOS.
+
+use std::fs::File;
+use std::io;
+
+/// The default of each method is the portable way.
+pub(super) trait Platform: Send + Sync {
+    /// Reserves space without changing the file's length.
+    fn allocate(&self, _file: &File, _offset: u64, _len: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Begins to read a range into the page cache.
+    fn prefetch(&self, _file: &File, _offset: u64, _len: u64) {}
+
+    /// Drops a range from the page cache. A length of 0 reaches to the end of the file.
+    fn evict(&self, _file: &File, _offset: u64, _len: u64) {}
+
+    /// Opens `file` once more, for reads past the page cache, if the cache lacks the byte at `probe`.
+    fn open_direct_if_uncached(&self, _file: &File, _probe: u64) -> Option<File> {
+        None
+    }
+
+    /// Returns an id of this boot of this machine, if its kernel knows all holders of a lock on `file`.
+    fn lock_scope(&self, _file: &File) -> Option<String> {
+        None
+    }
+}
+
+pub(super) struct Portable;
+
+impl Platform for Portable {}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) const NATIVE: &dyn Platform = &Portable;
+#[cfg(target_os = "linux")]
+pub(super) const NATIVE: &dyn Platform = &linux::Linux;
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::fs::File;
+    use std::io;
+    use std::num::NonZeroU64;
+    use std::os::fd::AsRawFd as _;
+
+    use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise};
+    use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+    /// The magic numbers of ext2 to ext4, XFS, Btrfs, tmpfs, overlayfs, ZFS and F2FS, from `linux/magic.h` and the
+    /// sources of these file systems. Any other one counts as remote.
+    const LOCAL: [u32; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xf2f5_2010];
+
+    pub struct Linux;
+
+    impl super::Platform for Linux {
+        // Reserves space with KEEP_SIZE, so that the length of a file stays the length of its data. Measured on ext4
+        // (virtual disk, 2 cores, pwrite and fdatasync in turn, two runs, steps of 64 MiB):
+        // - Reserving space ahead takes the p99 of a 1 MiB write from 3.7 and 4.4 ms to 0.23 and 0.29 ms.
+        // - The p50 of fdatasync hardly changes (4 KiB: 0.20 to 0.19 ms).
+        // - KEEP_SIZE makes no difference that could be measured.
+        // - Writing zeroes ahead halves the time of fdatasync (4 KiB: 0.11 ms), but then everything is written twice.
+        fn allocate(&self, file: &File, offset: u64, len: u64) -> io::Result<()> {
+            match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, offset, len) {
+                Err(Errno::OPNOTSUPP) => Ok(()),
+                result => Ok(result?),
+            }
+        }
+
+        fn prefetch(&self, file: &File, offset: u64, len: u64) {
+            // If this fails, the consumer waits for the disk as if nothing had been announced.
+            let _ = fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed);
+        }
+
+        fn evict(&self, file: &File, offset: u64, len: u64) {
+            // If this fails, the pages stay in the cache until the kernel needs the memory.
+            let _ = fadvise(file, offset, NonZeroU64::new(len), Advice::DontNeed);
+        }
+
+        fn open_direct_if_uncached(&self, file: &File, probe: u64) -> Option<File> {
+            if preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], probe, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN) {
+                return None;
+            }
+            // The file's own name may belong to another file by now.
+            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+            rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())
+                .ok()
+                .map(File::from)
+        }
+
+        fn lock_scope(&self, file: &File) -> Option<String> {
+            // The width of the type depends on the platform. The magic numbers have 32 bits.
+            rustix::fs::fstatfs(file).ok().filter(|stat| LOCAL.contains(&(stat.f_type as u32)))?;
+            Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+        }
+    }
+}
