@@ -6,17 +6,17 @@
 #   HIGHWATER_TIER_BUCKET=s3://highwater docker compose --profile tiered up -d     # with an S3 server for tiered storage
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
-# The first start creates certificates. All connections use TLS, and clients authenticate. `cli` acts as the user `admin`, who may do
-# everything. docs/guides/deployment.md shows how clients outside of the containers authenticate.
+# The cluster has no TLS and no authentication. deploy/compose.tls.yml adds both: see docs/guides/deployment.md.
 #
 # Who reaches it how (Kafka clients and gRPC clients alike):
 #   this machine     127.0.0.1:9092, 127.0.0.1:9093, 127.0.0.1:9094. HIGHWATER_PORT_1 and so on are other ports.
 #   in the network   broker-1:9092, broker-2:9092, broker-3:9092, as `cli` does. Join it as an external network (`docker network ls`
 #                    shows its name, the project's with _default).
 #   other machines   not at all.
-# Metrics are at port 9644 of each node, in the network only, with TLS and the token /certificates/metrics.token: Prometheus has them all.
+# Each broker serves the console: http://127.0.0.1:8092, 8093 and 8094. CONSOLE_PORT_1 and so on are other ports.
+# Metrics are at port 9644 of each node, in the network only.
 
-# What holds for every container: no root, no privileges, nothing writable but /tmp and its volume, bounded logs.
+# Every container has no root, no privileges, nothing writable but /tmp and its volume, bounded logs.
 x-contained: &contained
   restart: unless-stopped
   read_only: true
@@ -41,8 +41,6 @@ x-node: &node
 
 x-controller: &controller
   <<: *node
-  depends_on:
-    certificates: {condition: service_completed_successfully}
   mem_limit: 512m
   cpus: ${HIGHWATER_CONTROLLER_CPUS:-1.0}
   healthcheck:
@@ -58,7 +56,6 @@ x-broker: &broker
   cpus: ${HIGHWATER_BROKER_CPUS:-1.0}
   # So brokers are stopped before controllers, which they need to hand over their leadership.
   depends_on:
-    certificates: {condition: service_completed_successfully}
     controller-1: {condition: service_started}
     controller-2: {condition: service_started}
     controller-3: {condition: service_started}
@@ -70,35 +67,21 @@ x-broker: &broker
     retries: 15
     start_period: 300s
 
-# The command line and the health checks read these. The certificate is that of the user `admin`.
-x-admin: &admin
-  HIGHWATER_TLS_CA: /certificates/cluster-ca.pem
-  HIGHWATER_TLS_CERTIFICATE: /certificates/user-admin.pem
-  HIGHWATER_TLS_KEY: /certificates/user-admin.key
-
 x-controller-settings: &controller-settings
   HIGHWATER_NODE_ROLES: controller
   HIGHWATER_NODE_METRICS_LISTEN: 0.0.0.0:9644
-  HIGHWATER_NODE_METRICS_TLS: "true"
-  HIGHWATER_NODE_METRICS_TOKEN_FILE: /certificates/metrics.token
+  HIGHWATER_SECURITY_INSECURE: "true"
   HIGHWATER_CONTROLLER_LISTEN: 0.0.0.0:9093
   HIGHWATER_CONTROLLER_VOTERS: 1@controller-1:9093,2@controller-2:9093,3@controller-3:9093
-  HIGHWATER_SECURITY_CLUSTER_CA: /certificates/cluster-ca.pem
-  HIGHWATER_TLS_CA: /certificates/cluster-ca.pem
 
 x-broker-settings: &broker-settings
-  <<: *admin
   HIGHWATER_NODE_ROLES: broker
+  HIGHWATER_NODE_CONSOLE_LISTEN: 0.0.0.0:8092
   HIGHWATER_NODE_METRICS_LISTEN: 0.0.0.0:9644
-  HIGHWATER_NODE_METRICS_TLS: "true"
-  HIGHWATER_NODE_METRICS_TOKEN_FILE: /certificates/metrics.token
+  HIGHWATER_SECURITY_INSECURE: "true"
   HIGHWATER_BROKER_LISTEN: 0.0.0.0:9092
   HIGHWATER_KAFKA_LISTENERS: HOST://0.0.0.0:19092
   HIGHWATER_BROKER_CONTROLLERS: controller-1:9093,controller-2:9093,controller-3:9093
-  HIGHWATER_SECURITY_CLUSTER_CA: /certificates/cluster-ca.pem
-  HIGHWATER_SECURITY_CLIENT_CA: /certificates/clients-ca.pem
-  HIGHWATER_SECURITY_PROTOCOLS: DEFAULT:SASL_SSL,HOST:SASL_SSL
-  HIGHWATER_SECURITY_SUPER_USERS: User:admin
   # Without a bucket, the other three have no effect.
   HIGHWATER_TIER_BUCKET: ${HIGHWATER_TIER_BUCKET:-}
   HIGHWATER_TIER_ENDPOINT: ${HIGHWATER_TIER_ENDPOINT:-http://s3:9000}
@@ -106,52 +89,27 @@ x-broker-settings: &broker-settings
   AWS_SECRET_ACCESS_KEY: &s3-password ${S3_PASSWORD:-only-for-trials}
 
 services:
-  # Creates the certificates and the token for metrics at the first start. Later starts change nothing.
-  certificates:
-    <<: *node
-    command: >-
-      certificates --keep-existing --dir /data --days 3650 --user admin --metrics-token
-      --controller 1@controller-1 --controller 2@controller-2 --controller 3@controller-3
-      --broker 1@broker-1 --broker 2@broker-2 --broker 3@broker-3
-    restart: "no"
-    mem_limit: 128m
-    cpus: 1.0
-    volumes: ["certificates:/data"]
-
   controller-1:
     <<: *controller
     environment:
       <<: *controller-settings
       HIGHWATER_CONTROLLER_ID: 1
       HIGHWATER_CONTROLLER_ADVERTISED: controller-1:9093
-      HIGHWATER_SECURITY_CERTIFICATE: /certificates/controller-1.pem
-      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/controller-1.key
-      # The health check needs the certificate of a node.
-      HIGHWATER_TLS_CERTIFICATE: /certificates/controller-1.pem
-      HIGHWATER_TLS_KEY: /certificates/controller-1.key
-    volumes: ["controller-1:/data", "certificates:/certificates:ro"]
+    volumes: ["controller-1:/data"]
   controller-2:
     <<: *controller
     environment:
       <<: *controller-settings
       HIGHWATER_CONTROLLER_ID: 2
       HIGHWATER_CONTROLLER_ADVERTISED: controller-2:9093
-      HIGHWATER_SECURITY_CERTIFICATE: /certificates/controller-2.pem
-      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/controller-2.key
-      HIGHWATER_TLS_CERTIFICATE: /certificates/controller-2.pem
-      HIGHWATER_TLS_KEY: /certificates/controller-2.key
-    volumes: ["controller-2:/data", "certificates:/certificates:ro"]
+    volumes: ["controller-2:/data"]
   controller-3:
     <<: *controller
     environment:
       <<: *controller-settings
       HIGHWATER_CONTROLLER_ID: 3
       HIGHWATER_CONTROLLER_ADVERTISED: controller-3:9093
-      HIGHWATER_SECURITY_CERTIFICATE: /certificates/controller-3.pem
-      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/controller-3.key
-      HIGHWATER_TLS_CERTIFICATE: /certificates/controller-3.pem
-      HIGHWATER_TLS_KEY: /certificates/controller-3.key
-    volumes: ["controller-3:/data", "certificates:/certificates:ro"]
+    volumes: ["controller-3:/data"]
 
   broker-1:
     <<: *broker
@@ -160,10 +118,8 @@ services:
       HIGHWATER_BROKER_ID: 1
       HIGHWATER_BROKER_ADVERTISED: broker-1:9092
       HIGHWATER_KAFKA_ADVERTISED_LISTENERS: HOST://127.0.0.1:${HIGHWATER_PORT_1:-9092}
-      HIGHWATER_SECURITY_CERTIFICATE: /certificates/broker-1.pem
-      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/broker-1.key
-    volumes: ["broker-1:/data", "certificates:/certificates:ro"]
-    ports: ["127.0.0.1:${HIGHWATER_PORT_1:-9092}:19092"]
+    volumes: ["broker-1:/data"]
+    ports: ["127.0.0.1:${HIGHWATER_PORT_1:-9092}:19092", "127.0.0.1:${CONSOLE_PORT_1:-8092}:8092"]
   broker-2:
     <<: *broker
     environment:
@@ -171,10 +127,8 @@ services:
       HIGHWATER_BROKER_ID: 2
       HIGHWATER_BROKER_ADVERTISED: broker-2:9092
       HIGHWATER_KAFKA_ADVERTISED_LISTENERS: HOST://127.0.0.1:${HIGHWATER_PORT_2:-9093}
-      HIGHWATER_SECURITY_CERTIFICATE: /certificates/broker-2.pem
-      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/broker-2.key
-    volumes: ["broker-2:/data", "certificates:/certificates:ro"]
-    ports: ["127.0.0.1:${HIGHWATER_PORT_2:-9093}:19092"]
+    volumes: ["broker-2:/data"]
+    ports: ["127.0.0.1:${HIGHWATER_PORT_2:-9093}:19092", "127.0.0.1:${CONSOLE_PORT_2:-8093}:8092"]
   broker-3:
     <<: *broker
     environment:
@@ -182,10 +136,8 @@ services:
       HIGHWATER_BROKER_ID: 3
       HIGHWATER_BROKER_ADVERTISED: broker-3:9092
       HIGHWATER_KAFKA_ADVERTISED_LISTENERS: HOST://127.0.0.1:${HIGHWATER_PORT_3:-9094}
-      HIGHWATER_SECURITY_CERTIFICATE: /certificates/broker-3.pem
-      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/broker-3.key
-    volumes: ["broker-3:/data", "certificates:/certificates:ro"]
-    ports: ["127.0.0.1:${HIGHWATER_PORT_3:-9094}:19092"]
+    volumes: ["broker-3:/data"]
+    ports: ["127.0.0.1:${HIGHWATER_PORT_3:-9094}:19092", "127.0.0.1:${CONSOLE_PORT_3:-8094}:8092"]
 
   # Not started by `up`: docker compose run --rm cli topic list
   cli:
@@ -195,8 +147,8 @@ services:
     restart: "no"
     mem_limit: 512m
     cpus: 1.0
-    environment: {<<: *admin, HIGHWATER_BOOTSTRAP: "broker-1:9092,broker-2:9092,broker-3:9092"}
-    volumes: ["certificates:/certificates:ro"]
+    environment: {HIGHWATER_BOOTSTRAP: "broker-1:9092,broker-2:9092,broker-3:9092"}
+    healthcheck: {disable: true}
 
   # With --profile tiered: MinIO with the bucket `highwater`. It is for trials, has no TLS, and is in the network only.
   s3:
@@ -225,10 +177,6 @@ services:
     profiles: [observability]
     command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=7d"]
     user: "65534:65534"
-    # The group of the nodes can read the token for metrics, and none of the private keys.
-    group_add: ["65532"]
-    depends_on:
-      certificates: {condition: service_completed_successfully}
     stop_grace_period: 30s
     mem_limit: 512m
     cpus: 1.0
@@ -239,7 +187,7 @@ services:
       retries: 12
       start_period: 60s
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
-    volumes: ["./deploy/prometheus:/etc/prometheus:ro", "prometheus:/prometheus", "certificates:/certificates:ro"]
+    volumes: ["./deploy/prometheus:/etc/prometheus:ro", "prometheus:/prometheus"]
   grafana:
     <<: *contained
     image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
@@ -273,7 +221,6 @@ volumes:
   s3:
   prometheus:
   grafana:
-  certificates:
   controller-1:
   controller-2:
   controller-3:

@@ -94,10 +94,10 @@ code-blocks: release
     cargo build --workspace --locked --example readme --example queue
     timeout 600 python3 tests/docs/run.py "{{ binary }}"
 
-# Test docker-compose.yml under faults; skipped if no Docker engine runs
+# Test the image, Compose under faults, and the code blocks that need Docker; skipped if no Docker engine runs
 [group("release binary")]
 containers: release
-    timeout 1500 tests/containers/compose.sh "{{ binary }}"
+    timeout 1500 tests/containers/run.sh "{{ binary }}"
 
 # Lint the files in deploy/
 [group("release binary")]

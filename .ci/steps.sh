@@ -36,7 +36,7 @@ summary() { # name, file with its output
   case $1 in
     cargo-test | s3) awk '/^test result/ { p += $4; f += $6; i += $8 } END { printf "%d passed, %d failed, %d skipped\n", p, f, i }' "$2" ;;
     quickstart) tail -n 25 "$2" ;;
-    containers) grep -aE 'SKIPPED|image:|acknowledged' "$2" ;;
+    containers) grep -aE 'SKIPPED|image:|acknowledged|blocks run' "$2" ;;
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     test | simulation | regressions | simulation-long | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
@@ -81,7 +81,8 @@ install_for() { # step
     console) python_with_venv; { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core ;;
     containers)
       if timeout 10 docker info >/dev/null 2>&1; then
-        has kcat || debian kcat
+        install_for code-blocks
+        has curl || debian curl
         docker compose version >/dev/null 2>&1 || has docker-compose || debian docker-compose
       fi
       ;;

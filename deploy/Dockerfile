@@ -4,15 +4,18 @@
 #     && docker build -f deploy/Dockerfile -t highwater --target prebuilt target/image    # from a binary, offline
 # The binary in the image is stripped. This writes its symbols to target/highwater.debug, as image-root.sh does above:
 #   docker build -f deploy/Dockerfile --target symbols --output target .
+# The health check has many retries and no start period, because Docker checks only every 5 s during that period.
 
 # First, so that builders which go through the stages in order need no registry for it.
 FROM scratch AS prebuilt
-COPY --chown=65532:65532 . /
+COPY --chown=65532:0 . /
 USER 65532:65532
-ENV PATH=/ HIGHWATER_CONTROLLER_DATA_DIR=/data/controller HIGHWATER_BROKER_DATA_DIRS=/data/broker
+ENV PATH=/:/bin:/opt/kafka/bin HIGHWATER_CONTAINER=true HIGHWATER_CONTROLLER_DATA_DIR=/data/controller HIGHWATER_BROKER_DATA_DIRS=/data/broker
 VOLUME /data
+EXPOSE 9092 8092
+HEALTHCHECK --interval=2s --timeout=15s --retries=30 CMD ["/highwater", "health"]
 ENTRYPOINT ["/highwater"]
-CMD ["server"]
+CMD ["server", "--dev"]
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
@@ -23,9 +26,11 @@ FROM scratch AS symbols
 COPY --from=build /highwater.debug /
 
 FROM scratch
-COPY --from=build --chown=65532:65532 /image /
+COPY --from=build --chown=65532:0 /image /
 USER 65532:65532
-ENV PATH=/ HIGHWATER_CONTROLLER_DATA_DIR=/data/controller HIGHWATER_BROKER_DATA_DIRS=/data/broker
+ENV PATH=/:/bin:/opt/kafka/bin HIGHWATER_CONTAINER=true HIGHWATER_CONTROLLER_DATA_DIR=/data/controller HIGHWATER_BROKER_DATA_DIRS=/data/broker
 VOLUME /data
+EXPOSE 9092 8092
+HEALTHCHECK --interval=2s --timeout=15s --retries=30 CMD ["/highwater", "health"]
 ENTRYPOINT ["/highwater"]
-CMD ["server"]
+CMD ["server", "--dev"]

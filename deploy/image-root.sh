@@ -1,19 +1,41 @@
 #!/bin/sh
-# Creates the root directory of the container image: the stripped binary, the few libraries that it is linked to, and a
-# user that is not root. The symbols go to highwater.debug, beside that directory.
+# Creates the root directory of the container image: the stripped binary, a shell for health checks, the few libraries that
+# they are linked to, and a user that is not root. The symbols go to highwater.debug, beside that directory.
 #   deploy/image-root.sh target/release/highwater target/image
 set -eu
+umask 022
 binary=$1 root=$2
 rm -rf "$root"
-mkdir -p "$root/etc" "$root/data" "$root/tmp"
+mkdir -p "$root/etc" "$root/bin" "$root/opt/kafka/bin"
+install -d -m 1777 "$root/tmp"
+# A new volume gets the owner and the mode of its directory in the image. The Dockerfile gives these to group 0, so any user
+# in that group can write. All but /data are directories in which Compose files keep Kafka's data.
+for directory in data var/lib/kafka var/lib/kafka/data tmp/kafka-logs tmp/kraft-combined-logs; do
+  install -d -m 775 "$root/$directory"
+done
 symbols=$(dirname "$root")/highwater.debug
 objcopy --only-keep-debug "$binary" "$symbols"
 objcopy --strip-all --add-gnu-debuglink="$symbols" "$binary" "$root/highwater"
 chmod 755 "$root/highwater"
-# The loader and the libraries, where the binary looks for them.
-ldd "$binary" | awk '$2 == "=>" && $3 ~ /^\// { print $3 } $1 ~ /^\// { print $1 }' | while read -r library; do
-  mkdir -p "$root$(dirname "$library")"
-  cp -L "$library" "$root$library"
+# Copies the loader and the libraries of a program to where it looks for them.
+copy_libraries() {
+  ldd "$1" | awk '$2 == "=>" && $3 ~ /^\// { print $3 } $1 ~ /^\// { print $1 }' | while read -r library; do
+    install -D -m 755 "$library" "$root$library"
+  done
+}
+copy_libraries "$binary"
+# Compose files that were written for Kafka run their health checks with /bin/sh and Kafka's commands.
+shell=$(command -v dash) || { echo "error: the image needs a shell; install the package dash" >&2; exit 1; }
+install -m 755 "$shell" "$root/bin/sh"
+copy_libraries "$shell"
+for licence in /usr/share/doc/dash/copyright /usr/share/licenses/dash/COPYING; do
+  [ ! -f "$licence" ] || install -D -m 644 "$licence" "$root/usr/share/doc/dash/copyright"
+done
+[ -d "$root/usr/share/doc/dash" ] || echo "warning: this machine lacks the licence of dash, so do not distribute the image" >&2
+install -m 755 "$(dirname "$0")/kafka-tools.sh" "$root/bin/"
+ln -s kafka-tools.sh "$root/bin/nc"
+for tool in topics cluster broker-api-versions; do
+  ln -s ../../../bin/kafka-tools.sh "$root/opt/kafka/bin/kafka-$tool.sh"
 done
 echo 'highwater:x:65532:65532:highwater:/data:/highwater' > "$root/etc/passwd"
 echo 'highwater:x:65532:' > "$root/etc/group"

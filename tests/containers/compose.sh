@@ -1,26 +1,23 @@
 #!/usr/bin/env bash
-# Tests the cluster of docker-compose.yml in real containers, under faults. A producer writes and a consumer reads all
+# Tests the cluster of docker-compose.yml with deploy/compose.tls.yml, under faults. A producer writes and a consumer reads all
 # the time. At the end every acknowledged record must be at the offset that the producer was told, once and in order.
-# The consumer must have read exactly the same records. Needs a Docker engine with Compose, and no registry. If no
-# engine runs, the test is skipped. Everything else that is missing is a failure.
-#   tests/containers/compose.sh target/release/highwater
+# The consumer must have read exactly the same records.
+#   tests/containers/run.sh target/release/highwater compose
 set -euo pipefail
 binary=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 
-if ! timeout 10 docker info >/dev/null 2>&1; then
-  echo "SKIPPED: no Docker engine runs here"
-  exit 0
-fi
+: "${HIGHWATER_IMAGE:?start this test with run.sh}"
 if docker compose version >/dev/null 2>&1; then compose=(docker compose); else compose=(docker-compose); fi
 "${compose[@]}" version >/dev/null 2>&1 || { echo "FAILED: a Docker engine runs, but there is no Compose"; exit 1; }
 
 # Unusual ports, so that another cluster on this machine is not in the way.
-export COMPOSE_PROJECT_NAME=highwater-test-$$ HIGHWATER_IMAGE=highwater-test:$$ HIGHWATER_PORT_1=19392 HIGHWATER_PORT_2=19393 HIGHWATER_PORT_3=19394
+export COMPOSE_PROJECT_NAME=highwater-test-$$ HIGHWATER_PORT_1=19392 HIGHWATER_PORT_2=19393 HIGHWATER_PORT_3=19394
+export CONSOLE_PORT_1=18392 CONSOLE_PORT_2=18393 CONSOLE_PORT_3=18394
 work=$(mktemp -d)
 # The cluster must not balance itself. Otherwise it could return the partitions that the test moves off a broker before the
 # test has seen that they were moved.
-export COMPOSE_FILE=docker-compose.yml:$work/without-balancing.yml:tests/containers/fourth-broker.yml
+export COMPOSE_FILE=docker-compose.yml:deploy/compose.tls.yml:$work/without-balancing.yml:tests/containers/fourth-broker.yml
 {
   echo "services:"
   printf '  controller-%s: {environment: {HIGHWATER_CONTROLLER_AUTO_BALANCE: "false"}}\n' 1 2 3
@@ -40,7 +37,6 @@ finish() {
   ids=$(docker ps -aq --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")
   [ -z "$ids" ] || docker rm -fv $ids >/dev/null 2>&1 || true
   "${compose[@]}" down -v --remove-orphans >/dev/null 2>&1 || true
-  docker rmi -f "$HIGHWATER_IMAGE" >/dev/null 2>&1 || true
   [ -z "$writer" ] || wait "$writer" 2>/dev/null || true
   [ -z "$reader" ] || wait "$reader" 2>/dev/null || true
   rm -rf "$work"
@@ -86,16 +82,6 @@ up() {
 }
 read_all() { cli consume orders --until-end --format '%p %o %k:%v' | sort -n -k1,1 -k2,2; }
 
-deploy/image-root.sh "$binary" "$work/image"
-docker build -q -f deploy/Dockerfile -t "$HIGHWATER_IMAGE" --target prebuilt "$work/image" >>"$work/said" 2>&1
-size=$(docker image inspect -f '{{.Size}}' "$HIGHWATER_IMAGE")
-say "image: $((size / 1000000)) MB"
-# The limit catches a debug build or a stray directory in the image. It is no reason to compile the binary differently.
-[ "$size" -lt 100000000 ] || fail "an image of $size bytes; it should have less than 100 MB"
-has_symbols() { readelf --section-headers --wide "$1" 2>/dev/null | grep -F ' .symtab ' >/dev/null; }
-! has_symbols "$work/image/highwater" || fail "the binary in the image is not stripped"
-has_symbols "$work/highwater.debug" || fail "the symbols are not kept beside the image"
-
 up "first start"
 
 # Checks that the engine applies the limits of docker-compose.yml.
@@ -135,6 +121,9 @@ rejects "a client without TLS" "$binary" topic list -b "$at" --timeout 3
 rejects "a client that has not authenticated" "$binary" topic list -b "$at" --tls-ca "$work/cluster-ca.pem"
 rejects "a Kafka client without TLS" kcat -b "$at" -L -m 3
 rejects "a Kafka client that has not authenticated" kcat -b "$at" -L -m 3 -X security.protocol=SSL -X ssl.ca.location="$work/cluster-ca.pem"
+console_status() { curl -s -m 30 -o /dev/null -w '%{http_code}' --cacert "$work/cluster-ca.pem" "$@" "https://127.0.0.1:$CONSOLE_PORT_1"; }
+[ "$(console_status)" = 401 ] || fail "the console does not ask for a password"
+[ "$(console_status -u admin:correct-horse)" = 200 ] || fail "the console rejects the user"
 say "clients on this machine need TLS and a password"
 
 # Prints the number of nodes whose metrics are in a debug bundle.

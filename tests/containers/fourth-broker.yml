@@ -5,6 +5,7 @@ services:
     image: ${HIGHWATER_IMAGE}
     command: ["server"]
     user: "65532:65532"
+    healthcheck: {disable: true}
     stop_grace_period: 75s
     environment:
       HIGHWATER_NODE_ROLES: broker

@@ -16,9 +16,12 @@ HIGHWATER="$binary" tests/python/run.sh tests/deploy/manifests.py
 found=0
 for compose in "docker compose" docker-compose; do
   $compose version >/dev/null 2>&1 || continue
-  $compose config -q || fail "$compose does not take docker-compose.yml"
-  $compose --profile observability --profile tiered --profile cli config -q || fail "$compose does not take its profiles"
-  echo "$compose: takes docker-compose.yml"
+  for files in docker-compose.yml docker-compose.yml:deploy/compose.tls.yml; do
+    COMPOSE_FILE=$files $compose config -q || fail "$compose rejects $files"
+    COMPOSE_FILE=$files $compose --profile observability --profile tiered --profile cli config -q ||
+      fail "$compose rejects the profiles of $files"
+    echo "$compose: accepts $files"
+  done
   found=1
 done
 [ $found = 1 ] || echo "Compose: not here; manifests.py has read docker-compose.yml"
@@ -34,8 +37,8 @@ fi
 # promtool fails if a file that the configuration names is missing. So it gets a copy that names files which exist here.
 "$binary" certificates --dir "$work/certificates" --node 1@localhost --metrics-token >/dev/null
 cp deploy/prometheus/alerts.yml "$work/"
-sed "s| /certificates/| $work/certificates/|" deploy/prometheus/prometheus.yml >"$work/prometheus.yml"
-"$promtool" check config "$work/prometheus.yml"
+sed "s| /certificates/| $work/certificates/|" deploy/prometheus/prometheus.tls.yml >"$work/prometheus.yml"
+"$promtool" check config "$work/prometheus.yml" deploy/prometheus/prometheus.yml
 "$promtool" check rules deploy/prometheus/alerts.yml >/dev/null
 
 command -v systemd-analyze >/dev/null && command -v systemd-sysusers >/dev/null || from_apt install -y --no-install-recommends systemd >/dev/null

@@ -57,6 +57,13 @@ def port_of(address):
     return int(address.rsplit(":", 1)[1])
 
 
+def merge(base, override, key=None):
+    """Applies an override file as Compose does, for the keys that our files use."""
+    if isinstance(base, dict):
+        return base | {name: merge(base.get(name), value, name) for name, value in override.items()}
+    return base + override if base and key in ("volumes", "ports") else override
+
+
 class Case(unittest.TestCase):
     def assert_server_takes(self, env, what):
         """Checks that the binary supports each variable, and accepts them together."""
@@ -78,10 +85,12 @@ class Image(Case):
             self.assertIn(f"USER {NOBODY}:{NOBODY}\n", stage)
             self.assertIn('ENTRYPOINT ["/highwater"]\n', stage)
             self.assertIn("VOLUME /data\n", stage)
+        # The tests of containers build only the first stage.
+        self.assertEqual(*(stage[stage.index("USER") :].strip() for stage in stages))
 
     def test_keeps_its_data_in_the_volume(self):
         for name, value in image_settings().items():
-            if name.startswith("HIGHWATER_"):
+            if name.startswith("HIGHWATER_") and name != "HIGHWATER_CONTAINER":
                 self.assertIn(name, SETTINGS)
                 self.assertTrue(value.startswith("/data/"), f"{name}={value}")
 
@@ -89,6 +98,7 @@ class Image(Case):
 class Compose(Case):
     file = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     services = file["services"]
+    has_tls = False
 
     def nodes(self, role):
         return {name: it for name, it in self.services.items() if (it.get("environment") or {}).get("HIGHWATER_NODE_ROLES") == role}
@@ -140,7 +150,8 @@ class Compose(Case):
                     self.assertEqual(name, f"{role}-{env[f'HIGHWATER_{upper}_ID']}")
                     self.assertEqual(env[f"HIGHWATER_{upper}_ADVERTISED"], f"{name}:{port}")
                     self.assertEqual(it["healthcheck"]["test"], ["CMD", "/highwater", "health", f"127.0.0.1:{port}"])
-                    self.assertEqual(it["volumes"], [f"{name}:/data", "certificates:/certificates:ro"])
+                    self.assertEqual(it["volumes"], [f"{name}:/data"] + ["certificates:/certificates:ro"] * self.has_tls)
+                    self.assertEqual(env["HIGHWATER_SECURITY_INSECURE"], "false" if self.has_tls else "true")
                     self.assertIn(name, self.file["volumes"])
                     self.assertEqual(port_of(env["HIGHWATER_NODE_METRICS_LISTEN"]), METRICS_PORT)
 
@@ -150,10 +161,35 @@ class Compose(Case):
             self.assertEqual(it["environment"]["HIGHWATER_BROKER_CONTROLLERS"].split(","), controllers)
             # Compose stops dependent services first. So brokers stop before the controllers, and can still hand over
             # their leadership.
-            self.assertEqual(sorted(it["depends_on"]), ["certificates", *sorted(self.nodes("controller"))])
+            self.assertEqual(sorted(it["depends_on"]), ["certificates"] * self.has_tls + sorted(self.nodes("controller")))
         bootstrap = self.services["cli"]["environment"]["HIGHWATER_BOOTSTRAP"].split(",")
         self.assertEqual(bootstrap, [f"{name}:9092" for name in self.nodes("broker")])
         self.assertLessEqual(set(self.services["cli"]["environment"]), COMMAND_VARIABLES)
+
+    def test_commands_exist(self):
+        self.assertEqual(highwater("health", "--help").returncode, 0)
+        self.assertEqual(highwater("server", "--help").returncode, 0)
+        for it in {**self.nodes("controller"), **self.nodes("broker")}.values():
+            self.assertEqual(it["command"], ["server"])
+
+    def prometheus_config(self):
+        name = self.services["prometheus"]["command"][0].removeprefix("--config.file=/etc/prometheus/")
+        return yaml.safe_load((ROOT / "deploy/prometheus" / name).read_text())
+
+    def test_prometheus_scrapes_every_node_of_the_composition(self):
+        config = self.prometheus_config()
+        targets = [
+            target for job in config["scrape_configs"] for some in job["static_configs"] for target in some["targets"]
+        ]
+        nodes = [name for name, it in self.services.items() if "HIGHWATER_NODE_METRICS_LISTEN" in (it.get("environment") or {})]
+        self.assertEqual(sorted(targets), sorted(f"{name}:{METRICS_PORT}" for name in nodes))
+        self.assertEqual({job.get("scheme", "http") for job in config["scrape_configs"]}, {"https" if self.has_tls else "http"})
+
+
+class ComposeWithTls(Compose):
+    file = merge(Compose.file, yaml.safe_load((ROOT / "deploy/compose.tls.yml").read_text()))
+    services = file["services"]
+    has_tls = True
 
     def test_the_first_start_makes_all_certificates_and_later_starts_keep_them(self):
         it = self.services["certificates"]
@@ -173,38 +209,24 @@ class Compose(Case):
                 self.assertEqual(it["environment"]["HIGHWATER_SECURITY_CERTIFICATE"], f"/certificates/{name}.pem")
                 self.assertEqual(it["depends_on"]["certificates"], {"condition": "service_completed_successfully"})
 
-    def test_commands_exist(self):
-        self.assertEqual(highwater("health", "--help").returncode, 0)
-        self.assertEqual(highwater("server", "--help").returncode, 0)
-        for it in {**self.nodes("controller"), **self.nodes("broker")}.values():
-            self.assertEqual(it["command"], ["server"])
-
-
-class Observability(Case):
-    compose = Compose.services
-
-    def test_prometheus_scrapes_every_node_of_the_composition(self):
-        config = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())
-        targets = [
-            target for job in config["scrape_configs"] for some in job["static_configs"] for target in some["targets"]
-        ]
-        nodes = [name for name, it in self.compose.items() if "HIGHWATER_NODE_METRICS_LISTEN" in (it.get("environment") or {})]
-        self.assertEqual(sorted(targets), sorted(f"{name}:{METRICS_PORT}" for name in nodes))
-
     def test_prometheus_has_the_authority_and_the_token_of_the_nodes(self):
-        config = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())
+        config = self.prometheus_config()
         for job in config["scrape_configs"]:
             for target in job["static_configs"][0]["targets"]:
-                node = self.compose[target.split(":")[0]]
+                node = self.services[target.split(":")[0]]
                 env = node["environment"]
                 self.assertEqual((job["scheme"], env["HIGHWATER_NODE_METRICS_TLS"]), ("https", "true"))
                 self.assertEqual(job["tls_config"], {"ca_file": env["HIGHWATER_SECURITY_CLUSTER_CA"]})
                 self.assertEqual(job["authorization"], {"credentials_file": env["HIGHWATER_NODE_METRICS_TOKEN_FILE"]})
-        prometheus = self.compose["prometheus"]
+        prometheus = self.services["prometheus"]
         self.assertIn("certificates:/certificates:ro", prometheus["volumes"])
         # The owner of the files could read the private keys. Their group can read the token only.
         self.assertNotEqual(prometheus["user"].split(":")[0], NOBODY)
         self.assertEqual(prometheus["group_add"], [NOBODY])
+
+
+class Observability(Case):
+    compose = Compose.services
 
     def test_mounted_files_exist_and_images_have_a_fixed_version(self):
         for name in ("prometheus", "grafana"):

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs every code block of the pages in PAGES in order, as a reader would.
 
-Usage: python3 tests/docs/run.py path/to/highwater [PAGE ...]
+Usage: python3 tests/docs/run.py path/to/highwater [PAGE ...] [--image IMAGE]
 Needs cargo, kcat, and Python with venv; the blocks install the rest by pip, in the versions that the other tests use.
 
 A block is run by its language: none is bash, ```python is Python, ```toml and ```rust are an example of the client, and ```text is not
@@ -9,8 +9,13 @@ code. Blocks of one page and language share a process, so that they share what t
 can say
     <!-- not run: REASON -->
     <!-- run beside the blocks after it, once it says: TEXT -->
+    <!-- prints: TEXT -->
+    <!-- with Docker -->, or "with Docker; " before one of the last two
+Blocks with Docker run only with --image, and then no others do. IMAGE replaces highwater:latest in them, so that the test leaves an image
+with that name alone. tests/containers/run.sh builds the image, and removes the containers.
 """
 
+import argparse
 import json
 import os
 import re
@@ -38,10 +43,12 @@ PAGES = [
     ["docs/guides/tiered-storage.md"],
     ["docs/guides/security.md", "docs/guides/cluster-tls.md"],
 ]
+DOCKER_PAGES = [["README.md", "docs/getting-started/development.md"]]
 # The example in crates/client/examples that a page shows, and a text that it must print.
 EXAMPLES = {"README.md": ("readme", "stored in partition"), "docs/guides/rust-workers.md": ("queue", "delivery 1")}
 BLOCK = re.compile(r"(?:^<!-- (?P<mark>.+?) -->\n)?^```(?P<language>\w*)\n(?P<code>.*?)^```$", re.MULTILINE | re.DOTALL)
 NOT_RUN, BESIDE = "not run: ", "run beside the blocks after it, once it says: "
+PRINTS, WITH_DOCKER = "prints: ", "with Docker"
 BLOCK_TIME_MAX_S = 120
 # Each process reads names of files from its standard input, and runs them. After each it writes a line to descriptor
 # 3.
@@ -83,7 +90,8 @@ class Session:
         )
         os.close(told)
 
-    def run(self, path):
+    def run(self, path, prints):
+        earlier = len(self.output())
         self.process.stdin.write(f"{path}\n".encode())
         self.process.stdin.flush()
         ready, _, _ = select.select([self.done], [], [], BLOCK_TIME_MAX_S)
@@ -91,10 +99,13 @@ class Session:
             raise Failed(f"not done within {BLOCK_TIME_MAX_S} s")
         if not os.read(self.done, 100):
             raise Failed(f"ended with exit code {self.process.wait()}")
+        if prints not in self.output()[earlier:]:
+            raise Failed(f"it did not print {prints!r}")
 
     def output(self):
-        self.log.seek(0)
-        return self.log.read().decode(errors="replace")
+        # The process shares the file's offset, so a seek would make it overwrite its output.
+        descriptor = self.log.fileno()
+        return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode(errors="replace")
 
     def end(self, with_signal=signal.SIGKILL):
         if self.process.poll() is None:
@@ -113,7 +124,8 @@ def source_names():
 class Place:
     """A fresh directory that looks like a clone, with the tools on the path."""
 
-    def __init__(self, binary, scratch):
+    def __init__(self, binary, image, scratch):
+        self.image = image
         self.scratch = Path(scratch)
         self.directory = self.scratch / "highwater"
         self.directory.mkdir()
@@ -128,6 +140,8 @@ class Place:
         write_wrapper(tools / "pip", f"{shared}/bin/pip", "--python", f"{self.scratch}/venv")
         if not shutil.which("grpcurl"):
             write_wrapper(tools / "grpcurl", f"{shared}/bin/python", f"{ROOT}/tests/docs/grpcurl.py")
+        # The browser's stand-in fails unless the page loads.
+        write_wrapper(tools / "open", "curl", "--fail", "--silent", "--show-error", "--output", os.devnull)
         self.env = os.environ | {
             "PATH": f"{tools}:{self.scratch}/venv/bin:{os.environ['PATH']}",
             "PIP_CONSTRAINT": f"{ROOT}/tests/python/requirements.txt",
@@ -192,8 +206,10 @@ def run_page(place, page, beside):
         for number, block in enumerate(BLOCK.finditer(text)):
             language, code, mark = block["language"], block["code"], block["mark"] or ""
             where = f"{page}:{text.count(chr(10), 0, block.start('code'))}"
-            if language == "text":
+            if language == "text" or mark.startswith(WITH_DOCKER) != bool(place.image):
                 continue
+            if place.image:
+                mark, code = mark.removeprefix(WITH_DOCKER).removeprefix("; "), code.replace("highwater:latest", place.image)
             if mark.startswith(NOT_RUN):
                 print(f"{where}: {mark}", flush=True)
                 counts[1] += 1
@@ -208,10 +224,10 @@ def run_page(place, page, beside):
                     manifest = code
                 elif language == "rust":
                     run_example(place, page, manifest, code)
-                elif language in SESSIONS and not mark:
+                elif language in SESSIONS and (not mark or mark.startswith(PRINTS)):
                     if language not in sessions:
                         sessions[language] = Session(SESSIONS[language], place)
-                    sessions[language].run(path)
+                    sessions[language].run(path, mark.removeprefix(PRINTS))
                 else:
                     raise Failed(f"no rule for language {language!r} with comment {mark!r}")
             except Failed as failure:
@@ -225,12 +241,12 @@ def run_page(place, page, beside):
     return counts
 
 
-def run_together(binary, pages):
+def run_together(binary, image, pages):
     """Runs pages in a new directory, and then ends what they have started. Returns the counts of each page."""
     beside = []
     with tempfile.TemporaryDirectory() as scratch:
         try:
-            place = Place(binary, scratch)
+            place = Place(binary, image, scratch)
             return [run_page(place, page, beside) for page in pages]
         finally:
             for session in reversed(beside):
@@ -238,12 +254,17 @@ def run_together(binary, pages):
 
 
 def main():
-    binary, wanted = Path(sys.argv[1]).resolve(), sys.argv[2:]
+    parser = argparse.ArgumentParser()
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("pages", nargs="*")
+    parser.add_argument("--image")
+    given = parser.parse_args()
+    binary, image, wanted = given.binary.resolve(), given.image, given.pages
     # With this handler the cluster is stopped even if a signal ends this program.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
-    chosen = [pages for pages in PAGES if not wanted or set(wanted) & set(pages)]
+    chosen = [pages for pages in (DOCKER_PAGES if image else PAGES) if not wanted or set(wanted) & set(pages)]
     try:
-        counts = [count for pages in chosen for count in run_together(binary, pages)]
+        counts = [count for pages in chosen for count in run_together(binary, image, pages)]
     except Failed as failure:
         sys.exit(f"failed: {failure}")
     if not counts or not all(run for run, _ in counts):

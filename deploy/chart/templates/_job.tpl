@@ -11,7 +11,7 @@ podFailurePolicy:
     - {action: FailJob, onExitCodes: {operator: In, values: [2]}, onPodConditions: []}
 {{- $root := first . }}
 {{- $pod := include "highwater.patchedPod" (list (include "highwater.jobPod" .) $root.Values.jobs.podTemplate) | fromYaml }}
-{{- /* The image has no shell, so each step is a copy of the container highwater. The user's init containers run first. */}}
+{{- /* Each step is a copy of the container highwater, so no shell parses its arguments. The user's init containers run first. */}}
 {{- $containers := $pod.spec.initContainers | default list }}
 {{- $volumes := $pod.spec.volumes | default list }}
 {{- range last . }}

@@ -1,0 +1,112 @@
+# Adds TLS, authentication and access control to docker-compose.yml. Every command needs both files:
+#   export COMPOSE_FILE=docker-compose.yml:deploy/compose.tls.yml
+#   docker compose up -d --wait
+#
+# The first start creates certificates. `cli` acts as the user `admin`, who may do everything. docs/guides/deployment.md shows how
+# clients outside of the containers authenticate. Metrics need TLS and the token /certificates/metrics.token.
+
+x-with-certificates: &with-certificates
+  depends_on:
+    certificates: {condition: service_completed_successfully}
+  volumes: ["certificates:/certificates:ro"]
+
+# The command line and the health checks read these. The certificate is that of the user `admin`.
+x-admin: &admin
+  HIGHWATER_TLS_CA: /certificates/cluster-ca.pem
+  HIGHWATER_TLS_CERTIFICATE: /certificates/user-admin.pem
+  HIGHWATER_TLS_KEY: /certificates/user-admin.key
+
+x-node-settings: &node-settings
+  HIGHWATER_SECURITY_INSECURE: "false"
+  HIGHWATER_SECURITY_CLUSTER_CA: /certificates/cluster-ca.pem
+  HIGHWATER_NODE_METRICS_TLS: "true"
+  HIGHWATER_NODE_METRICS_TOKEN_FILE: /certificates/metrics.token
+  HIGHWATER_TLS_CA: /certificates/cluster-ca.pem
+
+x-broker-settings: &broker-settings
+  <<: [*node-settings, *admin]
+  HIGHWATER_SECURITY_CLIENT_CA: /certificates/clients-ca.pem
+  HIGHWATER_SECURITY_PROTOCOLS: DEFAULT:SASL_SSL,HOST:SASL_SSL
+  HIGHWATER_SECURITY_SUPER_USERS: User:admin
+
+services:
+  # Creates the certificates and the token for metrics at the first start. Later starts change nothing.
+  certificates:
+    image: ${HIGHWATER_IMAGE:-highwater:latest}
+    # Compose resolves paths from the directory of the first file.
+    build: {context: ., dockerfile: deploy/Dockerfile}
+    command: >-
+      certificates --keep-existing --dir /data --days 3650 --user admin --metrics-token
+      --controller 1@controller-1 --controller 2@controller-2 --controller 3@controller-3
+      --broker 1@broker-1 --broker 2@broker-2 --broker 3@broker-3
+    restart: "no"
+    healthcheck: {disable: true}
+    user: "65532:65532"
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    logging:
+      driver: json-file
+      options: {max-size: 10m, max-file: "3"}
+    pids_limit: 512
+    mem_limit: 128m
+    cpus: 1.0
+    volumes: ["certificates:/data"]
+
+  controller-1:
+    <<: *with-certificates
+    environment:
+      <<: *node-settings
+      HIGHWATER_SECURITY_CERTIFICATE: /certificates/controller-1.pem
+      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/controller-1.key
+      # The health check needs the certificate of a node.
+      HIGHWATER_TLS_CERTIFICATE: /certificates/controller-1.pem
+      HIGHWATER_TLS_KEY: /certificates/controller-1.key
+  controller-2:
+    <<: *with-certificates
+    environment:
+      <<: *node-settings
+      HIGHWATER_SECURITY_CERTIFICATE: /certificates/controller-2.pem
+      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/controller-2.key
+      HIGHWATER_TLS_CERTIFICATE: /certificates/controller-2.pem
+      HIGHWATER_TLS_KEY: /certificates/controller-2.key
+  controller-3:
+    <<: *with-certificates
+    environment:
+      <<: *node-settings
+      HIGHWATER_SECURITY_CERTIFICATE: /certificates/controller-3.pem
+      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/controller-3.key
+      HIGHWATER_TLS_CERTIFICATE: /certificates/controller-3.pem
+      HIGHWATER_TLS_KEY: /certificates/controller-3.key
+
+  broker-1:
+    <<: *with-certificates
+    environment:
+      <<: *broker-settings
+      HIGHWATER_SECURITY_CERTIFICATE: /certificates/broker-1.pem
+      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/broker-1.key
+  broker-2:
+    <<: *with-certificates
+    environment:
+      <<: *broker-settings
+      HIGHWATER_SECURITY_CERTIFICATE: /certificates/broker-2.pem
+      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/broker-2.key
+  broker-3:
+    <<: *with-certificates
+    environment:
+      <<: *broker-settings
+      HIGHWATER_SECURITY_CERTIFICATE: /certificates/broker-3.pem
+      HIGHWATER_SECURITY_CERTIFICATE_KEY: /certificates/broker-3.key
+
+  cli:
+    environment: *admin
+    volumes: ["certificates:/certificates:ro"]
+
+  prometheus:
+    <<: *with-certificates
+    command: ["--config.file=/etc/prometheus/prometheus.tls.yml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=7d"]
+    # The group of the nodes can read the token for metrics, and none of the private keys.
+    group_add: ["65532"]
+
+volumes:
+  certificates:
