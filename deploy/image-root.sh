@@ -37,8 +37,9 @@ ln -s kafka-tools.sh "$root/bin/nc"
 for tool in topics cluster broker-api-versions; do
   ln -s ../../../bin/kafka-tools.sh "$root/opt/kafka/bin/kafka-$tool.sh"
 done
-echo 'highwater:x:65532:65532:highwater:/data:/highwater' > "$root/etc/passwd"
-echo 'highwater:x:65532:' > "$root/etc/group"
+# Docker needs an entry for `user: root`, which some Compose files for Kafka have.
+printf '%s\n' 'root:x:0:0:root:/:/bin/sh' 'highwater:x:65532:65532:highwater:/data:/highwater' > "$root/etc/passwd"
+printf '%s\n' 'root:x:0:' 'highwater:x:65532:' > "$root/etc/group"
 echo 'hosts: files dns' > "$root/etc/nsswitch.conf"
 # The public CAs, for object stores and identity providers.
 for cas in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt; do

@@ -15,6 +15,7 @@ fails_with() { # text, command...
   [[ $found = *"$1"* ]] || fail "${*:2} printed '$found', without '$1'"
 }
 inside() { docker exec "$name" sh -ec "$*"; }
+beside() { docker run --rm --user root --network "$name" --entrypoint /bin/sh "$image" -ec "$*"; }
 
 docker network create --label "com.docker.compose.project=$COMPOSE_PROJECT_NAME" "$name" >/dev/null
 docker run -d --name "$name" --network "$name" --user 1000:0 -v /var/lib/kafka/data -e CLUSTER_ID=test-cluster \
@@ -27,12 +28,12 @@ prints '' inside ': >/tmp/file; : >/var/lib/kafka/data/file'
 
 # The host and another container use the same port of the node.
 echo hello | timeout 60 kcat -b 127.0.0.1:19395 -t greetings -P || fail "the host can't write"
-prints hello docker run --rm --network "$name" "$image" consume greetings -b "$name:9092" --from-beginning --until-end --format %v
+prints hello beside highwater consume greetings -b "$name:9092" --from-beginning --until-end --format %v
 
-at='--bootstrap-server localhost:9092'
-inside "kafka-topics.sh $at --create --if-not-exists --topic=orders --partitions 2 --config cleanup.policy=compact"
-prints $'greetings\norders' inside "/opt/kafka/bin/kafka-topics.sh --list $at"
-prints 'Cluster ID: test-cluster' inside "kafka-cluster.sh cluster-id $at"
+at="--bootstrap-server $name:9092"
+beside "kafka-topics.sh $at --create --if-not-exists --topic=orders --partitions 2 --config cleanup.policy=compact"
+prints $'greetings\norders' beside "/opt/kafka/bin/kafka-topics.sh --list $at"
+prints 'Cluster ID: test-cluster' beside "kafka-cluster.sh cluster-id $at"
 prints '' inside "kafka-broker-api-versions.sh $at; nc -z -w 2 localhost 9092"
 fails_with localhost:1 inside nc -z localhost 1
 fails_with localhost:1 inside kafka-broker-api-versions.sh --bootstrap-server localhost:1
