@@ -36,7 +36,7 @@ finish() {
   # A network can only be removed when no container uses it.
   ids=$(docker ps -aq --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")
   [ -z "$ids" ] || docker rm -fv $ids >/dev/null 2>&1 || true
-  "${compose[@]}" down -v --remove-orphans >/dev/null 2>&1 || true
+  "${compose[@]}" --profile fourth-broker down -v --remove-orphans >/dev/null 2>&1 || true
   [ -z "$writer" ] || wait "$writer" 2>/dev/null || true
   [ -z "$reader" ] || wait "$reader" 2>/dev/null || true
   rm -rf "$work"
