@@ -102,7 +102,7 @@ def test_a_copy_from_before_a_rollback_has_the_records_that_the_disks_lack(clust
     cluster.start()
     until("the rollback is reported", lambda: finding(cluster, "tier_cluster_cloned"))
     cluster.command("tier", "resume-deletion")
-    upload(cluster, "orders", "new")
+    upload(cluster, "orders", "new", "newer")
     restore(cluster, "topic", "orders", "--as", "found", "--before", before)
     assert values(cluster, "found") == ["old", "lost"]
 
@@ -118,7 +118,8 @@ def test_a_start_without_the_bucket_gives_time_to_repeat_a_longer_retention(clus
     copy_disks(copy, cluster.directory, METADATA)
     cluster.brokers[1].configure("tier", bucket="")
     cluster.start()
-    assert (retention(cluster, "short"), values(cluster, "short")) == ("1000", ["ancient"])
+    until("the broker leads without a bucket", lambda: finding(cluster, "tier_bucket_missing"))
+    assert retention(cluster, "short") == "1000"
     cluster.command("topic", "alter", "short", "-c", "retention.ms=-1", "--yes")
     restart(cluster, bucket=f"file://{bucket}")
     next_catalog(cluster)

@@ -99,8 +99,10 @@ def test_topics_and_their_configs(tools):
     tools.run(CONFIGS, "--alter", *topic, "--delete-config", "retention.ms")
     configs = re.findall(r"^  ([\w.]+=\S+) ", tools.run(CONFIGS, "--describe", *topic), re.MULTILINE)
     assert configs == ["cleanup.policy=compact,delete", "segment.ms=7000"]
-    rejected = tools.run(CONFIGS, "--alter", *topic, "--add-config", "compression.type=zstd", fails=True)
-    assert "compression.type can't be" in rejected
+    brokers = ["--entity-type", "brokers", "--entity-default"]
+    tools.run(CONFIGS, "--alter", *brokers, "--add-config", "compression.type=zstd")
+    assert "compression.type=zstd" in tools.run(CONFIGS, "--describe", *brokers)
+    tools.run(CONFIGS, "--alter", *brokers, "--delete-config", "compression.type")
     assert tools.run(TOPICS, "--describe", "--under-replicated-partitions") == ""
     tools.run(TOPICS, "--delete", "--topic", "plain")
     assert "plain" not in tools.run(TOPICS, "--list").split()

@@ -106,7 +106,7 @@ async fn topics_are_created_extended_and_deleted_in_every_version() {
         creatable("too-many", 1, 9),
         creatable("__consumer_offsets", 1, 1),
         creatable("a b", 1, 1),
-        creatable("odd", 1, 1).with_configs(vec![config("compression.type", "zstd")]),
+        creatable("odd", 1, 1).with_configs(vec![config("compression.type", "rar")]),
     ];
     let response = kafka.call(7, &create(several.clone())).await;
     let told: Vec<_> = response.topics.iter().map(|topic| (topic.name.to_string(), topic.error_code)).collect();
@@ -282,7 +282,9 @@ async fn configs_are_described_and_changed_in_every_version() {
         assert_eq!(changed.responses[0].error_code, 0, "{:?}", changed.responses[0].error_message);
         assert_eq!(config_of(&mut kafka, TOPIC, "retention.ms").await.1, 5);
         assert_eq!(config_of(&mut kafka, TOPIC, "cleanup.policy").await.0, "delete");
-        let rejected = kafka.call(version, &change(&[(0, "flush.messages", Some("1"))])).await;
+        let rejected = kafka
+            .call(version, &change(&[(0, "flush.messages", Some("1")), (0, "durability", Some("replicated"))]))
+            .await;
         assert_eq!(rejected.responses[0].error_code, ResponseError::InvalidConfig.code());
         assert!(rejected.responses[0].error_message.as_ref().is_some_and(|text| text.contains("durability")));
     }

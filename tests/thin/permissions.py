@@ -36,6 +36,15 @@ def check_denial_names_the_command_that_grants_the_permission(server):
     retry(lambda: client.publish("granted", b""), common_pb2.ERROR_CODE_TOPIC_NOT_AUTHORIZED)
 
 
+def check_automatic_creation_needs_the_permission_of_the_client(server):
+    allow(server, "writer", "write", "--topic", "automatic")
+    allow(server, "creator", "write,create", "--topic", "automatic")
+    server.administer("cluster", "config", "set", "auto.create.topics.enable=true")
+    fails_with(lambda: client_of(server, "writer").publish("automatic", b""), StatusCode.NOT_FOUND, "ERROR_CODE_UNKNOWN_TOPIC")
+    client_of(server, "creator").publish("automatic", b"")
+    server.administer("cluster", "config", "unset", "auto.create.topics.enable")
+
+
 def check_acl_applies_to_the_address_of_the_client(server):
     allow(server, "remote", "all", "--topic", "hosts", "--group", "hosts", "--host", OTHER_HOST)
     create_topic(server, "hosts")
@@ -99,6 +108,7 @@ CHECKS = (
     check_acl_applies_to_the_address_of_the_client,
     check_pattern_matches_only_topics_that_the_client_may_describe,
     check_users_have_separate_publishers_and_need_only_write,
+    check_automatic_creation_needs_the_permission_of_the_client,
     check_streams_end_with_their_session,
     check_throttled_publish_says_when_to_retry,
 )

@@ -30,6 +30,7 @@ pub struct ClientControl {
     pub quotas: Arc<dyn UsageMeter>,
     /// Is told of each request that fails to publish to a topic, or to begin reading one.
     pub errors: Arc<dyn ErrorLog>,
+    /// Creates topics on their first use.
     pub auto_create: Arc<AutoCreate>,
 }
 

@@ -10,6 +10,7 @@ use highwater_client::ResourceType;
 use highwater_protocol::error_from_status;
 use highwater_protocol::v1::admin_client::AdminClient;
 use highwater_protocol::v1::backups_client::BackupsClient;
+use highwater_protocol::v1::cluster_configs_client::ClusterConfigsClient;
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::v1::insight_client::InsightClient;
@@ -344,6 +345,10 @@ fn cluster() -> Vec<Row> {
     let mut rows = vec![
         grpc!(AdminClient.describe_cluster, |target| DescribeClusterRequest {})
             .shows(&[], Requirement::cluster(Describe), "ControllerInfo"),
+        grpc!(ClusterConfigsClient.describe_cluster_configs, |target| DescribeClusterConfigsRequest {})
+            .needs(&[Requirement::cluster(DescribeConfigs)]),
+        grpc!(ClusterConfigsClient.alter_cluster_configs, |target| AlterClusterConfigsRequest::default())
+            .needs(&[Requirement::cluster(AlterConfigs)]),
         grpc!(AdminClient.describe_quotas, |target| DescribeQuotasRequest {}).needs(&[Requirement::cluster(DescribeConfigs)]),
         grpc!(AdminClient.alter_quotas, |target| AlterQuotasRequest::default()).needs(&[Requirement::cluster(AlterConfigs)]),
     ];

@@ -177,22 +177,45 @@ impl<'a> RecordSearch<'a> {
 
     /// Leaves out the latest of `objects` while they are of another history than the catalog: that of a clone, or that after
     /// a rollback of all disks. The catalog knows all of the source's own objects from the time of a clone.
-    async fn skip_foreign_objects(&self, mut objects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, RequestError> {
-        let is_foreign = |footer: Footer| {
-            let contradicts = |known: &TierObject| {
-                let epoch = footer.epochs().epoch_at(known.end.plus(-1));
-                footer.end() < known.end || epoch.is_some_and(|epoch| epoch != known.last_epoch)
-            };
-            Some(footer.uploaded_at()) <= self.shared_until()
-                || self.in_catalog.newest.as_ref().is_some_and(contradicts)
-        };
-        while let Some(object) = objects.first()
-            && Some(object.key.to_string()) != self.in_catalog.newest_key()
-            && self.read_unless_lost(object).await?.is_some_and(is_foreign)
-        {
-            objects.remove(0);
+    async fn skip_foreign_objects(&mut self, mut objects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, RequestError> {
+        let is_known = |object: &ObjectRef| Some(object.key.to_string()) == self.in_catalog.newest_key();
+        let (known, mut skipped) = (objects.iter().find(|object| is_known(object)), 0);
+        for object in objects.iter().take_while(|object| !is_known(object)) {
+            match self.read_unless_lost(object).await? {
+                Some(footer) if self.contradicts_catalog(&footer) || self.bypasses(&footer, known).await? => {
+                    skipped += 1
+                }
+                Some(_) | None => break,
+            }
         }
-        Ok(objects)
+        if skipped > 0 {
+            self.warnings.push(format!(
+                "{} is restored without {skipped} object(s) that do not continue the catalog, as after a clone or a rollback",
+                self.name
+            ));
+        }
+        Ok(objects.split_off(skipped))
+    }
+
+    fn contradicts_catalog(&self, footer: &Footer) -> bool {
+        let contradicts = |known: &TierObject| {
+            let epoch = footer.epochs().epoch_at(known.end.plus(-1));
+            footer.end() < known.end || epoch.is_some_and(|epoch| epoch != known.last_epoch)
+        };
+        Some(footer.uploaded_at()) <= self.shared_until() || self.in_catalog.newest.as_ref().is_some_and(contradicts)
+    }
+
+    /// Returns whether the tier that ends with `footer` has another object in the place of the catalog's newest one. Epochs
+    /// can't show that, because a cluster uses them again after a rollback. Only a lost object is replaced in one history.
+    async fn bypasses(&self, footer: &Footer, known: Option<&ObjectRef>) -> Result<bool, RequestError> {
+        let Some(known) = known else { return Ok(false) };
+        let tier = Tier { start: footer.tier_start(), newest: footer.object() };
+        match self.context.tiering.reader.load(&tier, known.key.end.plus(-1)).await {
+            Ok(found) => Ok(found.object().key != known.key && self.read_unless_lost(known).await?.is_some()),
+            Err(error @ TierError::Bucket(_)) => Err(tier_error(error)),
+            // The offset has expired, or the check of the whole tier reports the fault.
+            Err(_) => Ok(false),
+        }
     }
 
     /// Finds the size of `tier`, and warns of its records that expire at once.

@@ -220,7 +220,7 @@ mod tests {
         let set = to_broker_request(&with("unclean.leader.election.enable", Some("true")), false).unwrap().configs;
         assert_eq!(set.into_iter().collect::<Vec<_>>(), [("unclean.leader.election".into(), "proactive".into())]);
         assert_eq!(to_broker_request(&with("compression.type", Some("lz4")), false).unwrap().configs.len(), 1);
-        for wrong in [with("compression.type", Some("zstd")), with("retention.ms", None), with("no.such", Some("1"))] {
+        for wrong in [with("compression.type", Some("rar")), with("retention.ms", None), with("no.such", Some("1"))] {
             assert_eq!(rejected(&wrong), ResponseError::InvalidConfig);
         }
     }

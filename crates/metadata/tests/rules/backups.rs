@@ -223,3 +223,11 @@ fn a_catalog_names_all_ancestors_of_a_topic_with_the_offsets_that_they_share() {
     let expected = [ancestor(first, [50, 100]), ancestor(SOURCE, [100, 100])];
     assert_eq!(Catalog::new(&cluster.image, 1, false).topics[0].ancestors, expected);
 }
+
+#[test]
+fn a_restored_topic_does_not_get_the_shorter_default_retention_of_its_new_cluster() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&crate::cluster_configs::change("log.retention.ms", Some("5"), false)).unwrap();
+    cluster.run(&restore("copy", SOURCE, TIERED, false)).unwrap();
+    assert_eq!(cluster.image.topic_by_name("copy").unwrap().config().retention_ms, Some(604_800_000));
+}

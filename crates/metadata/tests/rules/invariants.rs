@@ -52,6 +52,7 @@ pub enum Step {
     },
     /// Sets the only config of a group, or unsets it.
     ConfigureGroup(u8, bool),
+    DefaultMinInsync(u8),
     ElectPreferred,
     ElectUnclean,
     /// Moves some partitions to `replicas` brokers, beginning with `first`. With 0 replicas, cancels their moves.
@@ -111,6 +112,7 @@ pub fn step() -> impl Strategy<Value = Step> {
             }
         ),
         1 => (0u8..2, any::<bool>()).prop_map(|(group, is_set)| Step::ConfigureGroup(group, is_set)),
+        1 => (1u8..4).prop_map(Step::DefaultMinInsync),
         1 => Just(Step::ElectPreferred),
         1 => Just(Step::ElectUnclean),
         4 => (any::<u8>(), broker(), 0u32..4)
@@ -217,7 +219,8 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             name: topic_name(name),
             partitions,
             replication_factor: rf,
-            configs: configs(min_insync, sync, policy),
+            // A topic that would set min.insync.replicas=2 follows the default of the cluster instead.
+            configs: configs(min_insync, sync, policy).into_iter().filter(|(_, value)| value != "2").collect(),
             assignments: vec![],
             validate_only: false,
         }
@@ -234,6 +237,9 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             validate_only: false,
         }
         .into(),
+        Step::DefaultMinInsync(min) => {
+            crate::cluster_configs::change("min.insync.replicas", Some(&min.to_string()), false).into()
+        }
         Step::ConfigureGroup(group, true) => alter(&group.to_string(), &[("share.ordering", "key")], &[]).into(),
         Step::ConfigureGroup(group, false) => alter(&group.to_string(), &[], &["share.ordering"]).into(),
         Step::ElectPreferred => {

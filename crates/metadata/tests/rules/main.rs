@@ -6,6 +6,7 @@ mod backups;
 mod balance;
 mod brokers;
 mod cluster;
+mod cluster_configs;
 mod descriptors;
 mod doubt;
 mod events;

@@ -1,0 +1,70 @@
+//! Cluster configs, and the defaults that topics get from them.
+
+use highwater_metadata::*;
+use highwater_types::{FeatureLevel, GROUPS_TOPIC, TimestampMs};
+
+use crate::cluster::{Cluster, strings};
+
+/// Sets a config, or unsets it with `None`.
+pub fn change(key: &str, value: Option<&str>, accept_deletion: bool) -> AdminCommand {
+    let values = [(key.to_owned(), value.map(str::to_owned))].into();
+    let change = ClusterConfigChange { values, accept_deletion, validate_only: false };
+    AdminCommand::AlterClusterConfigs { change, log_level_until: TimestampMs::new(100) }
+}
+
+#[test]
+fn a_default_reaches_old_and_new_topics_unless_they_set_it_or_are_internal() {
+    let mut cluster = Cluster::with_topic(3, &[]);
+    cluster.place("old", 1, 1).unwrap();
+    cluster.run(&change("log.roll.ms", Some("5"), false)).unwrap();
+    cluster.alter(&[("segment.ms", "5")], 0).unwrap();
+    cluster.run(&change("log.roll.ms", Some("6"), false)).unwrap();
+    cluster.place("new", 1, 1).unwrap();
+    cluster.place(GROUPS_TOPIC, 1, 1).unwrap();
+    let values = |cluster: &Cluster| {
+        ["t", "old", "new", GROUPS_TOPIC].map(|name| cluster.image.topic_by_name(name).unwrap().config().segment_ms)
+    };
+    let week = 604_800_000;
+    assert_eq!((values(&cluster), cluster.image.feature_level), ([5, 6, 6, week], FeatureLevel::CLUSTER_CONFIGS));
+    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
+    cluster.run(&change("log.roll.ms", None, false)).unwrap();
+    assert_eq!(values(&cluster), [5, week, week, week]);
+}
+
+#[test]
+fn only_a_change_that_can_delete_records_needs_consent() {
+    let mut cluster = Cluster::with_topic(3, &[]);
+    for (key, value, deletes) in [
+        ("log.retention.ms", Some("-1"), false),
+        ("log.retention.ms", None, true),
+        ("log.retention.bytes", Some("1000"), true),
+        ("log.cleaner.delete.retention.ms", Some("5"), false),
+        ("log.cleanup.policy", Some("compact"), true),
+        ("log.retention.ms", Some("5"), false),
+        ("log.cleaner.delete.retention.ms", Some("4"), true),
+        ("log.cleanup.policy", None, true),
+        ("unclean.leader.election.enable", Some("true"), true),
+    ] {
+        assert_eq!(cluster.run(&change(key, value, false)).is_err(), deletes, "{key}={value:?}");
+        cluster.run(&change(key, value, true)).unwrap();
+    }
+}
+
+#[test]
+fn a_default_that_one_topic_can_not_have_is_rejected() {
+    let mut cluster = Cluster::with_topic(3, &[("remote.storage.enable", "true"), ("flush.messages", "1")]);
+    for (key, value) in [("log.cleanup.policy", "compact"), ("durability", "replicated")] {
+        let error = cluster.run(&change(key, Some(value), true)).unwrap_err().to_string();
+        assert!(error.contains("topic t: "), "{error}");
+    }
+}
+
+#[test]
+fn the_log_level_reverts_and_other_configs_do_not() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&change("log.level", Some("DEBUG"), false)).unwrap();
+    cluster.run(&change("log.roll.ms", Some("5"), false)).unwrap();
+    let configs = &cluster.image.cluster_configs;
+    assert_eq!([99, 100].map(|now| configs.log_level(TimestampMs::new(now)).unzip().0), [Some("debug"), None]);
+    assert_eq!(configs.lasting(), strings(&[("log.roll.ms", "5")]));
+}

@@ -1,0 +1,100 @@
+"""Configs that change while a cluster runs, and limits that need a restart."""
+
+import confluent_kafka
+import pytest
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ConfigSource, NewTopic
+
+from backups import attempt, committed, create, values
+from clients import Confluent, Record
+from cluster import SOON_S, Cluster, until
+
+
+@pytest.fixture
+def cluster(binary, tmp_path):
+    with Cluster(binary, tmp_path, 1, ["controller.default_replication_factor=1"]) as running:
+        running.brokers[1].configure("broker", offsets_topic_partitions=1, retention_interval_ms=200)
+        running.start()
+        yield running
+
+
+@pytest.fixture
+def admin(cluster):
+    return AdminClient({"bootstrap.servers": cluster.kafka})
+
+
+def result(futures):
+    [future] = futures.values()
+    return future.result(SOON_S)
+
+
+def configs_from(source, admin, topic):
+    described = result(admin.describe_configs([ConfigResource("topic", topic)]))
+    return {name: entry.value for name, entry in described.items() if ConfigSource(entry.source) == source}
+
+
+def set_for_brokers(admin, name, value):
+    entry = ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+    result(admin.incremental_alter_configs([ConfigResource("broker", "1", incremental_configs=[entry])]))
+
+
+def test_a_definition_for_kafka_is_read_back_without_drift(cluster, admin):
+    wanted = {"compression.type": "lz4", "segment.jitter.ms": "0", "flush.ms": "1000", "message.format.version": "3.0"}
+    result(admin.create_topics([NewTopic("events", 1, 1, config=wanted)]))
+    set_for_brokers(admin, "message.max.bytes", "5000000")
+    assert configs_from(ConfigSource.DYNAMIC_TOPIC_CONFIG, admin, "events") == wanted
+    assert configs_from(ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG, admin, "events") == {"max.message.bytes": "5000000"}
+    assert "no effect" in cluster.command("topic", "describe", "events")
+    Confluent(cluster.kafka).produce("events", [Record(b"x" * 2_000_000)])
+
+
+def test_a_shorter_default_retention_names_its_topics_and_waits_for_consent(cluster, admin):
+    create(cluster, "follows")
+    create(cluster, "keeps", "-c", "retention.ms=-1")
+    for topic in ("follows", "keeps"):
+        cluster.command("produce", topic, "--value", "a")
+    with pytest.raises(confluent_kafka.KafkaException, match=r"1 topic \(follows\)"):
+        set_for_brokers(admin, "log.retention.ms", "1")
+    asked = attempt(cluster, "cluster", "config", "set", "log.retention.ms=1")
+    assert asked.returncode == 2 and "follows" in asked.stderr and "keeps" not in asked.stderr
+    assert "604800000" in cluster.command("cluster", "config", "get", "log.retention.ms")
+    cluster.command("cluster", "config", "set", "log.retention.ms=1", "--yes")
+    until("the record expires", lambda: Confluent(cluster.kafka).ends("follows", 0) == (1, 1))
+    assert values(cluster, "keeps") == ["a"]
+
+
+def test_automatic_creation_is_turned_on_and_off_for_both_protocols(cluster):
+    cluster.command("cluster", "config", "set", "auto.create.topics.enable=true")
+    Confluent(cluster.kafka).produce("by-kafka", [Record(b"a")])
+    cluster.command("produce", "by-grpc", "--value", "a")
+    cluster.command("cluster", "config", "unset", "auto.create.topics.enable")
+    assert attempt(cluster, "produce", "misspelt", "--value", "a").returncode == 1
+
+
+def test_the_log_level_reaches_all_nodes_reverts_and_leaves_the_audit_log_on(cluster):
+    def all_have(level):
+        return all(f"the log level is now {level}" in node.log() for node in (cluster.controller, cluster.brokers[1]))
+
+    cluster.command("cluster", "config", "set", "log.level=warn")
+    until("the new level", lambda: all_have("warn"))
+    cluster.command("cluster", "config", "set", "log.roll.ms=1234")
+    until("the line in the audit log", lambda: "log.roll.ms=1234" in cluster.brokers[1].log())
+    cluster.command("cluster", "config", "set", "log.level=warn", "--for", "200ms")
+    until("the level reverts", lambda: all_have("info"))
+
+
+def test_a_restart_with_higher_limits_admits_the_rejected_topic_and_group(cluster):
+    def restart_with(limit):
+        cluster.end()
+        cluster.controller.configure("controller", cluster_partitions_max=limit)
+        cluster.brokers[1].configure("limits", groups_per_coordinator_max=limit)
+        cluster.start()
+
+    restart_with(1)
+    create(cluster, "first")
+    committed(cluster, "first", "first", 0)
+    assert "cluster_partitions_max" in attempt(cluster, "topic", "create", "second").stderr
+    with pytest.raises(confluent_kafka.KafkaException, match="POLICY_VIOLATION"):
+        committed(cluster, "second", "first", 0)
+    restart_with(2)
+    create(cluster, "second")
+    assert committed(cluster, "second", "first", 0) == 0
