@@ -74,6 +74,7 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
 
 /// A failure can only be studied if its seed gives the same history again.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "sim/real_clock.rs hides the real clock only on Linux")]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
     let dir = TempDir::new().expect("a temporary directory");
     // Seed 11 is tiered, and seed 3 has queues.

@@ -8,7 +8,7 @@ use highwater_client::ControllerId;
 use highwater_testkit::NodeId;
 use serde_json::Value;
 
-use crate::common::{BINARY, SOON, Scene, TOPIC, wait_until};
+use crate::common::{BINARY, SOON, Scene, TOPIC, is_running, wait_until};
 
 /// Runs `highwater` with the words of `args` as its arguments, and `input` as its standard input.
 pub fn highwater(bootstrap: &str, args: &str, input: &str) -> Output {
@@ -321,15 +321,10 @@ async fn the_nodes_of_a_local_cluster_end_with_the_process_that_runs_them() {
         }
     }
     assert_eq!(pids.len(), 2);
-    let alive = |pid: &u32| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // A zombie process that nobody has reaped yet counts as dead.
-        stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with('Z'))
-    };
-    assert!(pids.iter().all(alive));
+    assert!(pids.iter().copied().all(is_running));
     up.kill().expect("it runs");
     up.wait().expect("it ends");
-    wait_until("the end of the nodes", || !pids.iter().any(alive)).await;
+    wait_until("the end of the nodes", || !pids.iter().copied().any(is_running)).await;
 
     // The cluster can be started again with its old data and ports. A signal shuts it down cleanly.
     let mut up = Command::new(BINARY)

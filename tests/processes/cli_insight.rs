@@ -9,7 +9,7 @@ use highwater_testkit::NodeId;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use rustix::termios::tcgetattr;
+use rustix::termios::{LocalModes, tcgetattr};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -105,7 +105,8 @@ async fn ctrl_c_ends_the_live_view_with_exit_code_0_and_gives_the_terminal_back(
     unlockpt(&keyboard).expect("it is ours");
     let name = ptsname(&keyboard, Vec::<u8>::new()).expect("it has a name");
     let terminal = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).expect("it is there");
-    let modes = || tcgetattr(&terminal).expect("it is a terminal").local_modes;
+    // macOS sets PENDIN by itself when a terminal returns to canonical mode.
+    let modes = || tcgetattr(&terminal).expect("it is a terminal").local_modes - LocalModes::PENDIN;
     let before = modes();
     let mut top = Command::new(BINARY)
         .args(["top", "--bootstrap", &scene.cluster.bootstrap()])

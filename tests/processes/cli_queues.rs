@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::cli::{fails, json, succeeds};
-use crate::common::{BINARY, Scene, wait_until};
+use crate::common::{BINARY, Scene, is_running, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_work_from_the_command_line() {
@@ -219,10 +219,8 @@ async fn a_command_whose_lock_expires_is_killed(at: &str, directory: &Path) {
     let worker = Worker::start(at, directory, "encoder --max 1", "echo $$ > pid; exec sleep 600");
     assert!(worker.end(0).await.contains("was killed"));
     let pid = std::fs::read_to_string(directory.join("pid")).expect("the command has run");
-    let pid = Pid::from_raw(pid.trim().parse().expect("a number")).expect("not 0");
-    // A process that was killed can still be a zombie, whose command line is empty.
-    let runs = || std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| !line.is_empty());
-    wait_until("the end of the command", || !runs()).await;
+    let pid = pid.trim().parse().expect("a number");
+    wait_until("the end of the command", || !is_running(pid)).await;
     assert_eq!(lag(at, "encoder"), Some(1));
 }
 

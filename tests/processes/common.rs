@@ -161,3 +161,16 @@ pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
         sleep(Duration::from_millis(5)).await;
     }
 }
+
+/// Returns whether the process `pid` runs. A zombie does not.
+pub fn is_running(pid: u32) -> bool {
+    let state = if cfg!(target_os = "linux") {
+        // Small containers have no `ps`.
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        stat.rsplit_once(')').map_or("", |(_, rest)| rest).to_owned()
+    } else {
+        let ps = std::process::Command::new("ps").args(["-o", "stat=", "-p", &pid.to_string()]).output();
+        String::from_utf8(ps.expect("ps runs").stdout).expect("a state is ASCII")
+    };
+    state.trim_start().starts_with(|state| state != 'Z')
+}

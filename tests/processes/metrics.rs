@@ -109,7 +109,14 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
         active += found.sum("highwater_controller_active").unwrap_or(0.0);
         produced += found.value("highwater_topic_records_in_total", &[("topic", "events")]).unwrap_or(0.0);
         led += found.sum("highwater_partitions_led").unwrap_or(0.0);
-        assert!(found.value("process_resident_memory_bytes", &[]).is_some_and(|bytes| bytes > 1e6), "{node}");
+        if cfg!(target_os = "linux") {
+            assert!(found.value("process_resident_memory_bytes", &[]).is_some_and(|bytes| bytes > 1e6), "{node}");
+        } else {
+            // Only Linux has the process metrics, so the checks below must not miss them.
+            names.extend(
+                families::ALL.iter().map(|family| family.name.to_owned()).filter(|name| name.starts_with("process_")),
+            );
+        }
         names.extend(found.names().map(str::to_owned));
     }
     assert!(active == 1.0 && led >= 3.0 && produced >= 200.0, "{active} {led} {produced}");

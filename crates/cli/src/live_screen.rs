@@ -90,7 +90,8 @@ mod tests {
         unlockpt(&keyboard).unwrap();
         let name = ptsname(&keyboard, Vec::<u8>::new()).unwrap();
         let terminal = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).unwrap();
-        let modes = || tcgetattr(&terminal).unwrap().local_modes;
+        // macOS sets PENDIN by itself when a terminal returns to canonical mode.
+        let modes = || tcgetattr(&terminal).unwrap().local_modes - LocalModes::PENDIN;
         let before = modes();
         let mut output = Vec::new();
         let mut screen = LiveScreen::open(&terminal, &mut output).unwrap();

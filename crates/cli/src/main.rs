@@ -44,6 +44,11 @@ fn main() -> ExitCode {
         eprintln!("warning: this process has the deliberate bug {name}: {}", mutation.what());
         turn_on(*mutation);
     }
+    // macOS allows 256 by default, which is too few for `bench` and `queue work` with many workers. Elsewhere the limit
+    // stays, because the commands of `queue work` inherit it.
+    if cfg!(target_os = "macos") {
+        highwater_server::raise_open_files_limit();
+    }
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),

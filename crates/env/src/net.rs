@@ -200,7 +200,9 @@ impl Listener for TcpListener {
     }
     async fn accept(&mut self) -> io::Result<BoxedIo> {
         let (stream, peer) = self.0.accept().await?;
-        stream.set_nodelay(true)?;
+        // On macOS this fails if the peer has reset the connection already. The first read reports that, whereas an error
+        // here would pause the listener.
+        let _ = stream.set_nodelay(true);
         Ok(BoxedIo::new(stream).from_peer(Peer::at(peer.ip())))
     }
 }

@@ -18,6 +18,27 @@ const SOCKET: &str = "control.sock";
 /// The longest request, in bytes. A client that sends a longer line is disconnected.
 const LINE_MAX: usize = 4096;
 
+/// A path to the control socket that fits into a socket address, which has 104 bytes on macOS and 108 on Linux.
+struct SocketPath {
+    path: PathBuf,
+    /// Holds a symbolic link to the cluster's directory, if the direct path is too long.
+    _link_dir: Option<tempfile::TempDir>,
+}
+
+impl SocketPath {
+    fn in_dir(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(SOCKET);
+        if std::os::unix::net::SocketAddr::from_pathname(&path).is_ok() {
+            return Ok(Self { path, _link_dir: None });
+        }
+        // The path in TMPDIR can be too long itself.
+        let link_dir = tempfile::tempdir_in("/tmp")?;
+        let link = link_dir.path().join("cluster");
+        std::os::unix::fs::symlink(std::path::absolute(dir)?, &link)?;
+        Ok(Self { path: link.join(SOCKET), _link_dir: Some(link_dir) })
+    }
+}
+
 /// An action on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -70,7 +91,7 @@ impl ControlSocket {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let listener = UnixListener::bind(&path)?;
+        let listener = UnixListener::bind(&SocketPath::in_dir(cluster.dir())?.path)?;
         Ok(Self { listener, path, client: None })
     }
 
@@ -249,7 +270,7 @@ impl RemoteCluster {
         // to this one.
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => BufReader::new(UnixStream::connect(self.dir.join(SOCKET)).await?),
+            None => BufReader::new(UnixStream::connect(&SocketPath::in_dir(&self.dir)?.path).await?),
         };
         connection.write_all(&to_line(request)?).await?;
         let mut line = String::new();
@@ -312,5 +333,13 @@ mod tests {
         assert_eq!(cluster.send_request(&ControlRequest::Describe).await.unwrap().bootstrap, "second");
         drop(cluster);
         server.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_socket_works_in_a_directory_with_a_long_path() {
+        let dir = tempfile::Builder::new().prefix(&"x".repeat(120)).tempdir().unwrap();
+        let _listener = UnixListener::bind(&SocketPath::in_dir(dir.path()).unwrap().path).unwrap();
+        UnixStream::connect(&SocketPath::in_dir(dir.path()).unwrap().path).await.unwrap();
+        assert!(dir.path().join(SOCKET).exists());
     }
 }

@@ -41,12 +41,17 @@ fn limits_to_try(limit: Rlimit) -> impl Iterator<Item = u64> {
     halves.take_while(move |higher| limit.current.is_some_and(|current| current < *higher))
 }
 
-/// Raises the limit of open files as far as the system allows, and divides it between connections and partitions.
-/// `connections` is the configured maximum.
-pub fn share_out(connections: usize) -> DescriptorShares {
+/// Raises this process's limit of open files as far as the system allows.
+pub fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
     // If all fail, the limit stays as the system has set it.
     limits_to_try(limit).any(|higher| setrlimit(Resource::Nofile, Rlimit { current: Some(higher), ..limit }).is_ok());
+}
+
+/// Raises the limit of open files, and divides it between connections and partitions.
+/// `connections` is the configured maximum.
+pub fn share_out(connections: usize) -> DescriptorShares {
+    raise_open_files_limit();
     let open_files = getrlimit(Resource::Nofile).current;
     let shares = DescriptorShares::compute(open_files, connections);
     let DescriptorShares { connections_max, partitions_max } = shares;

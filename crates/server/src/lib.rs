@@ -30,6 +30,7 @@ mod watchdog;
 mod web_console;
 
 pub use bucket::check_configured_bucket;
+pub use descriptors::raise_open_files_limit;
 pub use dev::DevNode;
 pub use end_signal::EndSignal;
 pub use error::ServerError;

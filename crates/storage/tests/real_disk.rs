@@ -17,6 +17,30 @@ use tokio::sync::watch;
 
 const NOW: TimestampMs = TimestampMs::new(0);
 
+/// Runs each test with this system's own calls, and with the portable ones that macOS uses.
+macro_rules! test_on_both_disks {
+    ($($test:ident,)*) => {$(
+        mod $test {
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn native() {
+                super::$test(super::RealDisk::new).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn portable() {
+                super::$test(super::RealDisk::portable).await;
+            }
+        }
+    )*};
+}
+
+test_on_both_disks! {
+    a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_written,
+    appended_batches_can_be_read_after_syncs_and_restarts,
+    recovery_cuts_a_torn_tail_that_the_dump_shows,
+    concurrent_appends_to_several_logs_become_durable_by_group_commit,
+}
+
 fn partition(index: u32) -> TopicPartition {
     TopicPartition::new(TopicId::from_u128(5), PartitionId::new(index))
 }
@@ -31,8 +55,8 @@ fn append(log: &mut Log, bytes: usize) -> Offset {
     log.append_leader(&batch(bytes), LeaderEpoch::FIRST, TimestampType::CreateTime, NOW).unwrap().end_offset
 }
 
-fn open_dir(path: &Path) -> (Arc<DataDir>, highwater_storage::OpenedDataDir) {
-    DataDir::open(Arc::new(RealDisk::new()), path, BrokerId::new(1), 1 << 20).unwrap()
+fn open_dir(disk: RealDisk, path: &Path) -> (Arc<DataDir>, highwater_storage::OpenedDataDir) {
+    DataDir::open(Arc::new(disk), path, BrokerId::new(1), 1 << 20).unwrap()
 }
 
 async fn read_all(log: &Log) -> Vec<Batch> {
@@ -52,12 +76,11 @@ async fn read_all(log: &Log) -> Vec<Batch> {
 }
 
 /// Thousands of partitions that hold next to nothing must fit on a small disk.
-#[tokio::test]
-async fn a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_written() {
+async fn a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_written(new_disk: fn() -> RealDisk) {
     use std::os::unix::fs::MetadataExt;
 
     let directory = tempfile::tempdir().unwrap();
-    let (dir, _) = open_dir(directory.path());
+    let (dir, _) = open_dir(new_disk(), directory.path());
     let (mut log, _) = dir.open_log(partition(0), LogConfig::default(), NOW).await.unwrap();
     append(&mut log, 5);
     let path = log.dir().join(format!("{:020}.log", 0));
@@ -65,7 +88,7 @@ async fn a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_
     assert!(allocated <= 68 << 10, "{allocated} bytes are taken");
     // Closing the log gives back the space that was reserved. It must not change the time of the last write, because
     // retention may go by it.
-    let disk = RealDisk::new();
+    let disk = new_disk();
     let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
     let long_ago = TimestampMs::new(1_000_000_123);
     file.set_modified(long_ago).unwrap();
@@ -74,12 +97,11 @@ async fn a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_
     assert!(std::fs::metadata(&path).unwrap().blocks() * 512 <= 4 << 10);
 }
 
-#[tokio::test]
-async fn appended_batches_can_be_read_after_syncs_and_restarts() {
+async fn appended_batches_can_be_read_after_syncs_and_restarts(new_disk: fn() -> RealDisk) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a/b");
     let config = LogConfig { segment_bytes: 100_000, index_interval_bytes: 4096, ..LogConfig::default() };
-    let (dir, opened) = open_dir(&path);
+    let (dir, opened) = open_dir(new_disk(), &path);
     assert!(opened.created);
     let (mut log, _) = dir.open_log(partition(0), config.clone(), NOW).await.unwrap();
     for index in 0..200 {
@@ -93,7 +115,7 @@ async fn appended_batches_can_be_read_after_syncs_and_restarts() {
     dir.write_clean_marker(BrokerEpoch::new(3)).unwrap();
     drop((log, dir));
 
-    let (dir, opened) = open_dir(&path);
+    let (dir, opened) = open_dir(new_disk(), &path);
     assert_eq!(opened.was_clean, Some(BrokerEpoch::new(3)));
     let (mut log, report) = dir.open_log(partition(0), config.clone(), NOW).await.unwrap();
     assert!(report.clean && log.segment_count() > 3);
@@ -102,7 +124,7 @@ async fn appended_batches_can_be_read_after_syncs_and_restarts() {
     drop((log, dir));
 
     // The process ends here without closing the log, as after `kill -9`.
-    let (dir, opened) = open_dir(&path);
+    let (dir, opened) = open_dir(new_disk(), &path);
     assert_eq!(opened.was_clean, None);
     let (mut log, report) = dir.open_log(partition(0), config, NOW).await.unwrap();
     assert!(!report.clean && report.corruption.is_empty() && report.cut_bytes == 0, "{report:?}");
@@ -117,10 +139,9 @@ async fn appended_batches_can_be_read_after_syncs_and_restarts() {
     assert_eq!(std::fs::read_dir(&path).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir()).count(), 0);
 }
 
-#[tokio::test]
-async fn recovery_cuts_a_torn_tail_that_the_dump_shows() {
+async fn recovery_cuts_a_torn_tail_that_the_dump_shows(new_disk: fn() -> RealDisk) {
     let directory = tempfile::tempdir().unwrap();
-    let (dir, _) = open_dir(directory.path());
+    let (dir, _) = open_dir(new_disk(), directory.path());
     let (mut log, _) = dir.open_log(partition(0), LogConfig::default(), NOW).await.unwrap();
     for _ in 0..10 {
         append(&mut log, 1000);
@@ -129,7 +150,7 @@ async fn recovery_cuts_a_torn_tail_that_the_dump_shows() {
     drop((log, dir));
     let bytes = std::fs::read(&path).unwrap();
     std::fs::write(&path, &bytes[..bytes.len() - 5]).unwrap();
-    let disk = RealDisk::new();
+    let disk = new_disk();
     let mut items = Vec::new();
     let collect = |item| {
         items.push(item);
@@ -139,7 +160,7 @@ async fn recovery_cuts_a_torn_tail_that_the_dump_shows() {
     assert_eq!(items.len(), 10);
     assert!(matches!(items[9], dump::DumpItem::Bad { fault: highwater_storage::Fault::Cut, .. }), "{:?}", items[9]);
 
-    let (dir, _) = open_dir(directory.path());
+    let (dir, _) = open_dir(new_disk(), directory.path());
     let (log, report) = dir.open_log(partition(0), LogConfig::default(), NOW).await.unwrap();
     assert_eq!((log.end_offset(), report.cut_bytes), (Offset::new(9), bytes.len() as u64 / 10 - 5));
     let directory_dump = dump::directory(&disk, log.dir()).unwrap();
@@ -150,7 +171,7 @@ async fn recovery_cuts_a_torn_tail_that_the_dump_shows() {
 #[test]
 fn a_second_process_can_not_open_the_data_dir() {
     let directory = tempfile::tempdir().unwrap();
-    let _first = open_dir(directory.path());
+    let _first = open_dir(RealDisk::new(), directory.path());
     let second = DataDir::open(Arc::new(RealDisk::new()), directory.path(), BrokerId::new(1), 0);
     assert!(matches!(second, Err(DataDirError::Locked { .. })));
 }
@@ -201,10 +222,9 @@ impl Flushable for Owner {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_appends_to_several_logs_become_durable_by_group_commit() {
+async fn concurrent_appends_to_several_logs_become_durable_by_group_commit(new_disk: fn() -> RealDisk) {
     let directory = tempfile::tempdir().unwrap();
-    let (dir, _) = open_dir(directory.path());
+    let (dir, _) = open_dir(new_disk(), directory.path());
     let flusher = Flusher::spawn(8);
     let mut owners = Vec::new();
     for index in 0..4 {
@@ -237,6 +257,7 @@ async fn concurrent_appends_to_several_logs_become_durable_by_group_commit() {
 
 /// Temporary directories are on a local file system, where a lock identifies a file.
 #[test]
+#[cfg(target_os = "linux")]
 fn the_lock_of_a_copied_directory_has_another_identity() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new();
@@ -246,4 +267,13 @@ fn the_lock_of_a_copied_directory_has_another_identity() {
     assert_eq!(identity("lock"), first, "the next process has the same one");
     std::fs::copy(dir.path().join("lock"), dir.path().join("copy")).unwrap();
     assert_ne!(identity("copy"), first);
+}
+
+#[test]
+fn a_portable_lock_is_exclusive_but_has_no_identity() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = || RealDisk::portable().lock(&dir.path().join("lock"));
+    let held = lock().unwrap();
+    assert_eq!(held.identity(), None);
+    assert!(lock().is_err());
 }

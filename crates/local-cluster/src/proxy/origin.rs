@@ -64,6 +64,9 @@ mod tests {
 
     #[test]
     fn the_process_that_opened_a_connection_is_found() {
+        if !is_supported() {
+            return crate::report_skip("this system has no /proc/net/tcp");
+        }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap().port();
         let outgoing = TcpStream::connect(("127.0.0.1", to)).unwrap();

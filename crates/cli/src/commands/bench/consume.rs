@@ -6,7 +6,7 @@ use clap::Args;
 use highwater_client::{Compression, Offset, OffsetAt, PartitionId, ProducerConfig};
 use highwater_load::{fill, read_to_ends};
 
-use super::produce::own_cpu;
+use super::produce::{own_cpu, own_cpu_since};
 use super::report::{Measured, Report, Settings};
 use super::target::{BenchTarget, TargetArgs};
 use crate::args::size_within;
@@ -65,7 +65,7 @@ impl Consume {
                 bytes: read.bytes,
                 failed: 0,
                 took: read.last_record_at.map_or(Duration::ZERO, |last| last.duration_since(began)),
-                client_cpu: own_cpu().saturating_sub(client),
+                client_cpu: own_cpu_since(client),
             };
             let settings = Settings::new(&target.shape, None);
             let report = Report::new("consume", settings, &measured, target.usage_since(&servers));

@@ -6,7 +6,7 @@ use clap::Args;
 use highwater_load::Arrivals;
 
 use super::load::LoadArgs;
-use super::produce::{own_cpu, usage_at};
+use super::produce::{own_cpu_since, usage_at};
 use super::report::{Measured, Report, Settings, check_all_written};
 use super::target::{BenchTarget, TargetArgs};
 use crate::failure::{Failure, Outcome};
@@ -43,7 +43,7 @@ impl EndToEnd {
             bytes: records * u64::from(self.load.record_size),
             failed: sent.failed,
             took,
-            client_cpu: own_cpu().saturating_sub(client),
+            client_cpu: own_cpu_since(client),
         };
         let used = target.usage_since(&servers);
         let report = Report::new("end-to-end", Settings::new(&target.shape, Some(&self.load)), &measured, used);

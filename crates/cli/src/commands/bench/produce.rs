@@ -39,7 +39,7 @@ impl Produce {
             bytes: sent.records * u64::from(self.load.record_size),
             failed: sent.failed,
             took: sent.took,
-            client_cpu: own_cpu().saturating_sub(client),
+            client_cpu: own_cpu_since(client),
         };
         let used = target.usage_since(&servers);
         let report = Report::new("produce", Settings::new(&target.shape, Some(&self.load)), &measured, used);
@@ -57,4 +57,9 @@ pub async fn usage_at(target: &BenchTarget, warm: Instant) -> (Vec<(String, Usag
 /// Returns the CPU time that this process has used.
 pub fn own_cpu() -> Duration {
     Usage::of_process(std::process::id()).unwrap_or_default().cpu
+}
+
+/// Returns the CPU time since [`own_cpu`] returned `before`. `None`: it can't be measured on this system.
+pub fn own_cpu_since(before: Duration) -> Option<Duration> {
+    Some(Usage::of_process(std::process::id())?.cpu.saturating_sub(before))
 }

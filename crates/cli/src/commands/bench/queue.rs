@@ -9,7 +9,7 @@ use highwater_load::{Load, Stamps, WorkTotals, Workers, WorkersConfig, fill};
 use highwater_local_cluster::NodeId;
 use serde::Serialize;
 
-use super::produce::{own_cpu, usage_at};
+use super::produce::{own_cpu_since, usage_at};
 use super::report::{Measured, Report, Settings, check_all_written};
 use super::target::{BenchTarget, TargetArgs};
 use crate::args::{parse_seconds, size_within};
@@ -158,7 +158,7 @@ impl Queue {
         };
         let (written, (servers, client)) = tokio::try_join!(written, usage_and_kill)?;
         workers.wait_for(written, silence_max).await?;
-        let (servers, client_cpu) = (target.usage_since(&servers), own_cpu().saturating_sub(client));
+        let (servers, client_cpu) = (target.usage_since(&servers), own_cpu_since(client));
         let done = workers.stop().await?;
         let bytes = done.records * u64::from(self.record_size);
         let measured = Measured { records: done.records, bytes, failed: 0, took: done.took(), client_cpu };

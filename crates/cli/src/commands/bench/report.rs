@@ -24,7 +24,7 @@ pub struct Report {
     /// Latencies in milliseconds. Absent if none were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<Latency>,
-    pub client_cpu_seconds: f64,
+    pub client_cpu_seconds: Option<f64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<ServerUse>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,7 +109,7 @@ pub struct Measured {
     pub bytes: u64,
     pub failed: u64,
     pub took: Duration,
-    pub client_cpu: Duration,
+    pub client_cpu: Option<Duration>,
 }
 
 impl Report {
@@ -126,7 +126,7 @@ impl Report {
             records_per_second: measured.records as f64 / seconds,
             mb_per_second: measured.bytes as f64 / 1e6 / seconds,
             latency_ms: None,
-            client_cpu_seconds: measured.client_cpu.as_secs_f64(),
+            client_cpu_seconds: measured.client_cpu.map(|cpu| cpu.as_secs_f64()),
             servers,
             servers_cpu_seconds_per_million_records: per_million,
         }
@@ -175,7 +175,7 @@ impl Report {
         if self.failed > 0 {
             lines.push(("failed", format!("{} records", format_thousands(self.failed))));
         }
-        lines.push(("client", format!("{:.1} s of CPU time", self.client_cpu_seconds)));
+        lines.extend(self.client_cpu_seconds.map(|cpu| ("client", format!("{cpu:.1} s of CPU time"))));
         if let Some(per_million) = self.servers_cpu_seconds_per_million_records {
             let cpu: f64 = self.servers.iter().map(|server| server.cpu_seconds).sum();
             lines.push(("servers", format!("{cpu:.1} s of CPU time, {per_million:.2} s per million records")));

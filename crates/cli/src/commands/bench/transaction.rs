@@ -6,7 +6,7 @@ use clap::Args;
 use highwater_client::{ProducerRecord, TransactionalConfig};
 use highwater_load::new_histogram;
 
-use super::produce::own_cpu;
+use super::produce::{own_cpu, own_cpu_since};
 use super::report::{Measured, Report, Settings};
 use super::target::{BenchTarget, TargetArgs};
 use crate::args::{parse_seconds, size_within};
@@ -84,7 +84,7 @@ impl Transaction {
             bytes: records * u64::from(self.record_size),
             failed: 0,
             took,
-            client_cpu: own_cpu().saturating_sub(client),
+            client_cpu: own_cpu_since(client),
         };
         let used = target.usage_since(&servers);
         let report = Report::new("transaction", Settings::new(&target.shape, None), &measured, used);

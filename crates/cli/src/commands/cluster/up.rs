@@ -35,7 +35,7 @@ pub struct Up {
     #[arg(long, short = 'd', value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// The port of the first broker. The other brokers take the next ones, controllers begin 100 higher, and consoles for
-    /// browsers 1000 lower. A node whose port is in use takes any free one.
+    /// browsers 1000 lower. A node whose port is in use takes any free one, and so do all nodes with 0.
     #[arg(long, default_value = "9092")]
     port: u16,
     /// Give the cluster a bucket in its directory, for tiered storage and backups, with uploads every 5 s. Later starts
@@ -66,7 +66,7 @@ impl Up {
             controllers: self.controllers.unwrap_or(controllers),
             brokers: self.brokers.unwrap_or(brokers),
             directory: self.data_dir.map_or(Directory::Temporary, Directory::At),
-            first_port: Some(self.port),
+            first_port: Some(self.port).filter(|port| *port != 0),
             console_port: Some(console_port(self.port)),
             settings: self.set,
             tiered: self.tiered,
