@@ -13,6 +13,9 @@ first_seed := "92142"
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
 
+# macOS 11 is the first with `pwritev`. Without this variable maturin would set its own, and so cause a second build.
+export MACOSX_DEPLOYMENT_TARGET := "11.0"
+
 # List the recipes
 help:
     @just --list --unsorted
@@ -51,6 +54,11 @@ book:
 deny:
     cargo deny --locked check licenses bans sources
 
+# Lint the hosted workflows; skipped without actionlint
+[group("source")]
+workflows:
+    if command -v actionlint >/dev/null; then actionlint; else echo "SKIPPED: actionlint is not installed"; fi
+
 # Run the Rust tests with nextest, each with a timeout; `just test truncat` runs those with that text in their names
 [group("debug build")]
 [positional-arguments]
@@ -82,6 +90,16 @@ s3 server="minio":
 [group("release binary")]
 release:
     cargo build --release --locked -p highwater-cli
+
+# Build an archive, a Python wheel and the image for this machine, into target/dist
+[group("release binary")]
+dist: release
+    deploy/dist.sh
+
+# Test the files of `dist`, and run the examples for pytest from the wheel
+[group("release binary")]
+dist-test: dist
+    python3 tests/dist/check.py
 
 # Run the quick start
 [group("release binary")]
@@ -140,6 +158,11 @@ bench *arguments: release
 [group("before a release")]
 advisories:
     cargo deny --locked check advisories
+
+# Type-check all targets for macOS, from Linux; needs micromamba, or rustup's target aarch64-apple-darwin
+[group("before a release")]
+macos:
+    tests/macos/check.sh
 
 # Package the client and the crates that it needs, and build each from its archive
 [group("before a release")]

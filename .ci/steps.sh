@@ -38,6 +38,7 @@ summary() { # name, file with its output
     quickstart) tail -n 25 "$2" ;;
     containers) grep -aE 'SKIPPED|image:|acknowledged' "$2" ;;
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
+    workflows | dist | dist-test) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     test | simulation | regressions | simulation-long | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
   esac
@@ -53,17 +54,15 @@ apt_install() {
     { "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "$@"; }
 }
 
-# Takes a Rust tool from conda-forge, which takes seconds. Compiles the tool if that is not possible.
-tool_install() { # name, version
+conda_install() { # name, version
   local prefix=$tools/conda/$1
   mkdir -p "$tools/bin" "$tools/conda"
-  if has micromamba && timeout 300 micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$1=$2" &&
-    "$prefix/bin/$1" --version; then
-    ln -sf "$prefix/bin/$1" "$tools/bin/$1"
-  else
-    cargo install --locked --debug --root "$tools" "$1@$2"
-  fi
+  has micromamba && timeout 300 micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$1=$2" &&
+    "$prefix/bin/$1" --version && ln -sf "$prefix/bin/$1" "$tools/bin/$1"
 }
+
+# Takes a Rust tool from conda-forge, which takes seconds. Compiles the tool if that is not possible.
+tool_install() { conda_install "$@" || cargo install --locked --debug --root "$tools" "$1@$2"; } # name, version
 
 debian() { quietly "install $1" apt_install "$@"; } # package...
 tool() { has "$1" || quietly "install $1" tool_install "$@"; }
@@ -73,6 +72,8 @@ install_for() { # step
   case $1 in
     book) python_with_venv; tool mdbook 0.5.2 ;;
     deny | advisories) tool cargo-deny 0.19.0 ;;
+    workflows) has actionlint || ! has micromamba || quietly "install actionlint" conda_install actionlint 1.7.12 ;;
+    dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
     deploy | thin-client | conformance) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
@@ -163,7 +164,7 @@ join_lane() { # name
 # Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
 # release binary is built. The caller joins that lane.
 check_change() { # step...
-  steps fmt deny book
+  steps fmt deny book workflows
   start_lane build 19 release
   steps cargo-test
   join_lane build
@@ -171,7 +172,7 @@ check_change() { # step...
   # These steps call cargo, so they must not wait for its lock behind `lint` and `doc`.
   steps code-blocks s3
   start_lane source 19 lint doc simulation
-  steps kafka quickstart containers deploy chart console thin-client conformance
+  steps kafka quickstart containers deploy chart console thin-client conformance dist-test
   join_lane source
 }
 

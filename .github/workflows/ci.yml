@@ -36,3 +36,13 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: .ci/run advisories containers
+
+  # .ci/run needs Linux, so this job runs the README's two commands.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: cargo run --locked -- quickstart
+      - run: cargo test --workspace --locked --no-fail-fast

@@ -22,7 +22,9 @@ if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then
   export PATH="$toolchain/bin:$PATH"
 fi
 
-export CC_aarch64_apple_darwin=$PWD/tests/macos/stub-cc.sh AR_aarch64_apple_darwin=ar
+# `cargo check` runs the build scripts of aws-lc, mimalloc and zstd, but never reads their libraries. So their C code is
+# not compiled, and Apple's SDK is not needed.
+export CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=$PWD/tests/macos/stub-ar.sh
 CARGO_INCREMENTAL=0 cargo check --workspace --all-targets --locked --keep-going --color never \
   --target $triple --target-dir "$work/build" 2>&1 | tee "$work/output"
 if grep -qE '^warning: .* generated [0-9]+ warning' "$work/output"; then
