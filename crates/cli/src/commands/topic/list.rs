@@ -117,6 +117,7 @@ mod tests {
             name: TopicName::new(name).unwrap(),
             partitions: Vec::new(),
             configs: BTreeMap::new(),
+            defaulted_configs: Default::default(),
         };
         TopicRow { topic: TopicOut::from_metadata(&topic), traffic }
     }

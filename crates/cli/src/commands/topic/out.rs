@@ -224,7 +224,13 @@ mod tests {
             move_reason: MoveReason::DiskSpace,
         };
         let (id, name) = (TopicId::from_u128(1), "t".parse().unwrap());
-        TopicOut::from_metadata(&TopicMetadata { id, name, partitions: vec![partition], configs: Default::default() })
+        TopicOut::from_metadata(&TopicMetadata {
+            id,
+            name,
+            partitions: vec![partition],
+            configs: Default::default(),
+            defaulted_configs: Default::default(),
+        })
     }
 
     #[test]
