@@ -58,7 +58,7 @@ def restart(cluster, number=1, variables=(), **tier):
 
 def attempt(cluster, *arguments):
     """Runs a command that may fail, and returns the completed process."""
-    command = [cluster.binary, *map(str, arguments), "-b", cluster.bootstrap]
+    command = [cluster.binary, "-b", cluster.bootstrap, *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=SOON_S)
 
 

@@ -443,7 +443,7 @@ async fn a_client_without_quota_can_still_acknowledge(scene: &Scene) {
     let request = with_acknowledgement(idle.next_fetch(), (held, held, ACCEPT));
     let response = idle.kafka.call(1, &request).await;
     let partition = &response.responses[0].partitions[0];
-    assert!(response.throttle_time_ms > 0);
+    assert!((1..1000).contains(&response.throttle_time_ms), "a longer throttle would outlast the shortest lock");
     assert_eq!((error(partition.acknowledge_error_code), partition.acquired_records.len()), (None, 0));
 }
 

@@ -2,13 +2,14 @@
 
 use std::str::FromStr;
 
-use highwater_client::{ConsumerRecord, Offset, PartitionId, TopicId, TopicName};
+use highwater_client::{ConsumerRecord, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use highwater_types::share::dead_letter as header;
 
 use crate::RecordContent;
 
 /// The headers that describe a dead letter. They are not a part of the original record.
-const ADDED_HEADERS: [&str; 8] = [
+const ADDED_HEADERS: [&str; 9] = [
+    header::LEADER_EPOCH,
     header::GROUP,
     header::TOPIC,
     header::TOPIC_ID,
@@ -32,6 +33,8 @@ pub struct DeadLetter<'a> {
     pub topic_id: Option<TopicId>,
     pub partition: PartitionId,
     pub offset: Offset,
+    /// The original's leader epoch. `None`: the dead letter does not state it.
+    pub leader_epoch: Option<LeaderEpoch>,
 }
 
 impl<'a> DeadLetter<'a> {
@@ -44,6 +47,7 @@ impl<'a> DeadLetter<'a> {
             topic_id: parse_header(record, header::TOPIC_ID),
             partition: PartitionId::new(parse_header(record, header::PARTITION)?),
             offset: Offset::new(parse_header(record, header::OFFSET).filter(|offset| *offset >= 0)?),
+            leader_epoch: parse_header(record, header::LEADER_EPOCH).filter(|epoch| *epoch >= 0).map(LeaderEpoch::new),
         })
     }
 
@@ -66,7 +70,7 @@ fn parse_header<T: FromStr>(record: &ConsumerRecord, name: &str) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use highwater_client::{Header, LeaderEpoch, TimestampMs};
+    use highwater_client::{Header, TimestampMs};
 
     use super::*;
 

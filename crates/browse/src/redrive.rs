@@ -10,6 +10,7 @@
 //! next one can republish the copy in 2, or skip it.
 
 mod progress;
+mod source;
 
 pub use progress::dead_letters_to_redrive;
 
@@ -17,14 +18,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::{
-    AdminError, Client, CommitError, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode, InvalidSetting,
-    IsolationLevel, Offset, OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicId,
+    AdminError, Client, CommitError, Compression, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode,
+    InvalidSetting, IsolationLevel, Offset, OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt,
     TopicName, TopicRef,
 };
 use serde::Serialize;
 use tokio::time::Instant;
 
 use self::progress::Progress;
+use self::source::SourceTopic;
 use crate::{DeadLetter, OffsetRange, RecordContent, offset_ranges};
 
 /// The most dead letters that are redriven between two commits.
@@ -88,6 +90,8 @@ pub struct MissingOriginal {
 pub enum MissingReason {
     /// Retention, compaction or an administrator has deleted the record.
     RecordDeleted,
+    /// An unclean election has truncated the record, and another one may have its offset.
+    Truncated,
     /// The topic was deleted and created again, so the offset is that of another record.
     OtherTopicId,
     /// The topic was restored from a backup that ends before the record.
@@ -102,6 +106,7 @@ impl std::fmt::Display for MissingReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::RecordDeleted => "the log does not have it any more",
+            Self::Truncated => "an unclean election has truncated it",
             Self::OtherTopicId => "its topic was deleted and created again",
             Self::NotRestored => "its topic was restored from a backup that ends before it",
             Self::TopicNotRead => {
@@ -130,29 +135,6 @@ pub enum RedriveError {
     Silence { topic: String, partition: PartitionId, waited: Duration, reason: String },
     #[error("another redrive is still running after {waited:?}, or another consumer is a member of group {group:?}")]
     Busy { group: String, waited: Duration },
-}
-
-/// A topic that the queue reads, as it is at the start of the redrive.
-struct SourceTopic {
-    id: TopicId,
-    /// False if the topic is compacted, where a copy would replace the newer record of its key.
-    takes_copies: bool,
-    ranges: BTreeMap<PartitionId, OffsetRange>,
-    /// The ends of the restored offsets, by the partition and the id that the topic had in its backup.
-    restored_ends: BTreeMap<(PartitionId, TopicId), Offset>,
-}
-
-impl SourceTopic {
-    /// Returns why this topic lacks an original, as far as that is known without asking its leader.
-    fn missing_reason(&self, id: Option<TopicId>, partition: PartitionId, offset: Offset) -> Option<MissingReason> {
-        let restored_end = id.and_then(|id| self.restored_ends.get(&(partition, id)));
-        match self.ranges.get(&partition).filter(|_| id == Some(self.id) || restored_end.is_some()) {
-            None => Some(MissingReason::OtherTopicId),
-            // A newer record may have got the offset.
-            Some(_) if restored_end.is_some_and(|end| offset >= *end) => Some(MissingReason::NotRestored),
-            Some(range) => (offset < range.start).then_some(MissingReason::RecordDeleted),
-        }
-    }
 }
 
 /// The partition and the offset of an original.
@@ -198,9 +180,16 @@ impl Redrive {
             };
             let ends =
                 of_topic.iter().flat_map(|of| of.restored_from.iter().map(|(id, end)| ((of.partition, *id), *end)));
-            sources.insert(topic, SourceTopic { id, takes_copies, ranges, restored_ends: ends.collect() });
+            sources.insert(
+                topic,
+                SourceTopic { id, takes_copies, ranges, restored_ends: ends.collect(), epoch_ends: BTreeMap::new() },
+            );
         }
-        let config = ProducerConfig::default().delivery_timeout(self.timeout).request_timeout(self.timeout);
+        // A large original may have fitted into its topic only because it was compressed.
+        let config = ProducerConfig::default()
+            .compression(Compression::Zstd)
+            .delivery_timeout(self.timeout)
+            .request_timeout(self.timeout);
         let producer = (self.republishes && !self.is_dry_run).then(|| client.producer(config)).transpose()?;
         let mut run = RedriveRun {
             options: self,
@@ -260,6 +249,11 @@ impl RedriveRun<'_> {
                 continue;
             };
             self.look_up_other_topics(&letters).await?;
+            for letter in &letters {
+                if let Some(source) = self.sources.get_mut(&letter.topic) {
+                    source.look_up_epoch(self.client, letter).await?;
+                }
+            }
             let mut rest = &letters[..];
             if !is_stopped {
                 let redriven = self.redrive_batch(&mut rest).await;
@@ -284,7 +278,7 @@ impl RedriveRun<'_> {
     /// Commits the offset at which the next redrive begins. Does nothing in a dry run.
     async fn store_progress(&self, partition: PartitionId, next: Offset) -> Result<(), RedriveError> {
         let Some(progress) = self.progress else { return Ok(()) };
-        progress.store(partition, next).await
+        progress.store(&self.client.admin(), partition, next).await
     }
 
     /// Finds out why the description of the queue lacks topics. It also leaves out those that the user may not see.
@@ -340,7 +334,7 @@ impl RedriveRun<'_> {
             if let Some(reason) = self.missing_reason(letter) {
                 match self.copy_to_republish(letter).filter(|_| self.options.republishes) {
                     Some(copy) => {
-                        if republished.insert((letter.topic_id, place_of(letter))) {
+                        if republished.insert((letter.topic_id, letter.leader_epoch, place_of(letter))) {
                             self.republish(letter, copy, reason).await?;
                         }
                         self.report.republished += 1;
@@ -403,6 +397,7 @@ impl RedriveRun<'_> {
             return self.other_topics.get(&letter.topic).copied();
         };
         let reason = source.missing_reason(letter.topic_id, letter.partition, letter.offset);
+        let reason = reason.or_else(|| source.is_truncated(letter).then_some(MissingReason::Truncated));
         reason.or_else(|| self.deleted.contains(&place_of(letter)).then_some(MissingReason::RecordDeleted))
     }
 
@@ -429,24 +424,5 @@ impl RedriveRun<'_> {
                 can_be_republished: self.copy_to_republish(letter).is_some(),
             });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restored_topic_has_the_originals_of_its_source_up_to_the_end_of_the_backup() {
-        let ([current, source, other], partition) = ([1, 2, 3].map(TopicId::from_u128), PartitionId::new(0));
-        let topic = SourceTopic {
-            id: current,
-            takes_copies: true,
-            ranges: [(partition, OffsetRange { start: Offset::ZERO, end: Offset::new(20) })].into(),
-            restored_ends: [((partition, source), Offset::new(10))].into(),
-        };
-        let reasons = [(source, 9), (source, 10), (current, 10), (other, 9)]
-            .map(|(id, offset)| topic.missing_reason(Some(id), partition, Offset::new(offset)));
-        assert_eq!(reasons, [None, Some(MissingReason::NotRestored), None, Some(MissingReason::OtherTopicId)]);
     }
 }

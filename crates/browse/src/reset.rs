@@ -7,6 +7,7 @@ use highwater_client::{
     Admin, AdminError, IsolationLevel, LeaderEpoch, Offset, OffsetAt, OffsetToCommit, PartitionId, Position,
     QueuePartition, StartAt, TopicId,
 };
+use highwater_types::share::ShareConfig;
 
 use crate::scan::{OffsetRange, offset_ranges};
 
@@ -77,7 +78,7 @@ pub async fn plan_reset(
     to: ResetTo,
 ) -> Result<Vec<PlannedReset>, ResetError> {
     let committed = committed_offsets(admin, group, topic).await?;
-    plan_changes(admin, group, topic, &committed, partitions, to).await
+    plan_changes(admin, group, topic, &committed, partitions, to, IsolationLevel::ReadUncommitted).await
 }
 
 /// Returns the offsets at which a queue would begin again in the topic. Changes nothing. `partitions`: empty for all.
@@ -93,7 +94,13 @@ pub async fn plan_queue_reset(
 ) -> Result<Vec<PlannedReset>, ResetError> {
     let of_topic = current.iter().filter(|partition| partition.topic.as_str() == topic);
     let starts = of_topic.map(|partition| (partition.partition, partition.status.start_offset)).collect();
-    plan_changes(admin, group, topic, &starts, partitions, ResetTo::At(to)).await
+    // For a queue with `read_committed`, the end is before open transactions. The user may not be allowed to see that config.
+    let configs = match admin.describe_group_configs(group).await {
+        Err(error) if error.code == highwater_client::ErrorCode::GroupNotAuthorized => Vec::new(),
+        described => described?,
+    };
+    let config = ShareConfig::parse_lenient(&configs.into_iter().map(|config| (config.key, config.value)).collect());
+    plan_changes(admin, group, topic, &starts, partitions, ResetTo::At(to), config.isolation).await
 }
 
 /// Plans the change from the offsets in `before` to `to`.
@@ -104,15 +111,14 @@ async fn plan_changes(
     before: &BTreeMap<PartitionId, Offset>,
     partitions: &[PartitionId],
     to: ResetTo,
+    isolation: IsolationLevel,
 ) -> Result<Vec<PlannedReset>, ResetError> {
-    let ranges = offset_ranges(admin, topic, partitions, IsolationLevel::ReadUncommitted).await?;
+    let ranges = offset_ranges(admin, topic, partitions, isolation).await?;
     let partition = |(id, range)| (id, PartitionOffsets { range, committed: before.get(&id).copied() });
     let current: BTreeMap<PartitionId, PartitionOffsets> = ranges.into_iter().map(partition).collect();
     let by_time: BTreeMap<PartitionId, Offset> = match to {
         ResetTo::At(StartAt::Timestamp(at)) => {
-            let found = admin
-                .list_offsets_as(topic, partitions, OffsetAt::Timestamp(at), IsolationLevel::ReadUncommitted)
-                .await?;
+            let found = admin.list_offsets_as(topic, partitions, OffsetAt::Timestamp(at), isolation).await?;
             found.into_iter().filter_map(|(id, found)| Some((id, found.offset?))).collect()
         }
         _ => BTreeMap::new(),
@@ -179,7 +185,7 @@ pub async fn apply_queue_reset(
 }
 
 /// Fetches the offsets that a consumer group has committed in the topic.
-pub(crate) async fn committed_offsets(
+async fn committed_offsets(
     admin: &Admin,
     group: &str,
     topic: &str,

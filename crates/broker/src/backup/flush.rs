@@ -2,6 +2,7 @@
 //! survives a change of leaders, and of the broker that it asks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_metadata::{ClusterImage, TopicState};
@@ -12,12 +13,14 @@ use highwater_types::backup::{FlushProgress, PendingUpload};
 use highwater_types::{
     BrokerId, ErrorCode, IsolationLevel, LeaderEpoch, Offset, OffsetAt, RequestError, is_internal_topic,
 };
+use tokio::time::{Instant, sleep};
 
 use super::calls::call;
 use super::clones::LaterCatalogs;
 use super::{BackupContext, BackupRequests, BackupTask};
 use crate::access::Caller;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const OPEN_TRANSACTION: &str = "the upload waits for an open transaction";
 
 impl BackupRequests {
@@ -34,17 +37,7 @@ impl BackupRequests {
         let (pending, skipped_topics) =
             if is_first { select_partitions(&image, topics)? } else { (pending, Vec::new()) };
         let partitions = pending.len() as u32;
-        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-        for upload in pending {
-            if image.was_deleted(upload.partition.topic) {
-                let message =
-                    format!("topic {} was deleted before its upload; repeat the flush for the others", upload.topic);
-                return Err(RequestError::invalid(message));
-            }
-            by_leader.entry(image.partition(upload.partition).and_then(|state| state.leader)).or_default().push(upload);
-        }
-        let calls: Vec<_> = by_leader.into_iter().map(|(leader, uploads)| context.flush_at(leader, uploads)).collect();
-        let pending = join_all(calls).await.concat();
+        let pending = context.continue_flush(pending).await?;
         // The first catalog saves the offsets of groups even if an upload never completes.
         if is_first || pending.is_empty() {
             context.write_catalog(LaterCatalogs::BeforeFlush).await?;
@@ -95,6 +88,44 @@ fn select_partitions(
 }
 
 impl BackupContext {
+    /// Flushes the topics `names`, at least one, and waits for their uploads.
+    pub(super) async fn flush_within(
+        &self,
+        image: &ClusterImage,
+        names: &[String],
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let (deadline, mut pending) = (Instant::now() + timeout, select_partitions(image, names)?.0);
+        loop {
+            pending = self.continue_flush(pending).await?;
+            let Some(PendingUpload { topic, problem, .. }) = pending.first() else { return Ok(()) };
+            if Instant::now() >= deadline {
+                let why = problem.as_deref().unwrap_or("its upload is still running");
+                return Err(RequestError::new(
+                    ErrorCode::RequestTimedOut,
+                    format!("{topic} is not in the bucket: {why}"),
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Asks the leaders for these uploads, and returns those that are not complete.
+    async fn continue_flush(&self, pending: Vec<PendingUpload>) -> Result<Vec<PendingUpload>, RequestError> {
+        let image = self.link.image();
+        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
+        for upload in pending {
+            if image.was_deleted(upload.partition.topic) {
+                let message =
+                    format!("topic {} was deleted before its upload; repeat the flush for the others", upload.topic);
+                return Err(RequestError::invalid(message));
+            }
+            by_leader.entry(image.partition(upload.partition).and_then(|state| state.leader)).or_default().push(upload);
+        }
+        let calls: Vec<_> = by_leader.into_iter().map(|(leader, uploads)| self.flush_at(leader, uploads)).collect();
+        Ok(join_all(calls).await.concat())
+    }
+
     /// Calls [`BackupRequests::flush_as_leader`]. A failure becomes the problem of each upload.
     async fn flush_at(&self, leader: Option<BrokerId>, uploads: Vec<PendingUpload>) -> Vec<PendingUpload> {
         let endpoint = leader.and_then(|id| Some(self.link.image().broker(id)?.internal_endpoint.clone()));

@@ -143,7 +143,8 @@ impl BackupRequests {
             let command = format!("highwater cluster config set {key}={value}");
             restored.warnings.push(format!("a cluster config is not restored; new topics need `{command}`"));
         }
-        let without_response = "a coordinator did not respond when the catalog was written";
+        let without_response =
+            "a coordinator did not respond when the catalog was written, or dead letters were not uploaded";
         match catalog.groups_read_at(key.written_at) {
             None => restored.warnings.push(format!("groups may be missing: {without_response}")),
             Some(at) if at < key.written_at => {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_metadata::{Catalog, ClusterImage, CoordinatorGroups};
+use highwater_metadata::{Catalog, CatalogGroup, ClusterImage, CoordinatorGroups};
 use highwater_replica::every;
 use highwater_tier::{CatalogKey, expired_catalogs, list_catalogs};
-use highwater_types::{GROUPS_TOPIC, RequestError};
+use highwater_types::{GROUPS_TOPIC, RequestError, TopicPartition};
 
 use super::clones::{LaterCatalogs, NextCatalog};
 use super::{BackupContext, BackupTask, bucket_error, groups, old_configs};
@@ -15,6 +15,8 @@ use super::{BackupContext, BackupTask, bucket_error, groups, old_configs};
 /// A change of topics, ACLs or configs reaches a catalog after about this time.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// After this wait for the upload of dead letters, the catalog keeps the earlier offsets.
+const DEAD_LETTERS_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(context: BackupContext) {
     let BackupContext { link, status, .. } = &context;
@@ -51,6 +53,28 @@ pub(super) async fn run(context: BackupContext) {
 }
 
 impl BackupContext {
+    /// Returns the groups of a coordinator, once the bucket has the dead letters of its queues. A queue's start offset passes
+    /// a record when its dead letter is written. A restore with that offset and without the dead letter would drop the job.
+    async fn export_groups(&self, coordinator: TopicPartition) -> Result<Vec<CatalogGroup>, RequestError> {
+        let groups = groups::export(&self.link, coordinator).await?;
+        let image = self.link.image();
+        let names = groups
+            .iter()
+            .filter(|group| group.is_queue)
+            .filter_map(|queue| image.share_config(&queue.id).dead_letter_topic);
+        let is_uploaded = |name: &String| {
+            image
+                .topic_by_name(name)
+                .map(|topic| topic.config().tier)
+                .is_some_and(|tier| tier.uploads() || tier.is_backed_up)
+        };
+        let names: Vec<String> = names.map(|name| name.to_string()).filter(is_uploaded).collect();
+        if !names.is_empty() {
+            self.flush_within(&image, &names, DEAD_LETTERS_TIMEOUT).await?;
+        }
+        Ok(groups)
+    }
+
     /// Writes a catalog, and deletes expired ones. If a coordinator does not respond, the catalog is written with that
     /// coordinator's earlier offsets, and the result is an error. Otherwise it says whether the catalog is registered.
     pub(super) async fn write_catalog(&self, later: LaterCatalogs) -> Result<bool, RequestError> {
@@ -71,7 +95,7 @@ impl BackupContext {
         catalog.registration = is_registered.then_some(registration);
 
         let coordinators = image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter());
-        let exports: Vec<_> = coordinators.map(|(tp, _)| groups::export(&self.link, tp)).collect();
+        let exports: Vec<_> = coordinators.map(|(tp, _)| self.export_groups(tp)).collect();
         let mut result = Ok(is_registered);
         for (partition, exported) in join_all(exports).await.into_iter().enumerate() {
             if let Err(RequestError { code, message, .. }) = &exported {

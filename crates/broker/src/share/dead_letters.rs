@@ -142,6 +142,7 @@ impl LedSharePartition {
         original: Option<&Record>,
         compression: Compression,
     ) -> Result<Bytes, BatchError> {
+        let epoch = self.partition.epochs_as_leader(self.epoch).ok().and_then(|epochs| epochs.epoch_at(letter.offset));
         let mut added = vec![
             (dead_letter::TOPIC, source.name.to_string()),
             (dead_letter::PARTITION, self.partition.tp().partition.to_string()),
@@ -150,6 +151,7 @@ impl LedSharePartition {
             (dead_letter::DELIVERY_COUNT, letter.delivery_count.to_string()),
             (dead_letter::MESSAGE, message.to_owned()),
             (dead_letter::TOPIC_ID, source.id.to_string()),
+            (dead_letter::LEADER_EPOCH, epoch.map_or(-1, |epoch| epoch.get()).to_string()),
         ];
         added.extend(original.map(|_| (dead_letter::IS_COPY, true.to_string())));
         // A producer could otherwise make a redrive deliver another record than its own.

@@ -14,7 +14,6 @@ use highwater_client::{
 use tokio::time::Instant;
 
 use super::{POLL_WAIT, Redrive, RedriveError};
-use crate::reset::committed_offsets;
 use crate::{OffsetRange, offset_ranges};
 
 const INSTANCE_ID: &str = "redrive";
@@ -33,12 +32,16 @@ pub async fn dead_letters_to_redrive(
     queue: &str,
     dead_letter_topic: &str,
 ) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
-    let committed = committed_offsets(admin, &redrive_group(queue), dead_letter_topic).await?;
+    let committed = admin.group_offsets(&redrive_group(queue)).await?;
     let mut ranges = offset_ranges(admin, dead_letter_topic, &[], IsolationLevel::ReadUncommitted).await?;
-    for (id, range) in &mut ranges {
-        // An offset beyond the end belongs to a log that was truncated since.
-        if let Some(committed) = committed.get(id).filter(|committed| **committed <= range.end) {
-            range.start = range.start.max(*committed);
+    for committed in committed.iter().filter(|committed| committed.topic.as_str() == dead_letter_topic) {
+        let Some(range) = ranges.get_mut(&committed.partition) else { continue };
+        let Position { offset, leader_epoch } = committed.position;
+        // After a truncation, new dead letters have the offsets of those that were redriven.
+        let epoch_end = admin.end_of_epoch(dead_letter_topic, committed.partition, leader_epoch).await?;
+        let next = epoch_end.map_or(offset, |end| end.offset.min(offset));
+        if next <= range.end {
+            range.start = range.start.max(next);
         }
     }
     Ok(ranges)
@@ -75,7 +78,7 @@ impl Progress {
     }
 
     /// Commits the offset at which the next redrive begins. Fails if the lock has been lost.
-    pub async fn store(&self, partition: PartitionId, next: Offset) -> Result<(), RedriveError> {
+    pub async fn store(&self, admin: &Admin, partition: PartitionId, next: Offset) -> Result<(), RedriveError> {
         let position = Position { offset: next, leader_epoch: LeaderEpoch::NONE };
         let offset = OffsetToCommit {
             topic: self.topic.clone(),
@@ -84,6 +87,8 @@ impl Progress {
             position,
             metadata: String::new(),
         };
-        Ok(self.committer.commit(&[offset]).await?)
+        let mut offsets = [offset];
+        admin.find_leader_epochs(&mut offsets).await?;
+        Ok(self.committer.commit(&offsets).await?)
     }
 }

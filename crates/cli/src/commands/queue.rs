@@ -11,7 +11,8 @@ mod work;
 use clap::{Args, Subcommand};
 use highwater_browse::{PlannedReset, StartPosition, apply_queue_reset, plan_queue_reset};
 use highwater_client::{
-    Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, Intervention, PartitionId, StartAt,
+    Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, Intervention, PartitionId, QueuePartition,
+    StartAt,
 };
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::shell::quote;
@@ -190,6 +191,10 @@ impl ResetOffsets {
         let topic_id = admin.describe_topic(topic).await?.id;
         let planned = plan_queue_reset(&admin, queue, topic, &current, &partitions, self.to.start_at(now())).await?;
         if !self.dry_run {
+            let is_reset = |of: &&QueuePartition| {
+                of.topic.as_str() == topic && planned.iter().any(|reset| reset.partition == of.partition)
+            };
+            confirm_dropping_dead_letters(self.confirm, current.iter().filter(is_reset))?;
             apply_queue_reset(&admin, queue, topic_id, &planned).await?;
         }
         warn_of_other_offsets(topic, self.to.start_at(now()), &planned);
@@ -206,6 +211,10 @@ impl Delete {
         let queue = &self.queue;
         self.confirm.ask(&self.connect, &format!("This deletes queue {queue} and what it has finished."))?;
         let admin = self.connect.connect().await?.admin();
+        // The deletion reports a queue that can't be described.
+        if let Ok(partitions) = admin.describe_queue(queue).await {
+            confirm_dropping_dead_letters(self.confirm, partitions.iter())?;
+        }
         match delete_queue(&admin, queue).await? {
             Some(configs) => match configs.get(DEAD_LETTER_TOPIC_KEY).filter(|topic| !topic.is_empty()) {
                 Some(topic) => print_line(format!("queue {queue} deleted; its dead-letter topic {topic} stays")),
@@ -215,6 +224,18 @@ impl Delete {
             None => Err(unknown_queue(&admin, queue).await),
         }
     }
+}
+
+/// Asks before the state of `partitions` is discarded, if it has dead letters that are not written yet.
+fn confirm_dropping_dead_letters<'a>(
+    confirm: ConfirmArgs,
+    partitions: impl Iterator<Item = &'a QueuePartition>,
+) -> Outcome {
+    let pending: u64 = partitions.map(|of| of.status.dead_letters_pending).sum();
+    if pending == 0 || confirm.yes {
+        return Ok(());
+    }
+    crate::prompt::confirm(&format!("This drops {pending} dead letter(s) that are not written yet."))
 }
 
 /// Deletes a queue and then its configs, which it returns. Returns `None` if neither exists. After a failure, a second

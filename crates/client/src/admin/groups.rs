@@ -222,6 +222,19 @@ impl Admin {
         Ok(new.into_iter().map(|offset| (offset.partition, offset.position.offset)).collect())
     }
 
+    /// Returns the position after the last record of `epoch` or an earlier one (KIP-320). `None`: the partition never had that
+    /// epoch. Needs the partition's leader.
+    pub async fn end_of_epoch(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        epoch: highwater_types::LeaderEpoch,
+    ) -> Result<Option<crate::Position>, AdminError> {
+        let known = self.client.topic(topic).await;
+        let known = known.ok_or_else(|| unknown_topic(&self.client, "find the end of a leader epoch", topic))?;
+        crate::epochs::end_of_epoch(&self.client, topic, TopicPartition::new(known.id, partition), epoch).await
+    }
+
     /// Sets the leader epoch of each offset to that of the record before it. Consumers that begin there then notice if the log
     /// is truncated below the offset (KIP-320). Needs the leaders of these partitions.
     pub async fn find_leader_epochs(&self, offsets: &mut [OffsetToCommit]) -> Result<(), AdminError> {

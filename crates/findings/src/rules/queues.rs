@@ -367,7 +367,8 @@ fn deleted_records(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
         ),
         advice:
             "Write the records again, if their producers still have them. Keep records for longer than the longest \
-                 backlog or delay."
+                 backlog or delay. If they were redriven, reset the offsets of the group QUEUE.redrive, and redrive with \
+                 --republish."
                 .to_owned(),
         commands: vec![commands::describe_topic(&topic.name), commands::describe_queue(&queue.group)],
         ..QUEUE_RECORDS_DELETED.finding()

@@ -84,7 +84,12 @@ impl ContainerNet {
             // Docker's DNS resolves the name to the address in the client's network.
             _ => std::env::var("HOSTNAME").ok()?,
         };
-        networks.forwarders.extend(own);
+        // The host's port is another one, so a client within this container can't use the host's address either.
+        if ![0, port].contains(&config.broker.advertised.as_ref()?.port) {
+            networks.attached.push((Ipv4Addr::LOCALHOST, Ipv4Addr::BROADCAST));
+        } else {
+            networks.forwarders.extend(own);
+        }
         config.kafka.listeners.0.push((CONTAINERS_LISTENER.to_owned(), HostPort::new(super::LOOPBACK, 0)));
         config.kafka.advertised_listeners.0.push((CONTAINERS_LISTENER.to_owned(), HostPort::new(host, port)));
         let (to_second, of_second) = mpsc::channel(BACKLOG);

@@ -43,9 +43,9 @@ impl Variable {
         self.error("it asks for TLS, authentication or ACLs, and --dev has no security; see docs/guides/security.md")
     }
 
-    /// Parses listeners. One without a host gets `default_host`.
-    fn listeners(&self, default_host: &str) -> Result<Listeners, String> {
-        Listeners::from_text(&self.value.replace("://:", &format!("://{default_host}:")))
+    /// Parses listeners. An empty host stands for all addresses.
+    fn listeners(&self) -> Result<Listeners, String> {
+        Listeners::from_text(&self.value.replace("://:", &format!("://{ALL_ADDRESSES}:")))
             .map_err(|what| self.error(&what))
     }
 }
@@ -150,8 +150,8 @@ impl Translation {
             return Ok(());
         };
         let (told, mut further, mut further_told) =
-            (advertised.listeners(LOOPBACK)?, Listeners::default(), Listeners::default());
-        for (name, at) in by.listeners(ALL_ADDRESSES)?.0 {
+            (advertised.listeners()?, Listeners::default(), Listeners::default());
+        for (name, at) in by.listeners()?.0 {
             let mut mapped = protocols.iter().flat_map(Variable::items).filter_map(|item| item.split_once(':'));
             let protocol =
                 mapped.find(|(of, _)| of.eq_ignore_ascii_case(&name)).map_or(&*name, |(_, protocol)| protocol);
@@ -161,11 +161,16 @@ impl Translation {
             if of_controller.iter().flat_map(Variable::items).any(|of| of.eq_ignore_ascii_case(&name)) {
                 continue;
             }
-            let told = told.get(&name).filter(|told| !told.is_unspecified()).cloned();
-            let told = told.unwrap_or_else(|| HostPort::new(LOOPBACK, at.port));
+            let is_default = at.port == BrokerSettings::default().listen.port;
+            let mut told = told.get(&name).unwrap_or(&at).clone();
+            if told.is_unspecified() {
+                // Kafka advertises its host name then. The loopback address at port 9092 serves the host as well.
+                told.host =
+                    std::env::var("HOSTNAME").ok().filter(|_| !is_default).unwrap_or_else(|| LOOPBACK.to_owned());
+            }
             let is_private = bound.is_some() && at.is_loopback();
             let listen = HostPort::new(if is_private { LOOPBACK } else { ALL_ADDRESSES }, at.port);
-            if at.port == BrokerSettings::default().listen.port {
+            if is_default {
                 self.set("broker.listen", listen, by);
                 self.set("broker.advertised", told, advertised);
             } else {

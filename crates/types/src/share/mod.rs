@@ -27,6 +27,8 @@ pub mod dead_letter {
     pub const TOPIC: &str = "__dlq.errors.topic";
     /// The id of that topic, which tells it from a later topic of the same name.
     pub const TOPIC_ID: &str = "highwater-topic-id";
+    /// The leader epoch of the original record, which tells it from a later record at its offset. -1: not known.
+    pub const LEADER_EPOCH: &str = "highwater-leader-epoch";
     pub const PARTITION: &str = "__dlq.errors.partition";
     pub const OFFSET: &str = "__dlq.errors.offset";
     /// The share group that has given up on the record.
@@ -37,10 +39,16 @@ pub mod dead_letter {
     /// Present, with the value `true`, if the dead letter has the key, value and headers of the original record.
     pub const IS_COPY: &str = "highwater-record-copied";
 
-    /// Returns the usual name of a queue's dead-letter topic. Characters that a topic name can't have become dashes.
+    /// Returns the usual name of a queue's dead-letter topic. A byte that a topic name can't have is written in hexadecimal,
+    /// so `a/b` has `dlq.a-2fb`, and `a:b` has `dlq.a-3ab`.
     pub fn default_topic(queue: &str) -> String {
-        let allowed = queue.chars().map(|c| if c.is_ascii_alphanumeric() || "._".contains(c) { c } else { '-' });
-        TOPIC_PREFIX.chars().chain(allowed).take(crate::TopicName::LENGTH_MAX).collect()
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let mut name = TOPIC_PREFIX.to_owned();
+        name.extend(
+            queue.bytes().map(|byte| if is_allowed(byte) { char::from(byte).into() } else { format!("-{byte:02x}") }),
+        );
+        name.truncate(crate::TopicName::LENGTH_MAX);
+        name
     }
 }
 

@@ -26,6 +26,9 @@ use crate::apis::{Call, CloseConnection, ResponseBytes, topics};
 const WAIT_WITH_ACKNOWLEDGEMENTS_MAX: Duration = Duration::from_millis(500);
 /// Delays the response to a fetch that is rejected as a whole. Share consumers send their next fetch without a back-off.
 const REJECTION_DELAY: Duration = Duration::from_millis(100);
+/// A throttled connection can't acknowledge, so its locks would expire. A client over its byte quota gets several short
+/// throttles instead of a long one, and no records meanwhile.
+const THROTTLE_MAX: Duration = Duration::from_millis(250);
 
 /// Carries out a ShareFetch request.
 pub(crate) fn fetch(call: Call, body: Bytes) -> BoxFuture<'static, Result<ResponseBytes, CloseConnection>> {
@@ -47,7 +50,7 @@ async fn run(api: ApiKey, call: Call, body: Bytes) -> Result<ResponseBytes, Clos
     };
     if let (Some(fetch), Some(client)) = (&mut request.fetch, &client) {
         fetch.max_bytes = fetch.max_bytes.min(client.fetch_bytes_max().max(1));
-        // Another connection of the client may have used up the quota.
+        // The quota can last longer than the throttle, and other connections of the client use it too.
         if !charge(0).is_zero() {
             fetch.max_records = 0;
         }
@@ -56,7 +59,7 @@ async fn run(api: ApiKey, call: Call, body: Bytes) -> Result<ResponseBytes, Clos
     response.errors().for_each(|error| call.listener.metrics.count_error(api, error.code()));
     let record_bytes = response.record_bytes();
     call.activity().note_acquired(record_bytes);
-    let throttle_time_ms = call.throttle(charge(record_bytes).max(call.charge_time(spent)));
+    let throttle_time_ms = call.throttle(charge(record_bytes).min(THROTTLE_MAX).max(call.charge_time(spent)));
     Ok(response.encode(call.reply_header(), api, call.version, throttle_time_ms)?)
 }
 

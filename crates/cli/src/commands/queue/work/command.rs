@@ -3,15 +3,15 @@
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use highwater_client::{ErrorCode, QueueDelivery};
 use highwater_types::share::RENEWAL_KEY;
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -88,12 +88,25 @@ pub enum CommandError {
     Wait(io::Error),
 }
 
+#[cfg(target_os = "linux")]
+fn unnamed_file() -> io::Result<std::fs::File> {
+    Ok(rustix::fs::memfd_create("record", rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn unnamed_file() -> io::Result<std::fs::File> {
+    tempfile::tempfile()
+}
+
 impl RunningCommand {
     /// Starts the program in `words[0]` in a process group of its own, so that Ctrl-C at a terminal does not reach it.
     pub fn start(words: &[OsString], queue: &str, delivery: &QueueDelivery) -> io::Result<Self> {
         let record = delivery.record();
+        // If the worker is killed, a pipe would give the command a part of the value and then a normal end of file.
+        let input = unnamed_file()?;
+        input.write_all_at(record.value.as_deref().unwrap_or_default(), 0)?;
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).stdin(Stdio::piped()).process_group(0);
+        command.args(&words[1..]).stdin(input).process_group(0);
         command.env("HIGHWATER_QUEUE", queue).env("HIGHWATER_TOPIC", record.topic.as_str());
         command
             .env("HIGHWATER_PARTITION", record.partition.to_string())
@@ -107,26 +120,17 @@ impl RunningCommand {
         command.spawn().map(Self)
     }
 
-    /// Writes the record's value to the command, and renews the record's lock until the command ends.
+    /// Renews the record's lock until the command ends.
     pub async fn finish(
         mut self,
         delivery: &QueueDelivery,
         timeout: Option<Duration>,
     ) -> Result<ExitStatus, CommandError> {
-        let input = self.0.stdin.take();
-        let write_value = async {
-            if let Some(mut input) = input {
-                // The command need not read its input.
-                let _ = input.write_all(delivery.record().value.as_deref().unwrap_or_default()).await;
-            }
-            std::future::pending().await
-        };
         tokio::select! {
             biased;
             status = self.0.wait() => status.map_err(CommandError::Wait),
             why = renew_until_lost(delivery) => Err(CommandError::LockLost(why)),
             () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => Err(CommandError::TimedOut),
-            never = write_value => never,
         }
     }
 }

@@ -1,0 +1,92 @@
+"""Jobs of a queue are neither lost nor mixed up by a restore, an unclean election, a reset, or a killed worker."""
+
+import confluent_kafka
+import pytest
+
+from backups import TIERED, attempt, create, next_catalog, restore, running, values
+from clients import Confluent, Record
+from cluster import SOON_S, until
+
+
+@pytest.fixture
+def bucket(tmp_path_factory):
+    return tmp_path_factory.mktemp("bucket")
+
+
+@pytest.fixture(scope="module")
+def cluster(binary, tmp_path_factory):
+    with running(binary, tmp_path_factory.mktemp("cluster"), 1, tmp_path_factory.mktemp("bucket")) as started:
+        yield started
+
+
+def fail(cluster, queue, count):
+    """Lets so many jobs fail, and waits for their dead letters."""
+    before = len(values(cluster, f"dlq.{queue}"))
+    attempt(cluster, "queue", "work", queue, "--max", count, "--", "false")
+    until("the dead letters", lambda: len(values(cluster, f"dlq.{queue}")) == before + count)
+
+
+def test_a_restore_has_the_dead_letters_that_its_offsets_have_passed(binary, bucket, tmp_path):
+    with running(binary, tmp_path / "old", 1, bucket, intervals={"catalog_interval_ms": 300}) as old:
+        create(old, "jobs", *TIERED)
+        old.command("queue", "create", "jobs", "-t", "jobs", "--attempts", 1)
+        old.command("produce", "jobs", "--value", "failed")
+        old.command("tier", "flush")
+        fail(old, "jobs", 1)
+        next_catalog(old)
+    with running(binary, tmp_path / "new", 1, bucket) as new:
+        restore(new, "cluster")
+        assert values(new, "dlq.jobs") == ["failed"]
+
+
+def test_a_redrive_notices_that_an_unclean_election_has_reused_offsets(binary, bucket, tmp_path):
+    with running(binary, tmp_path, 3, bucket) as cluster:
+        unclean = ["--assignment", "1:2", "-c", "unclean.leader.election=proactive", "-c", "min.insync.replicas=1"]
+        safe, takes_letters = ["--assignment", "3"], ["-c", "errors.deadletterqueue.group.enable=true"]
+        for queue, of_topic, of_letters in [("u", unclean, safe), ("v", safe, unclean)]:
+            cluster.command("topic", "create", queue, *of_topic)
+            cluster.command("topic", "create", f"dlq.{queue}", *of_letters, *takes_letters)
+            cluster.command("queue", "create", queue, "-t", queue, "--attempts", 1)
+        cluster.brokers[2].stop()
+        for queue in "uv":
+            cluster.command("produce", queue, "--value", "original")
+            fail(cluster, queue, 1)
+        cluster.command("queue", "redrive", "v")
+        cluster.brokers[1].kill()
+        cluster.brokers[2].start()
+        until("the brokers 2 and 3 are online", lambda: cluster.online() == {2, 3})
+        cluster.command("produce", "u", "--value", "other", "--timeout", SOON_S)
+        assert "unclean election" in cluster.command("queue", "redrive", "u", "--republish", "--timeout", SOON_S)
+        assert values(cluster, "u") == ["other", "original"]
+        fail(cluster, "v", 1)
+        assert cluster.command("queue", "redrive", "v").startswith("1 dead letter")
+
+
+def test_a_reset_and_a_deletion_ask_before_they_drop_unwritten_dead_letters(cluster):
+    create(cluster, "pending")
+    cluster.command("queue", "create", "pending", "-t", "pending", "--attempts", 1)
+    cluster.command("topic", "delete", "dlq.pending")
+    cluster.command("produce", "pending", "--value", "a")
+    attempt(cluster, "queue", "work", "pending", "--max", 1, "--", "false")
+    for command in (["reset-offsets", "pending", "--topic", "pending", "--to", "end"], ["delete", "pending"]):
+        assert "drops 1 dead letter" in attempt(cluster, "queue", *command).stderr
+
+
+def test_a_queue_of_committed_records_does_not_begin_within_a_transaction(cluster):
+    create(cluster, "committed")
+    producer = confluent_kafka.Producer(Confluent(cluster.kafka).config | {"transactional.id": "open"})
+    producer.init_transactions(SOON_S)
+    producer.begin_transaction()
+    producer.produce("committed", "first")
+    assert producer.flush(SOON_S) == 0
+    cluster.command("queue", "create", "committed", "-t", "committed", "--from", "end", "-c", "share.isolation.level=read_committed")
+    producer.produce("committed", "second")
+    producer.commit_transaction(SOON_S)
+    assert cluster.command("queue", "work", "committed", "--max", 1).split() == ["first"]
+
+
+def test_a_command_reads_the_whole_value_after_its_worker_is_killed(cluster):
+    create(cluster, "large")
+    cluster.command("queue", "create", "large", "-t", "large")
+    Confluent(cluster.kafka).produce("large", [Record(b"x" * 500_000)])
+    assert attempt(cluster, "queue", "work", "large", "--", "sh", "-c", "kill -9 $PPID; wc -c").stdout.split() == ["500000"]
