@@ -137,7 +137,7 @@ impl ClientControl {
     /// For tests that are not about permissions, quotas or errors.
     pub(crate) fn allowing_everything() -> Self {
         let all = Arc::new(EverythingIsAllowed);
-        Self { access: all.clone(), quotas: all.clone(), errors: all }
+        Self { access: all.clone(), quotas: all.clone(), errors: all, auto_create: Arc::new(|_, _| None) }
     }
 }
 
