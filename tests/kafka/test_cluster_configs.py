@@ -39,6 +39,7 @@ def set_for_brokers(admin, name, value):
 
 def test_a_definition_for_kafka_is_read_back_without_drift(cluster, admin):
     wanted = {"compression.type": "lz4", "segment.jitter.ms": "0", "flush.ms": "1000", "message.format.version": "3.0"}
+    wanted |= {"unclean.leader.election.enable": "true", "index.interval.bytes": "0"}
     result(admin.create_topics([NewTopic("events", 1, 1, config=wanted)]))
     set_for_brokers(admin, "message.max.bytes", "5000000")
     assert configs_from(ConfigSource.DYNAMIC_TOPIC_CONFIG, admin, "events") == wanted
@@ -98,3 +99,10 @@ def test_a_restart_with_higher_limits_admits_the_rejected_topic_and_group(cluste
     restart_with(2)
     create(cluster, "second")
     assert committed(cluster, "second", "first", 0) == 0
+
+
+def test_a_dead_letter_topic_does_not_get_the_short_defaults_of_the_cluster(cluster, admin):
+    cluster.command("cluster", "config", "set", "log.retention.ms=1", "log.retention.bytes=1", "log.cleanup.policy=compact")
+    create(cluster, "jobs")
+    cluster.command("queue", "create", "jobs", "--topic", "jobs")
+    assert configs_from(ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG, admin, "dlq.jobs") == {}

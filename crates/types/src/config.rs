@@ -220,8 +220,8 @@ topic_config_keys! {
         "age at which a new segment file is started";
     "max.message.bytes", "1048576", "a whole number of bytes from 1024 to 2147483647",
         "the largest record batch, compressed as the producer sent it; a value above 64 MiB counts as 64 MiB";
-    "index.interval.bytes", "16384", "a whole number of bytes from 1024 to 16777216",
-        "distance in the log between two entries of the index";
+    "index.interval.bytes", "16384", "a whole number of bytes from 0 to 2147483647",
+        "distance in the log between two entries of the index; counts as 1 KiB at least, and 16 MiB at most";
     "message.timestamp.type", "CreateTime", "CreateTime or LogAppendTime",
         "CreateTime: records have the producer's time; LogAppendTime: the leader's";
     "message.timestamp.before.max.ms", "-1", "-1 (no limit) or a whole number of milliseconds",
@@ -278,7 +278,7 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Returns whether these configs can delete a record that `before` keeps.
+    /// Returns whether these configs can delete or lose a record that `before` keeps.
     pub fn keeps_less_than(&self, before: &Self) -> bool {
         let limits = |config: &Self| {
             let by_retention = |limit: Option<u64>| limit.filter(|_| config.cleanup_policy.deletes());
@@ -288,11 +288,14 @@ impl TopicConfig {
                 by_retention(config.retention_bytes),
                 by_compaction(config.compaction_lag_ms_min),
                 by_compaction(config.delete_retention_ms),
+                by_compaction(config.dirty_millionths_min.into()),
+                config.compaction_lag_ms_max.and_then(by_compaction),
             ]
             .map(|limit| limit.unwrap_or(u64::MAX))
         };
-        let allows_truncation =
-            before.unclean_election == UncleanElection::None && self.unclean_election != UncleanElection::None;
+        let allows_truncation = (before.unclean_election == UncleanElection::None
+            && self.unclean_election != UncleanElection::None)
+            || (before.durability, self.durability) == (Durability::Sync, Durability::Replicated);
         allows_truncation || limits(self).into_iter().zip(limits(before)).any(|(after, before)| after < before)
     }
 
@@ -342,7 +345,9 @@ impl TopicConfig {
             "max.message.bytes" => {
                 self.max_message_bytes = (number(1024, i32::MAX as u64)? as u32).min(BATCH_BYTES_MAX)
             }
-            "index.interval.bytes" => self.index_interval_bytes = number(1024, 16 << 20)? as u32,
+            "index.interval.bytes" => {
+                self.index_interval_bytes = number(0, i32::MAX as u64)?.clamp(1024, 16 << 20) as u32
+            }
             "message.timestamp.type" => {
                 self.timestamp_type = match value {
                     "CreateTime" => TimestampType::CreateTime,

@@ -42,7 +42,9 @@ fn only_a_change_that_can_delete_records_needs_consent() {
         ("log.cleanup.policy", Some("compact"), true),
         ("log.retention.ms", Some("5"), false),
         ("log.cleaner.delete.retention.ms", Some("4"), true),
+        ("log.cleaner.max.compaction.lag.ms", Some("4"), true),
         ("log.cleanup.policy", None, true),
+        ("durability", Some("replicated"), true),
         ("unclean.leader.election.enable", Some("true"), true),
     ] {
         assert_eq!(cluster.run(&change(key, value, false)).is_err(), deletes, "{key}={value:?}");

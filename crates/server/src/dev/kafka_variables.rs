@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use highwater_kafka::setting_of_broker_config;
-use highwater_settings::{BrokerSettings, Listeners, SETTINGS, SettingValue as _};
+use highwater_settings::{BrokerSettings, Config, Listeners, RawValue, SETTINGS, Setting, SettingValue as _};
 use highwater_types::HostPort;
 use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, TOPIC_DEFAULTS};
 
@@ -50,11 +50,17 @@ impl Variable {
     }
 }
 
+/// Returns whether a setting can have this value. Kafka allows some that it can't, such as -1 for "no limit".
+fn accepts(setting: &Setting, value: &str) -> bool {
+    let mut config = Config::default();
+    setting.set(&mut config, &RawValue::Text(value.to_owned())).and_then(|()| setting.check(&config)).is_ok()
+}
+
 /// The effects of all variables.
 #[derive(Default)]
 pub(super) struct Translation {
     pub settings: Vec<GivenSetting>,
-    pub topic_defaults: BTreeMap<String, Option<String>>,
+    pub topic_defaults: BTreeMap<String, String>,
     pub warnings: Vec<String>,
 }
 
@@ -118,11 +124,11 @@ impl Translation {
             AUTO_CREATE_KEY => self.set("kafka.auto_create_topics", value.to_ascii_lowercase(), variable),
             _ if TOPIC_DEFAULTS.iter().any(|(known, _)| *known == key) => {
                 let value = cluster_config::normalize(key, value).map_err(|what| variable.error(&what))?;
-                self.topic_defaults.insert(key.to_owned(), Some(value));
+                self.topic_defaults.insert(key.to_owned(), value);
             }
             _ => match setting_of_broker_config(key) {
-                Some(setting) => self.set(&setting.name, value, variable),
-                None => return Ok(false),
+                Some(setting) if accepts(setting, value) => self.set(&setting.name, value, variable),
+                Some(_) | None => return Ok(false),
             },
         }
         Ok(true)
@@ -151,10 +157,20 @@ impl Translation {
         };
         let (told, mut further, mut further_told) =
             (advertised.listeners()?, Listeners::default(), Listeners::default());
-        for (name, at) in by.listeners()?.0 {
+        let listeners = by.listeners()?;
+        if let Some((name, _)) = told.0.iter().find(|(name, _)| listeners.get(name).is_none()) {
+            return Err(advertised.error(&format!("{} has no listener {name}", by.name)));
+        }
+        // Without `listeners`, some images listen at the advertised port, and others at 9092. This node does both.
+        if let (None, [(_, only)]) = (&bound, &told.0[..])
+            && !only.is_unspecified()
+        {
+            self.set("broker.advertised", only, advertised);
+        }
+        for (name, at) in listeners.0 {
             let mut mapped = protocols.iter().flat_map(Variable::items).filter_map(|item| item.split_once(':'));
             let protocol =
-                mapped.find(|(of, _)| of.eq_ignore_ascii_case(&name)).map_or(&*name, |(_, protocol)| protocol);
+                mapped.find(|(of, _)| of.trim().eq_ignore_ascii_case(&name)).map_or(&*name, |(_, protocol)| protocol);
             if ["SSL", "SASL"].iter().any(|word| protocol.to_ascii_uppercase().contains(word)) {
                 return Err(protocols.as_ref().unwrap_or(by).security_error());
             }
@@ -201,7 +217,7 @@ mod tests {
              LISTENERS=HOST://:9092,RAFT://:9093,DOCKER://kafka:29092 ADVERTISED_LISTENERS=HOST://localhost:19092,DOCKER://kafka:29092
              LISTENER_SECURITY_PROTOCOL_MAP=HOST:PLAINTEXT,RAFT:PLAINTEXT,DOCKER:PLAINTEXT,SSL:SSL NUM_PARTITIONS=3
              OFFSETS_TOPIC_REPLICATION_FACTOR=1 OFFSETS_RETENTION_MINUTES=2 LOG_RETENTION_HOURS=1 LOG_RETENTION_MINUTES=1
-             AUTO_CREATE_TOPICS_ENABLE=False HEAP_OPTS=-Xmx1g",
+             AUTO_CREATE_TOPICS_ENABLE=False HEAP_OPTS=-Xmx1g MAX_CONNECTIONS=-1",
         )
         .unwrap();
         let config = load_over(super::super::defaults(true), None, &SettingFlags(settings)).unwrap();
@@ -217,8 +233,8 @@ mod tests {
             assert_eq!(changed[name], value, "{name}");
         }
         assert!(!config.kafka.auto_create_topics);
-        assert_eq!(topic_defaults, [("log.retention.ms".to_owned(), Some("60000".to_owned()))].into());
-        assert_eq!(warnings, ["these environment variables have no effect: KAFKA_HEAP_OPTS"]);
+        assert_eq!(topic_defaults, [("log.retention.ms".to_owned(), "60000".to_owned())].into());
+        assert_eq!(warnings, ["these environment variables have no effect: KAFKA_HEAP_OPTS, KAFKA_MAX_CONNECTIONS"]);
     }
 
     #[test]

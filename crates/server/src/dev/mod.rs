@@ -7,6 +7,7 @@ mod container_net;
 mod kafka_variables;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,12 +25,18 @@ use crate::config::{Origin, SettingFlags, load_over};
 
 const LOOPBACK: &str = "127.0.0.1";
 const ALL_ADDRESSES: &str = "0.0.0.0";
+/// The file in the first data directory with the topic defaults from the variables of the last start, as lines of `KEY=VALUE`.
+const LAST_DEFAULTS_FILE: &str = "kafka-variables";
+/// The volume of Kafka's images.
+const KAFKA_VOLUME: &str = "/var/lib/kafka/data";
+
+type Configs = BTreeMap<String, String>;
 
 /// The parts of a development node that are not settings.
 pub struct DevNode {
     warnings: Vec<String>,
     /// The cluster configs from Kafka's variables.
-    topic_defaults: BTreeMap<String, Option<String>>,
+    topic_defaults: Configs,
     net: Option<Arc<ContainerNet>>,
 }
 
@@ -40,7 +47,7 @@ impl DevNode {
         // Outside of the image, variables such as KAFKA_SASL_USERNAME are meant for clients.
         let variables = std::env::vars_os().filter(|_| is_container);
         let variables = variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let Translation { settings, topic_defaults, warnings } = Translation::of(variables)?;
+        let Translation { settings, topic_defaults, mut warnings } = Translation::of(variables)?;
         let mut given = [flags.0.clone(), settings].concat();
         given.sort_by_key(|given| matches!(given.origin, Origin::Flag { .. }));
         let mut config =
@@ -51,6 +58,13 @@ impl DevNode {
             let what = if has_security { "security" } else { "other nodes" };
             return Err(format!(
                 "--dev is a single node without security, but the settings ask for {what}; use the command `server` without --dev"
+            ));
+        }
+        let device = |path| std::fs::metadata(path).map(|found| found.dev()).ok();
+        let is_mounted = is_container && device(KAFKA_VOLUME).is_some_and(|volume| Some(volume) != device("/"));
+        if is_mounted && !config.broker.data_dirs.iter().any(|directory| directory.starts_with("/var/lib/kafka")) {
+            warnings.push(format!(
+                "the volume at {KAFKA_VOLUME} is not used; KAFKA_LOG_DIRS={KAFKA_VOLUME} keeps the data there"
             ));
         }
         let net = is_container.then(|| ContainerNet::add_listener(&mut config)).flatten().map(Arc::new);
@@ -69,14 +83,31 @@ impl DevNode {
     }
 
     pub(crate) async fn set_topic_defaults(&self, broker: &BrokerApi) {
-        let change =
-            ClusterConfigChange { values: self.topic_defaults.clone(), accept_deletion: true, validate_only: false };
-        if !change.values.is_empty()
-            && let Err(error) = broker.alter_cluster_configs(&Caller::local(), change, None).await
-        {
-            warn!(error = error.message, "the defaults for topics in Kafka's variables were not applied");
+        let file = broker.config.settings.data_dirs[0].join(LAST_DEFAULTS_FILE);
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let last = text.lines().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into()));
+        let values =
+            follow_variables(&broker.link.image().cluster_configs.lasting(), &last.collect(), &self.topic_defaults);
+        if values.is_empty() {
+            return;
+        }
+        let change = ClusterConfigChange { values, accept_deletion: true, validate_only: false };
+        let lines: String = self.topic_defaults.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+        let applied = broker.alter_cluster_configs(&Caller::local(), change, None).await.map_err(|error| error.message);
+        if let Err(error) = applied.and_then(|_| std::fs::write(file, lines).map_err(|error| error.to_string())) {
+            warn!(error, "the defaults for topics in Kafka's variables can't be stored");
         }
     }
+}
+
+/// Returns the changes by which the `stored` configs follow the variables from their `last` values to their `current` ones.
+/// As in Kafka, a value that an administrator has set overrides the variable.
+fn follow_variables(stored: &Configs, last: &Configs, current: &Configs) -> BTreeMap<String, Option<String>> {
+    let keys = last
+        .keys()
+        .chain(current.keys())
+        .filter(|key| stored.get(*key).is_none_or(|value| Some(value) == last.get(*key)));
+    keys.map(|key| (key.clone(), current.get(key).cloned())).collect()
 }
 
 fn defaults(is_container: bool) -> Config {
@@ -94,4 +125,25 @@ fn defaults(is_container: bool) -> Config {
         config.node.console_listen = ConsoleAddress::At(HostPort::new(ALL_ADDRESSES, CONSOLE_PORT));
     }
     config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_follow_their_variables_unless_an_administrator_has_set_them() {
+        let configs = |text: &str| {
+            text.split(' ')
+                .map(|pair| pair.split_once('=').unwrap())
+                .map(|(key, value)| (key.into(), value.into()))
+                .collect()
+        };
+        let changes = follow_variables(
+            &configs("gone=1 manual=9 other=9"),
+            &configs("gone=1 manual=1"),
+            &configs("manual=2 new=2"),
+        );
+        assert_eq!(changes, [("gone".into(), None), ("new".into(), Some("2".into()))].into());
+    }
 }

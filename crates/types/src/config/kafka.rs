@@ -300,7 +300,8 @@ pub fn describe_topic_configs(overrides: &BTreeMap<String, String>) -> Vec<Descr
                 key: info.key,
                 value: values.to_kafka(set.map_or(default, String::as_str)),
                 default: values.to_kafka(default),
-                overridden: set.is_some(),
+                // A tool would see drift if both names of this config were set, so ours counts only for what Kafka's lacks.
+                overridden: set.is_some_and(|value| info.key != "unclean.leader.election" || value == "balanced"),
                 config_type: info.config_type,
                 documentation,
             }

@@ -122,7 +122,8 @@ impl ChangeArgs {
         let mut topics = admin.alter_cluster_configs(change.clone().validate_only(true).accept_deletion(true)).await?;
         let losing = topics.iter().filter(|topic| topic.may_lose_records).count();
         if losing > 0 || (self.dry_run && !topics.is_empty()) {
-            let effect = |may_lose| if may_lose { "can delete records" } else { "deletes no records" }.to_owned();
+            let effect =
+                |may_lose| if may_lose { "can delete records" } else { "retention is not shortened" }.to_owned();
             let rows = topics.iter().map(|topic| vec![topic.name.clone(), effect(topic.may_lose_records)]);
             print_message(format_table(&["topic", "effect"], rows));
         }

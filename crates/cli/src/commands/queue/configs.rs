@@ -214,10 +214,9 @@ fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -
     // A retention of -1 means forever, and is the largest as an unsigned number.
     let retentions = sources().filter_map(|topic| topic.configs.get("retention.ms")?.parse::<i64>().ok());
     let default_ms = TopicConfig::default().retention_ms.unwrap_or(u64::MAX);
-    match retentions.max_by_key(|ms| ms.cast_unsigned()).filter(|ms| ms.cast_unsigned() > default_ms) {
-        Some(ms) => topic.config("retention.ms", ms.to_string()),
-        None => topic,
-    }
+    let longest = retentions.map(i64::cast_unsigned).fold(default_ms, u64::max).cast_signed();
+    // All three are set, so that no default of the cluster deletes dead letters earlier.
+    topic.config("retention.ms", longest.to_string()).config("retention.bytes", "-1").config("cleanup.policy", "delete")
 }
 
 /// Returns the configs that are set on a group.
