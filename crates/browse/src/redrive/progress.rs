@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{
-    Admin, AdminError, Client, GroupCommitter, GroupConfig, GroupConsumer, IsolationLevel, LeaderEpoch, Offset,
-    OffsetToCommit, PartitionId, Position, TopicId,
+    Admin, AdminError, Client, ConsumeError, GroupCommitter, GroupConfig, GroupConsumer, IsolationLevel, LeaderEpoch,
+    Offset, OffsetToCommit, PartitionId, Position, TopicId,
 };
 use tokio::time::Instant;
 
@@ -71,7 +71,11 @@ impl Progress {
                 member.close().await?;
                 return Err(RedriveError::Busy { group: redrive_group(queue), waited: *timeout });
             }
-            member.poll(POLL_WAIT).await?;
+            match member.poll(POLL_WAIT).await {
+                // The member only holds the lock. `dead_letters_to_redrive` decides where to continue.
+                Ok(_) | Err(ConsumeError::LogTruncated { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         member.assignment().into_iter().try_for_each(|(_, partition)| member.pause(topic, partition))?;
         Ok((Self { committer: member.committer(), topic: topic.clone(), topic_id: described.id }, member))

@@ -29,7 +29,7 @@ impl BrokerChange {
         let all = of_cluster.chain(MoveThrottle::ALL.map(|throttle| throttle.key()));
         let mut values: BTreeMap<&str, _> = all.map(|key| (key, None)).collect();
         values.extend(configs.iter().map(|config| (&*config.name, Some(config.value.as_deref().unwrap_or_default()))));
-        Self::new(name, values)
+        Self::new(name, values.into_iter().collect())
     }
 
     pub fn incremental(name: &str, changes: &[Change]) -> Result<Self, ItemError> {
@@ -42,7 +42,7 @@ impl BrokerChange {
         Self::new(name, values.collect::<Result<_, _>>()?)
     }
 
-    fn new(name: &str, values: BTreeMap<&str, Option<&str>>) -> Result<Self, ItemError> {
+    fn new(name: &str, values: Vec<(&str, Option<&str>)>) -> Result<Self, ItemError> {
         let broker = match name {
             "" => None,
             id => Some(id.parse::<BrokerId>().map_err(|_| ItemError::invalid(format!("{id:?} is not a broker id")))?),
