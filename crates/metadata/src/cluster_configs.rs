@@ -27,7 +27,7 @@ pub struct ClusterConfigs {
 pub struct ClusterConfigChange {
     /// The new value of each config. `None` unsets it.
     pub values: BTreeMap<String, Option<String>>,
-    /// Without this, a change that can delete records of a topic is rejected.
+    /// Allows a change that can delete records of a topic. The controller rejects such a change otherwise.
     pub accept_deletion: bool,
     pub validate_only: bool,
 }

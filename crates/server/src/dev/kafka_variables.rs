@@ -161,7 +161,7 @@ impl Translation {
         if let Some((name, _)) = told.0.iter().find(|(name, _)| listeners.get(name).is_none()) {
             return Err(advertised.error(&format!("{} has no listener {name}", by.name)));
         }
-        // Without `listeners`, some images listen at the advertised port, and others at 9092. This node does both.
+        // The node serves the advertised port and 9092 if `listeners` is not set, because Kafka's images use either.
         if let (None, [(_, only)]) = (&bound, &told.0[..])
             && !only.is_unspecified()
         {
