@@ -145,6 +145,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
         group_session_timeout_ms: 3_000,
         compaction_interval_ms: 1_000,
         journal_bytes: swarm.journal_bytes,
+        bulk_creation_logs_min: if swarm.creates_in_bulk { 1 } else { usize::MAX },
         checkpoint_interval_ms: swarm.checkpoint_interval_ms.unwrap_or(plain.settings.checkpoint_interval_ms),
         offsets_topic_partitions: swarm.internal_partitions.unwrap_or(plain.settings.offsets_topic_partitions),
         transaction_topic_partitions: swarm.internal_partitions.unwrap_or(plain.settings.transaction_topic_partitions),

@@ -47,6 +47,8 @@ pub struct Swarm {
     pub checkpoint_interval_ms: Option<u64>,
     /// The size of the journals. All of them wrap during a run, and the smallest are often full.
     pub journal_bytes: u64,
+    /// Brokers create all logs as they create thousands: with a placeholder, and without files.
+    pub creates_in_bulk: bool,
 }
 
 /// The drawn settings of a topic.
@@ -97,6 +99,7 @@ impl Swarm {
                 .then(|| dice.pick(&[1, 2, 3, 5])),
             checkpoint_interval_ms: is_shaped.then(|| dice.pick(&[500, 1_000, 5_000])),
             journal_bytes: dice.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
+            creates_in_bulk: Dice::new(seed, "bulk-creation").chance(50),
             kinds,
         }
     }

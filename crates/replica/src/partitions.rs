@@ -18,6 +18,7 @@ mod known_metadata;
 mod last_run;
 mod log_moves;
 mod moved;
+mod open;
 mod recovery_report;
 mod reopen;
 mod space;
@@ -31,16 +32,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{self, StreamExt};
 use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd};
 use highwater_metrics::Histogram;
 use highwater_replication::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
-    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenError, OpenedDataDir,
-    finish_interrupted_copies, is_shortage, run_on,
+    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenedDataDir, finish_interrupted_copies,
+    run_on,
 };
-use highwater_types::{BrokerId, LeaderEpoch, MetadataVersion, PartitionId, TopicConfig, TopicId, TopicPartition};
+use highwater_types::{BrokerId, MetadataVersion, PartitionId, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -56,9 +56,8 @@ use assigned::LogCreation;
 use assignment::assignment;
 use copies::{CopyReport, FoundAtStart};
 use known_metadata::MetadataMemory;
-use log_moves::{LogMoves, UNDECIDED};
+use log_moves::LogMoves;
 use moved::Disposal;
-use recovery_report::log_recovery_report;
 use unknown::KeptLog;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
@@ -177,7 +176,7 @@ impl Partitions {
             kept: Mutex::default(),
             known_metadata,
             log_moves: LogMoves::default(),
-            creation: Mutex::default(),
+            creation: Mutex::new(LogCreation::new(settings.bulk_creation_logs_min)),
         };
         this.open_found(found).await;
         for dir in this.data_dirs() {
@@ -186,77 +185,6 @@ impl Partitions {
             started.map_err(|source| DataDirError::Io { path: dir.path().to_owned(), source })?;
         }
         Ok((this, last_run))
-    }
-
-    async fn open_found(&self, found: BTreeMap<TopicPartition, usize>) {
-        let count = found.len();
-        // The topics' configurations come with the first metadata image.
-        let config = TopicConfig::default();
-        let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config, LeaderEpoch::NONE));
-        let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
-        self.change_map(|map| map.extend(opened.into_iter().map(|partition| (partition.tp(), partition))));
-        if count > 0 {
-            tracing::info!(partitions = count, "all logs on this broker's disks are open");
-        }
-    }
-
-    /// Opens a partition's log, or creates it in `leader_epoch`.
-    async fn open_log(
-        &self,
-        tp: TopicPartition,
-        dir: &DirWithFlusher,
-        config: &TopicConfig,
-        leader_epoch: LeaderEpoch,
-    ) -> Arc<Partition> {
-        if self.is_being_deleted(tp) {
-            self.reopen_later(tp);
-            let why = "an earlier copy of the partition is being deleted";
-            return Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
-        }
-        if self.is_undecided(tp) {
-            return Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), UNDECIDED);
-        }
-        let log_config = self.log_config.clone().with_topic(config);
-        // Until the controllers know of a loss, only the origin of the new log tells the next start of it.
-        let is_lost = self.copies.lock().lost.contains(&tp);
-        let claimed = if is_lost { dir.data_dir.claim_durably(tp, leader_epoch).await } else { Ok(()) };
-        let opened = match claimed {
-            Ok(()) => {
-                dir.data_dir.open_log_in_epoch(tp, leader_epoch, log_config, self.context.clock.timestamp()).await
-            }
-            Err(error) => Err(error),
-        };
-        let flusher = dir.flusher.lock();
-        let unusable = |why: &str| Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
-        match (opened, &*flusher) {
-            (Ok((log, report)), Some(flusher)) => {
-                log_recovery_report(tp, &report);
-                if !report.created {
-                    self.note_log_at_start(tp, report.origin);
-                }
-                self.origins.lock().insert(tp, report.origin.unwrap_or(LogOrigin::OLDEST));
-                if log.doubt().is_some() {
-                    self.doubtful.lock().insert(tp);
-                }
-                Partition::new(tp, Arc::clone(&self.context), log, Arc::clone(&dir.data_dir), flusher)
-            }
-            (Ok(_), None) => unusable("the broker is shutting down"),
-            (Err(error), _) => {
-                tracing::error!(
-                    partition = %tp, %error,
-                    "the log of this partition can't be opened, so this replica is offline"
-                );
-                let mut origin = dir.data_dir.origin(tp);
-                self.note_log_at_start(tp, dir.data_dir.origin_at_start(tp));
-                if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
-                    self.reopen_later(tp);
-                } else {
-                    origin.get_or_insert(LogOrigin::OLDEST);
-                }
-                self.origins.lock().extend(origin.map(|origin| (tp, origin)));
-                unusable(&error.to_string())
-            }
-        }
     }
 
     /// Copies the map only if somebody holds the result of [`all`](Self::all).
@@ -270,13 +198,14 @@ impl Partitions {
     }
 
     /// Calls `work` for each partition, and lets other tasks run in between.
-    pub async fn for_each(&self, mut work: impl FnMut(&Partition)) {
-        for (count, partition) in self.all().values().enumerate() {
-            if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1 {
-                tokio::task::yield_now().await;
-            }
-            work(partition);
-        }
+    pub async fn for_each(&self, work: impl FnMut(&Partition)) {
+        visit(self.all().values(), work).await;
+    }
+
+    /// Does the same as [`for_each`](Self::for_each), but skips the partitions that are [idle](Partition::is_idle).
+    pub(crate) async fn for_each_active(&self, work: impl FnMut(&Partition)) {
+        let active: Vec<_> = self.all().values().filter(|partition| !partition.is_idle()).cloned().collect();
+        visit(active.iter(), work).await;
     }
 
     /// Lets partitions ask transaction coordinators. Only the first call has an effect.
@@ -477,6 +406,15 @@ impl Partitions {
     /// Notified when a partition may have become unusable, or usable again.
     pub fn unusable_changed(&self) -> &tokio::sync::Notify {
         &self.context.unusable
+    }
+}
+
+async fn visit<'a>(partitions: impl Iterator<Item = &'a Arc<Partition>>, mut work: impl FnMut(&Partition)) {
+    for (count, partition) in partitions.enumerate() {
+        if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1 {
+            tokio::task::yield_now().await;
+        }
+        work(partition);
     }
 }
 

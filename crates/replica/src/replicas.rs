@@ -16,8 +16,8 @@ use crate::partitions::{DataDirsError, LastRun, Partitions};
 use crate::replication::{LeaderContext, ReplicationService};
 use crate::tasks::move_logs::{self, LogMover};
 use crate::tasks::{
-    Tasks, checkpoint, compact, export_traces, free_journal, remember_metadata, retain, tick, watch_storage,
-    watch_syncs,
+    Tasks, checkpoint, compact, export_traces, flush_new_logs, free_journal, remember_metadata, retain, tick,
+    watch_storage, watch_syncs,
 };
 use crate::throttles::{ProducerLoad, Throttles};
 use crate::tiering::{self, TierProposal, Tiering};
@@ -113,6 +113,7 @@ impl Replicas {
         for dir in self.partitions.data_dirs() {
             tasks.spawn(free_journal::run(partitions(), Arc::clone(dir.journal())));
         }
+        tasks.spawn(flush_new_logs::run(partitions()));
         tasks.spawn(retain::run(partitions(), clock.clone(), millis(settings.retention_interval_ms)));
         let (period, keys_max) = (millis(settings.compaction_interval_ms), settings.compaction_keys_max);
         tasks.spawn(compact::run(partitions(), clock.clone(), Arc::clone(metrics), period, keys_max));

@@ -195,6 +195,10 @@ settings! {
         /// Maximum number of logs in one data directory that are opened, or recovered after a crash, concurrently.
         recovery_parallel_max: usize = 4, allowed 1..;
 
+        /// Minimum number of logs that a broker must create at once to create their files later, in the background. Until
+        /// then, the journal has their records.
+        bulk_creation_logs_min: usize = 100, allowed 1..;
+
         /// Replication throttle: maximum bytes per second that the broker sends to replicas which are not in sync, such
         /// as those of a new broker. 0: adapts, so that produce latency stays as usual. With a limit below the rate at
         /// which producers write, such replicas never catch up.

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use highwater_types::Offset;
 
-use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
+use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors, write_file};
 use crate::journal::JournalId;
 
 pub(crate) const FILE_NAME: &str = "checkpoint";
@@ -120,8 +120,7 @@ impl CheckpointFile {
     /// Opens or creates the file. The checkpoint is `None` if the file holds none: the log is new, or both slots are
     /// corrupt.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<Checkpoint>)> {
-        let path = dir.join(FILE_NAME);
-        let file = disk.open(&path, OpenMode::Create)?;
+        let file = disk.open(&dir.join(FILE_NAME), OpenMode::Create)?;
         let found = Self::read(&*file)?;
         let (synced_slot, sequence, latest) = found.unwrap_or_default();
         if found.is_some() {
@@ -134,20 +133,33 @@ impl CheckpointFile {
                 file.write_at(position, &[IoSlice::new(&[0; SLOT_LEN])])?;
             }
         }
-        let this = Self {
-            path,
-            sequence,
-            latest,
-            in_file: latest,
-            synced: latest,
-            synced_slot,
-            promised_end: latest.promised_end(),
+        let this = Self { sequence, synced_slot, ..Self::synced(dir, latest) };
+        Ok((this, found.map(|(_, _, checkpoint)| checkpoint)))
+    }
+
+    /// Returns the state of a file whose first slot has `checkpoint` and is synced. Touches no file.
+    pub(crate) fn synced(dir: &Path, checkpoint: Checkpoint) -> Self {
+        Self {
+            path: dir.join(FILE_NAME),
+            sequence: 0,
+            latest: checkpoint,
+            in_file: checkpoint,
+            synced: checkpoint,
+            synced_slot: 0,
+            promised_end: checkpoint.promised_end(),
             is_newer_unsynced: false,
             syncing: false,
             sync_covers_newer: false,
             waiting: false,
-        };
-        Ok((this, found.map(|(_, _, checkpoint)| checkpoint)))
+        }
+    }
+
+    /// Creates the file of a new log with `checkpoint` in it, in the page cache.
+    pub(crate) fn create(disk: &dyn Disk, dir: &Path, checkpoint: Checkpoint) -> io::Result<Self> {
+        let mut this = Self { latest: checkpoint, ..Self::synced(dir, Checkpoint::default()) };
+        let file = write_file(disk, &this.path, &[0; SLOT_LEN])?;
+        this.write_slot(&*file)?;
+        Ok(this)
     }
 
     /// Returns the newest valid slot: its index, its sequence number and its content.

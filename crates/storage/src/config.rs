@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use highwater_types::TopicConfig;
+use highwater_types::{Durability, TopicConfig};
 
 use crate::cache::CacheBudget;
 use crate::journal::Journal;
@@ -20,6 +20,8 @@ pub struct LogConfig {
     pub retention_bytes: Option<u64>,
     /// `None`: the topic is not compacted.
     pub compaction: Option<CompactionConfig>,
+    /// Records are acknowledged only after a sync (`durability=sync`).
+    pub fsyncs_appends: bool,
     /// The most bytes of recent appends that this log keeps in memory.
     pub cache_bytes: usize,
     /// Limits the memory of all caches together. All logs of a process share it.
@@ -50,6 +52,7 @@ impl LogConfig {
         self.segment_bytes = topic.segment_bytes;
         self.segment_ms = topic.segment_ms_effective();
         self.index_interval_bytes = topic.index_interval_bytes;
+        self.fsyncs_appends = topic.durability == Durability::Sync;
         let deletes = topic.cleanup_policy.deletes();
         self.retention_ms = topic.retention_ms.filter(|_| deletes);
         self.retention_bytes = topic.retention_bytes.filter(|_| deletes);
@@ -77,6 +80,7 @@ impl Default for LogConfig {
             retention_ms: None,
             retention_bytes: None,
             compaction: None,
+            fsyncs_appends: true,
             cache_bytes: 8 << 20,
             cache_budget: Arc::new(CacheBudget::new(128 << 20)),
             status: Arc::default(),

@@ -15,6 +15,8 @@
 mod copies;
 mod directories;
 mod journal;
+mod new_logs;
+mod removal;
 mod service;
 
 use parking_lot::Mutex;
@@ -34,14 +36,17 @@ use crate::error::OpenError;
 use crate::journal::{JOURNAL_FILE, Journal};
 use crate::log::{Log, LogOpenOptions};
 use crate::log_directory::{self, DirectoryOwner, LogOrigin};
+use crate::placeholder::Placeholder;
 use crate::recovery::RecoveryReport;
 use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
 use directories::Directories;
+use removal::set_directory_aside;
 use service::Runs;
 
 pub use copies::finish_interrupted_copies;
 pub(crate) use copies::{AdoptError, remove_directory};
+pub use new_logs::NewLog;
 pub use service::ServiceRun;
 
 const LOCK_FILE: &str = "lock";
@@ -125,6 +130,8 @@ pub struct DataDir {
     /// The directories that were set aside, in this run or an earlier one.
     set_aside: Mutex<BTreeSet<PathBuf>>,
     origins_at_start: BTreeMap<TopicPartition, LogOrigin>,
+    /// The placeholders that were found or created. An open log removes its own from the disk, but not from here.
+    placeholders: Mutex<BTreeMap<TopicPartition, Placeholder>>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
@@ -147,7 +154,7 @@ impl DataDir {
         let id = disk.file_id(path).map_err(io)?;
         if let Some(header) = read_json::<FormatHeader>(&*disk, &path.join(META_FILE))? {
             header
-                .check(FormatVersion::JOURNAL)
+                .check(FormatVersion::PLACEHOLDERS)
                 .map_err(|format| DataDirError::Format { path: path.to_owned(), format })?;
         }
         let found: Option<DataDirMeta> = read_json(&*disk, &path.join(META_FILE))?;
@@ -174,7 +181,8 @@ impl DataDir {
             disk.remove_file(&marker_path).map_err(io)?;
             disk.sync_dir_blocking(path).map_err(io)?;
         }
-        let Directories { partitions, copied, set_aside, origins } = Directories::sort_out(&*disk, path).map_err(io)?;
+        let Directories { partitions, copied, set_aside, origins, placeholders } =
+            Directories::sort_out(&*disk, path).map_err(io)?;
         let status: Arc<DirStatus> = Arc::default();
         let previous_journal = journal::read_previous(&*disk, path).map_err(io)?;
         // A log that has moved here is used before its new name is durable.
@@ -195,6 +203,7 @@ impl DataDir {
             current_run: OnceLock::new(),
             set_aside: Mutex::new(set_aside),
             origins_at_start: origins,
+            placeholders: Mutex::new(placeholders),
             lock: Mutex::new(Some(lock)),
         };
         this.refresh_space().map_err(io)?;
@@ -315,7 +324,7 @@ impl DataDir {
     }
 
     pub fn has_partition(&self, partition: TopicPartition) -> bool {
-        self.disk.exists(&self.partition_path(partition))
+        self.placeholder(partition).is_some() || self.disk.exists(&self.partition_path(partition))
     }
 
     /// Opens or creates a partition's log, as [`DataDir::open_log_in_epoch`] does if no leader epoch is known.
@@ -372,78 +381,25 @@ impl DataDir {
         options: LogOpenOptions,
         now: TimestampMs,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let config = LogConfig { status: self.status.clone(), journal: self.journal.clone(), ..config };
-        Log::open(self.disk.clone(), &self.partition_path(partition), partition, config, options, now)
+        let path = self.partition_path(partition);
+        self.replace_placeholder(partition).map_err(|source| OpenError::Io { path: path.clone(), source })?;
+        Log::open(self.disk.clone(), &path, partition, self.complete_config(config), options, now)
+    }
+
+    fn complete_config(&self, config: LogConfig) -> LogConfig {
+        LogConfig { status: self.status.clone(), journal: self.journal.clone(), ..config }
     }
 
     /// Returns when a partition's directory was created; `None`: not known.
     pub fn origin(&self, partition: TopicPartition) -> Option<LogOrigin> {
-        log_directory::origin(&*self.disk, &self.partition_path(partition), partition).ok().flatten()
+        let of_directory = || log_directory::origin(&*self.disk, &self.partition_path(partition), partition).ok()?;
+        self.placeholder(partition).map(|placeholder| placeholder.origin).or_else(of_directory)
     }
 
     /// Returns the same for the directory that the partition had when the data dir was opened. This needs no file
     /// descriptor, and the logs may have taken them all.
     pub fn origin_at_start(&self, partition: TopicPartition) -> Option<LogOrigin> {
         self.origins_at_start.get(&partition).copied()
-    }
-
-    /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
-    /// must not be in use.
-    pub async fn set_aside(&self, partition: TopicPartition) -> Result<PathBuf, DataDirError> {
-        let disk = self.disk.clone();
-        let dir = self.path.clone();
-        let path = self.partition_path(partition);
-        let done = disk::run_on(&*self.disk, move || set_directory_aside(&*disk, &dir, partition, &path));
-        let done = done.await.and_then(|done| done);
-        let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
-        self.journal.remove_user(partition);
-        self.set_aside.lock().insert(aside.clone());
-        Ok(aside)
-    }
-
-    /// Undoes [`set_aside`](Self::set_aside), which has returned `path`. The partition must have no other directory.
-    pub async fn put_back(&self, partition: TopicPartition, path: PathBuf) -> io::Result<()> {
-        let (disk, dir, aside, to) =
-            (self.disk.clone(), self.path.clone(), path.clone(), self.partition_path(partition));
-        disk::run_on(&*self.disk, move || disk.rename(&aside, &to).and_then(|()| disk.sync_dir_blocking(&dir)))
-            .await??;
-        self.set_aside.lock().remove(&path);
-        Ok(())
-    }
-
-    /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
-    pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
-        let (disk, aside) = (self.disk.clone(), path.clone());
-        disk::run_on(&*self.disk, move || disk.remove_dir_all(&aside)).await??;
-        self.set_aside.lock().remove(&path);
-        Ok(())
-    }
-
-    /// Returns the number of logs that were set aside. One that is removed by hand counts until the next start.
-    pub fn count_set_aside(&self) -> usize {
-        self.set_aside.lock().len()
-    }
-
-    /// Deletes a partition's directory. It is durably gone when this returns. The partition's log must not be in use.
-    pub async fn delete_partition(&self, partition: TopicPartition) -> Result<(), DataDirError> {
-        let path = self.partition_path(partition);
-        let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
-        let disk = self.disk.clone();
-        let dir = self.path.clone();
-        let done = disk::run_on(&*self.disk, move || {
-            if disk.exists(&deleted) {
-                disk.remove_dir_all(&deleted)?;
-            }
-            match disk.rename(&path, &deleted) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                renamed => renamed.and_then(|()| disk.sync_dir_blocking(&dir))?,
-            }
-            remove_directory(&*disk, &deleted)
-        });
-        let done = done.await.and_then(|done| done);
-        // The log's pin is removed even after an error. Nothing flushes the log now, so the journal would stay full.
-        self.journal.remove_user(partition);
-        done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
     }
 }
 
@@ -454,22 +410,6 @@ fn create_dir_all_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let parents = missing.iter().filter_map(|made| made.parent());
     let named = |parent: &&Path| !parent.as_os_str().is_empty();
     parents.filter(named).try_for_each(|parent| disk.sync_dir_blocking(parent))
-}
-
-/// Renames a directory of a partition, so that it is not found any more, and returns its new path. `dir` is the data
-/// dir.
-fn set_directory_aside(
-    disk: &dyn Disk,
-    dir: &Path,
-    partition: TopicPartition,
-    directory: &Path,
-) -> io::Result<PathBuf> {
-    let first = dir.join(format!("{partition}{ASIDE_SUFFIX}"));
-    let later = (2..).map(|number| dir.join(format!("{partition}{ASIDE_SUFFIX}-{number}")));
-    let aside = std::iter::once(first).chain(later).find(|aside| !disk.exists(aside)).unwrap_or_default();
-    disk.rename(directory, &aside)?;
-    disk.sync_dir_blocking(dir)?;
-    Ok(aside)
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, DataDirError> {

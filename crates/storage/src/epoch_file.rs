@@ -112,6 +112,10 @@ fn replay(bytes: &[u8]) -> Replayed {
     replayed
 }
 
+fn records_of(history: &EpochHistory) -> impl Iterator<Item = EpochRecord> + Clone {
+    history.entries().iter().map(|(epoch, start)| EpochRecord::Assign(*epoch, *start))
+}
+
 /// The file, to which records are appended.
 pub(crate) struct EpochFile {
     path: PathBuf,
@@ -122,6 +126,19 @@ pub(crate) struct EpochFile {
 }
 
 impl EpochFile {
+    /// Returns the state of an empty file. Touches no file.
+    pub(crate) fn empty(dir: &Path) -> Self {
+        Self { path: dir.join(FILE_NAME), len: 0, waiting: Vec::new() }
+    }
+
+    /// Creates the file of a new log with `history` in it, in the page cache.
+    pub(crate) fn create(disk: &dyn Disk, dir: &Path, history: &EpochHistory) -> io::Result<Self> {
+        let bytes: Vec<u8> = records_of(history).flat_map(EpochRecord::encode).collect();
+        let this = Self { len: bytes.len() as u64, ..Self::empty(dir) };
+        disk::write_file(disk, &this.path, &bytes)?;
+        Ok(this)
+    }
+
     /// Opens or creates the file, and replays it. If it is corrupt, call [`Self::rewrite`] before anything is appended.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Replayed)> {
         let path = dir.join(FILE_NAME);
@@ -140,7 +157,7 @@ impl EpochFile {
     /// same is said by records that wait to be appended. A crash before all of them are written leaves a file that
     /// counts as corrupt.
     pub(crate) fn rewrite(self, disk: &dyn Disk, history: &EpochHistory) -> io::Result<Self> {
-        let records = history.entries().iter().map(|(epoch, start)| EpochRecord::Assign(*epoch, *start));
+        let records = records_of(history);
         let bytes: Vec<u8> = records.clone().flat_map(EpochRecord::encode).collect();
         match disk::replace_file(disk, &self.path, &bytes) {
             Ok(()) => Ok(Self { len: bytes.len() as u64, waiting: Vec::new(), ..self }),

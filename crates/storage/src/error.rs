@@ -54,6 +54,8 @@ pub enum AppendError {
     Empty,
     #[error("no space left on the data dir: free some, or add retention; reads continue")]
     DiskFull,
+    #[error("the broker has no free file descriptor for the files of this new log: raise its limit (ulimit -n)")]
+    OutOfDescriptors,
     #[error("the data dir is offline: {0}")]
     Offline(Arc<str>),
     #[error("the log is closed")]
@@ -73,7 +75,7 @@ impl AppendError {
         match self {
             Self::Empty => ErrorCode::InvalidRequest,
             Self::DiskFull => ErrorCode::DiskFull,
-            Self::Offline(_) | Self::Io(_) => ErrorCode::StorageOffline,
+            Self::OutOfDescriptors | Self::Offline(_) | Self::Io(_) => ErrorCode::StorageOffline,
             Self::Closed => ErrorCode::BrokerShuttingDown,
             Self::OffsetGap { .. } => ErrorCode::Internal,
             Self::EpochWentBack { .. } => ErrorCode::FencedLeaderEpoch,

@@ -9,6 +9,8 @@
 //! - `<20-digit offset>.producers`: a snapshot of the producer states. It saves reading the log again.
 //! - `compacted-to`: the offset up to which the log is compacted.
 //!
+//! A log that was created together with many others has no directory at first, only a placeholder ([`DataDir::create_logs`]).
+//!
 //! The main types:
 //! - [`Log`]: appends, reads, truncates, applies retention, heals corruption. Its owner keeps it in a mutex.
 //! - [`Flusher`]: group commit for the logs of a data dir. No fsync runs under a log's lock (T24).
@@ -39,6 +41,7 @@ mod index;
 mod journal;
 mod log;
 mod log_directory;
+mod placeholder;
 mod producers;
 mod recovery;
 mod scan;
@@ -53,7 +56,7 @@ pub use compaction::{
     Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Rewritten, Settlement,
 };
 pub use config::{CompactionConfig, LogConfig};
-pub use data_dir::{DataDir, DataDirError, OpenedDataDir, ServiceRun, finish_interrupted_copies};
+pub use data_dir::{DataDir, DataDirError, NewLog, OpenedDataDir, ServiceRun, finish_interrupted_copies};
 pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode, RealDisk, is_disk_full,
     is_out_of_descriptors, is_shortage, read_small_file, replace_file, run_on, sim,

@@ -1,12 +1,13 @@
 //! The directory of a log: the partition that it belongs to, and the names of its files.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TopicPartition};
 
 use crate::checkpoint::CheckpointFile;
-use crate::disk::{self, Disk, OpenMode};
+use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::OpenError;
 use crate::log::remove_files;
 use crate::{index, segment, time_index};
@@ -43,6 +44,13 @@ impl DirectoryOwner {
     }
 }
 
+/// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.
+pub(crate) fn parse_partition(name: &str) -> Option<TopicPartition> {
+    let (topic, partition) = name.split_once('-')?;
+    let partition = TopicPartition::new(topic.parse().ok()?, partition.parse().ok()?);
+    (partition.to_string() == name).then_some(partition)
+}
+
 /// Returns when the directory was created, if the directory belongs to `partition` and still says it.
 pub(crate) fn origin(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Result<Option<LogOrigin>> {
     let Some(found) = disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096)? else { return Ok(None) };
@@ -72,7 +80,6 @@ pub(crate) fn claim_directory(
     let path = dir.join(TOPIC_ID_FILE);
     let io = |source| OpenError::Io { path: path.clone(), source };
     let expected = format!("{}\n", owner.partition);
-    let created = owner.encode();
     let found = disk::read_small_file(disk, &path, 4096).map_err(io)?.unwrap_or_default();
     if let Some(origin) = found.strip_prefix(expected.as_bytes()) {
         return Ok(parse_origin(origin));
@@ -83,13 +90,16 @@ pub(crate) fn claim_directory(
     if found.iter().zip(expected.bytes()).all(is_part)
         && found.iter().skip(expected.len()).all(|byte| is_origin_byte(*byte))
     {
-        let file = disk.open(&path, OpenMode::Create).map_err(io)?;
-        file.truncate(0).map_err(io)?;
-        file.write_at(0, &[IoSlice::new(created.as_bytes())]).map_err(io)?;
+        write_owner(disk, dir, owner).map_err(io)?;
         return Ok(owner.origin);
     }
     let found = String::from_utf8_lossy(&found).trim().to_owned();
     Err(OpenError::WrongPartition { path: dir.to_owned(), expected: owner.partition, found })
+}
+
+/// Marks a directory as `owner`'s, whatever it has said before. Returns the file, which is not synced.
+pub(crate) fn write_owner(disk: &dyn Disk, dir: &Path, owner: DirectoryOwner) -> io::Result<Arc<dyn DiskFile>> {
+    disk::write_file(disk, &dir.join(TOPIC_ID_FILE), owner.encode().as_bytes())
 }
 
 /// Creates the directory and claims it, so that its origin is on the disk before any other file in it.

@@ -76,14 +76,14 @@ struct ScannedSegment {
     len: u64,
 }
 
-/// Opens the log in `dir`, or creates it.
+/// Opens the log in `dir`, or creates it. Also returns the index files that were written, and are not synced yet.
 pub(crate) fn recover(
     disk: &dyn Disk,
     dir: &Arc<Path>,
     partition: TopicPartition,
     config: &LogConfig,
     options: LogOpenOptions,
-) -> Result<(RecoveredLog, RecoveryReport), OpenError> {
+) -> Result<(RecoveredLog, Vec<PathBuf>, RecoveryReport), OpenError> {
     let at = |path: &Path| {
         let path = path.to_owned();
         move |source| OpenError::Io { path, source }
@@ -149,10 +149,9 @@ pub(crate) fn recover(
         checkpoint: recovery.checkpoint_file,
         corruption: recovery.report.corruption.clone(),
         doubt: recovery.checkpoint.doubt,
-        unsynced_indexes: recovery.unsynced_indexes,
     };
     recovery.report.log(partition);
-    Ok((recovered, recovery.report))
+    Ok((recovered, recovery.unsynced_indexes, recovery.report))
 }
 
 fn epochs_on_disk(disk: &dyn Disk, dir: &Path) -> io::Result<EpochHistory> {

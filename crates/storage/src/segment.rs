@@ -7,7 +7,7 @@
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use highwater_record::{Batch, BatchHeader};
 use highwater_types::{Offset, TimestampMs};
 
-use crate::disk::{self, Disk, DiskFile, FileId, OpenMode};
+use crate::disk::{self, Disk, DiskFile, MemoryFile, OpenMode};
 use crate::index::{self, OffsetEntry, OffsetIndex};
 use crate::log::remove_files;
 use crate::scan::{Scanned, Scanner};
@@ -38,48 +38,12 @@ pub(crate) struct Segment {
     is_replaced: AtomicBool,
 }
 
-/// A file that never exists. The empty `Weak` needs a type.
-struct NoFile;
-
-impl DiskFile for NoFile {
-    fn write_at(&self, _: u64, _: &[IoSlice<'_>]) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn read_at(&self, _: u64, _: usize) -> io::Result<Vec<u8>> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn len(&self) -> io::Result<u64> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn truncate(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn modified(&self) -> io::Result<Option<TimestampMs>> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn set_modified(&self, _: TimestampMs) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn allocate(&self, _: u64, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn file_id(&self) -> io::Result<FileId> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn sync_blocking(&self) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-    fn sync(self: Arc<Self>) -> futures::future::BoxFuture<'static, io::Result<()>> {
-        Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
-    }
-}
-
 impl Segment {
     pub(crate) fn new(dir: Arc<Path>, base: Offset) -> Arc<Self> {
         Arc::new(Self {
             base,
             dir,
-            open: Mutex::new(Weak::<NoFile>::new()),
+            open: Mutex::new(Weak::<MemoryFile>::new()),
             positions: Mutex::default(),
             is_replaced: AtomicBool::new(false),
         })
@@ -273,7 +237,13 @@ impl ActiveSegment {
     pub(crate) fn switch_file(&mut self, file: Arc<dyn DiskFile>) {
         let index = std::mem::take(&mut self.index);
         let resumed = Self::resume(self.segment.clone(), file, self.end, self.len, index);
-        *self = Self { first_append_at: self.first_append_at, ..resumed };
+        *self = Self { first_append_at: self.first_append_at, first_timestamp: self.first_timestamp, ..resumed };
+    }
+
+    /// Returns whether the segment has no reserved space, and is read quickly enough at a start. Such a segment needs
+    /// neither index files nor a snapshot of the producers behind it.
+    pub(crate) fn is_small(&self) -> bool {
+        self.allocated.max(self.len) < ALLOCATE_FIRST
     }
 
     /// Reserves disk space ahead, in growing steps, so that a small partition reserves little. A failure is ignored,

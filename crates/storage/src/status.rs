@@ -35,6 +35,11 @@ impl Default for DirStatus {
 }
 
 impl DirStatus {
+    /// Returns whether the data dir is online, responds in time, and is not short of space.
+    pub fn is_healthy(&self) -> bool {
+        self.offline_reason().is_none() && !self.is_stalled() && !self.is_short_of_space()
+    }
+
     /// Marks the data dir as unusable until the process is restarted. If it is offline already, the first reason stays.
     pub fn take_offline(&self, why: &str) {
         self.offline.send_if_modified(|reason| {

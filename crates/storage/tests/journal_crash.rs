@@ -1,5 +1,6 @@
 //! Three logs share a journal of 64 KiB, which wraps and is often full. They are compared with a model under random
-//! operations, and the process ends at any call to the disk, also while it recovers.
+//! operations, and the process ends at any call to the disk, also while it recovers. Some logs begin with a placeholder,
+//! and get their files on the way.
 //!
 //! After every crash this must hold:
 //! - Everything that counted as durable is there, byte for byte.
@@ -18,9 +19,9 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use highwater_record::{Batch, BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk};
-use highwater_storage::{DataDir, Log, LogConfig, SyncJob};
+use highwater_storage::{DataDir, Log, LogConfig, NewLog, ServiceRun, SyncJob};
 use highwater_types::{
-    BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
 };
 use proptest::prelude::*;
 
@@ -39,6 +40,10 @@ enum Op {
     Write(usize),
     Checkpoint,
     FlushOverdue,
+    Flush,
+    CreateFiles,
+    /// Deletes the log, and creates an empty one with a placeholder.
+    Recreate,
     /// Truncates what lies above the high watermark to a part of it in 256ths, and continues in a new leader epoch.
     Truncate(u8),
     /// Moves the log's start to a part of the committed records, in 256ths.
@@ -57,10 +62,13 @@ fn op() -> impl Strategy<Value = Op> {
         24 => bytes().prop_map(Op::Write),
         2 => Just(Op::Checkpoint),
         3 => Just(Op::FlushOverdue),
+        1 => Just(Op::Flush),
+        1 => Just(Op::CreateFiles),
+        4 => Just(Op::Recreate),
         3 => any::<u8>().prop_map(Op::Truncate),
         1 => any::<u8>().prop_map(Op::AdvanceStart),
         1 => any::<u8>().prop_map(Op::RestartAt),
-        1 => (0..30u8).prop_map(Op::EndAfter),
+        3 => (0..40u8).prop_map(Op::EndAfter),
         1 => Just(Op::Crash),
     ]
 }
@@ -96,11 +104,14 @@ fn partition(index: usize) -> TopicPartition {
     TopicPartition::new(TopicId::from_u128(7), PartitionId::new(index as u32))
 }
 
+fn config() -> LogConfig {
+    LogConfig { segment_bytes: 20_000, index_interval_bytes: 500, ..LogConfig::default() }
+}
+
 fn open(hardware: &SimDisk) -> Step<(Arc<DataDir>, Vec<Replica>)> {
     let (dir, _) = DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), 0)?;
-    let config = LogConfig { segment_bytes: 20_000, index_interval_bytes: 500, ..LogConfig::default() };
-    let open_log =
-        |index| Ok(Replica { log: block_on(dir.open_log(partition(index), config.clone(), NOW))?.0, job: None });
+    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(1), data_dirs: 1 }, BrokerEpoch::NONE)?;
+    let open_log = |index| Ok(Replica { log: block_on(dir.open_log(partition(index), config(), NOW))?.0, job: None });
     let replicas = (0..LOGS).map(open_log).collect::<Step<_>>()?;
     dir.maintain_journal(JOURNAL_BYTES);
     Ok((dir, replicas))
@@ -177,6 +188,19 @@ impl World {
         self.replicas[index].job.iter_mut().for_each(|(_, covers_truncation)| *covers_truncation = false);
     }
 
+    fn recreate(&mut self, index: usize) -> Step {
+        self.finish_sync(index)?;
+        // A crash can leave the old log whole, or none.
+        self.note_truncation(index, Offset::ZERO);
+        block_on(self.dir.delete_partition(partition(index)))?;
+        let leader_epoch = LeaderEpoch::new(self.models[index].epoch);
+        let new = NewLog { partition: partition(index), leader_epoch, config: config() };
+        let created = block_on(self.dir.create_logs(vec![new])).and_then(|mut logs| logs.pop());
+        self.replicas[index].log = created.ok_or("the log was not created")?;
+        self.models[index] = Model { epoch: leader_epoch.get(), ..Model::default() };
+        Ok(())
+    }
+
     fn apply(&mut self, index: usize, op: &Op) -> Step {
         let log = &mut self.replicas[index].log;
         let (start, committed, end) = (log.start_offset(), log.checkpointed_hw(), log.end_offset());
@@ -192,6 +216,12 @@ impl World {
                     self.sync(index)?;
                 }
             }
+            Op::Flush => {
+                log.request_flush();
+                self.begin_sync(index);
+            }
+            Op::CreateFiles => log.create_files()?,
+            Op::Recreate => self.recreate(index)?,
             Op::Truncate(part) => {
                 let to = part_of(committed, end, part);
                 self.note_truncation(index, to);
@@ -254,7 +284,7 @@ fn crash() -> impl Strategy<Value = Crash> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 200,
+        cases: 400,
         max_shrink_iters: 4000,
         failure_persistence: None,
         ..ProptestConfig::default()

@@ -18,6 +18,8 @@ impl FormatVersion {
     pub const FIRST: Self = Self(1);
     /// The data directory of a broker has a journal, without which its logs may lack records.
     pub const JOURNAL: Self = Self(2);
+    /// The data directory of a broker may also have logs of which only a placeholder and the journal know.
+    pub const PLACEHOLDERS: Self = Self(3);
 }
 
 impl fmt::Display for FormatVersion {

@@ -60,6 +60,8 @@ marks! {
         JournalLeavesDoubt = "the journal is corrupt, or has records that do not continue their log";
         JournalGroupWraps = "a group goes on at the start of the journal's file";
         JournalFull = "a log syncs its own files, because the journal has no room";
+        LogRecoveredFromPlaceholder = "a log is opened of which only a placeholder was durable";
+        NewLogStaysInMemory = "a new log has no disk space or file descriptor for its files";
         JournaledRecordsTruncated = "a truncation removes records that are in the journal";
     }
     "log" {

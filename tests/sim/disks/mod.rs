@@ -30,6 +30,9 @@ use crate::node::Switch;
 /// Once the controllers have noticed a restore, they skip more leader epochs than this.
 const EPOCHS_SKIPPED_MIN: i32 = 1_000;
 
+/// The suffix of the file that stands for a log without durable files.
+const PLACEHOLDER: &str = "new";
+
 pub type SharedDiskWatch = Rc<RefCell<DiskWatch>>;
 
 pub struct DiskWatch {
@@ -314,7 +317,7 @@ impl DiskWatch {
             || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone))
     }
 
-    /// Notes the partitions of which a starting broker is a holder without a segment, although no fault has taken one.
+    /// Notes the partitions of which a starting broker is a holder without a segment or a placeholder, although no fault has taken one.
     /// That excuses no loss.
     fn note_uncreated_logs(&mut self, broker: BrokerId) {
         let disk = &self.brokers[&broker].disk;
@@ -325,6 +328,7 @@ impl DiskWatch {
             ledger.holders().contains(&broker)
                 && !ledger.is_impaired(broker)
                 && !self.directories(broker, *partition, View::Cached, &["", "copied"]).iter().any(has_segment)
+                && self.directories(broker, *partition, View::Cached, &[PLACEHOLDER]).is_empty()
         };
         let uncreated: Vec<TopicPartition> = self.partitions.keys().copied().filter(is_uncreated).collect();
         for partition in uncreated {
@@ -478,12 +482,25 @@ impl DiskWatch {
     /// The logs of the partition in the directories with one of these suffixes.
     fn logs(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<LogImage> {
         let disk = &self.brokers[&broker].disk;
-        let parse = |directory: PathBuf| {
+        let parse = |directory: &Path, owner: Option<String>| {
             let data_dir = directory.parent().expect("a partition's directory is in a data dir");
             let journal = disk.files_in(data_dir, view).remove(JOURNAL_FILE).unwrap_or_default();
-            LogImage::parse_with_journal(disk.files_in(&directory, view), partition, &journal)
+            let mut files = disk.files_in(directory, view);
+            files.extend(owner.map(|owner| ("topic-id".to_owned(), owner.into_bytes())));
+            LogImage::parse_with_journal(files, partition, &journal)
         };
-        self.directories(broker, partition, view, suffixes).into_iter().map(parse).collect()
+        // The name of a placeholder has the origin of its log, whose directory may be missing or incomplete.
+        let parse_new = |placeholder: &PathBuf| {
+            let fields = placeholder.extension()?.to_str()?.strip_prefix(PLACEHOLDER)?.strip_prefix('-')?;
+            let [run, leader_epoch, _] = fields.split('_').collect::<Vec<_>>()[..] else { return None };
+            Some(parse(&placeholder.with_extension(""), Some(format!("{partition}\n{run}\n{leader_epoch}\n"))))
+        };
+        let (placeholders, directories) = (
+            self.directories(broker, partition, view, &[PLACEHOLDER]),
+            self.directories(broker, partition, view, suffixes),
+        );
+        let new_logs = placeholders.iter().filter(|_| suffixes.contains(&"")).filter_map(parse_new);
+        directories.iter().map(|directory| parse(directory, None)).chain(new_logs).collect()
     }
 
     fn directories(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<PathBuf> {

@@ -152,7 +152,9 @@ impl Mishaps {
     }
 
     fn remove_files(&self, host: &str, is_down: bool) -> Injected {
-        let remove = |disk: &SimDisk| disk.empty_directories(|directory| partition_of(directory).is_some());
+        // The files in the directories of logs, and the placeholders beside them.
+        let is_of_log = |file: &Path| file.ancestors().take(2).any(|path| partition_of(path).is_some());
+        let remove = |disk: &SimDisk| disk.remove_files(is_of_log);
         if is_down {
             return self.destroy(host, self.world.swarm.is_reckless, |disk| {
                 remove(disk);

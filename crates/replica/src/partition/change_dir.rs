@@ -33,7 +33,9 @@ impl Partition {
         if !state.log.can_be_moved() {
             return None;
         }
-        state.log.get_mut().ok().map(Log::copy_source)
+        let log = state.log.open_mut()?;
+        log.create_files().ok()?;
+        Some(log.copy_source())
     }
 
     /// Takes the log out of the partition once no sync is running. The caller holds [`lock_files`](Self::lock_files).

@@ -97,7 +97,9 @@ impl Partition {
         let corrupt = || log.corruption().map(|range| format!("{range} are corrupt").into());
         let incomplete = || log.lost_files().cloned();
         let steps_back = || state.step_back_reason(self).map(Arc::from);
-        offline.or_else(incomplete).or_else(|| log.failure()).or_else(corrupt).or_else(steps_back)
+        let uncreated =
+            || log.lacks_descriptors().then(|| highwater_storage::AppendError::OutOfDescriptors.to_string().into());
+        offline.or_else(incomplete).or_else(|| log.failure()).or_else(corrupt).or_else(uncreated).or_else(steps_back)
     }
 
     /// Returns whether the log has failed although its data dir works: it has run out of file descriptors.

@@ -2,6 +2,7 @@
 //! free. The log and the roles check their own invariants.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::Ordering;
 
 use highwater_storage::Log;
 use highwater_types::{BrokerId, TopicPartition, invariant};
@@ -9,7 +10,8 @@ use parking_lot::MutexGuard;
 
 use super::{LockedState, Partition};
 
-/// The lock on a partition's state, which is the only way to the state. Checks the invariants when it is released.
+/// The lock on a partition's state, which is the only way to the state. When it is released, it notes
+/// whether the partition is idle, and checks the invariants.
 pub(super) struct StateGuard<'a> {
     partition: &'a Partition,
     state: MutexGuard<'a, LockedState>,
@@ -39,6 +41,9 @@ impl DerefMut for StateGuard<'_> {
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
+        if self.may_have_changed {
+            self.partition.is_idle.store(self.state.is_idle(), Ordering::Relaxed);
+        }
         // A second panic would abort the process, and hide the first one.
         if invariant::are_checked() && self.may_have_changed && !std::thread::panicking() {
             let tp = self.partition.tp;

@@ -95,7 +95,7 @@ pub(super) fn check_min_isr(leader: &Leader) -> Result<(), PartitionError> {
 impl Partition {
     /// Returns the error for a failed append. Reports the replica as unusable if its log takes no more writes.
     fn append_failed(&self, error: AppendError, wakeups: &mut DeferredWakeups) -> PartitionError {
-        if matches!(error, AppendError::Io(_) | AppendError::Offline(_)) {
+        if matches!(error, AppendError::Io(_) | AppendError::Offline(_) | AppendError::OutOfDescriptors) {
             wakeups.report_unusable();
         }
         self.append_rejected(error)

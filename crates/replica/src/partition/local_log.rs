@@ -14,8 +14,8 @@ use super::error::PartitionError;
 #[derive(Default)]
 pub(super) struct LocalLog {
     storage: Storage,
-    /// Minute of the last full checkpoint, counted from the broker's start.
-    last_checkpoint_minute: u64,
+    /// Minute of the last checkpoint, counted from the broker's start. `None` before the first one.
+    last_checkpoint_minute: Option<u64>,
     /// Callers that wait for the end of the running sync.
     sync_end_waiters: Vec<oneshot::Sender<()>>,
     /// Log end offset at the last check that the log's files still exist. `None` before the first check.
@@ -112,18 +112,23 @@ impl LocalLog {
     /// Returns a receiver that resolves when the running sync has ended. `None` if no sync is running.
     pub fn end_of_sync(&mut self) -> Option<oneshot::Receiver<()>> {
         self.open().filter(|log| log.is_syncing())?;
+        Some(self.end_of_next_sync())
+    }
+
+    /// Returns a receiver that resolves when a sync ends: the running one, or else the next one.
+    pub fn end_of_next_sync(&mut self) -> oneshot::Receiver<()> {
         let (ended, end) = oneshot::channel();
         self.sync_end_waiters.push(ended);
-        Some(end)
+        end
     }
 
     pub fn on_sync_ended(&mut self) {
         self.sync_end_waiters.drain(..).for_each(|waits| _ = waits.send(()));
     }
 
-    /// Notes a checkpoint in `minute`. Returns whether it is the first one in that minute.
+    /// Notes a checkpoint in `minute`. Returns whether a new minute has begun since the previous one.
     pub fn note_checkpoint(&mut self, minute: u64) -> bool {
-        std::mem::replace(&mut self.last_checkpoint_minute, minute) != minute
+        self.last_checkpoint_minute.replace(minute).is_some_and(|last| last != minute)
     }
 
     /// Returns the files to check. All files, if it is this partition's turn, or if a reader has found one missing.
@@ -136,6 +141,17 @@ impl LocalLog {
         let all = std::mem::take(&mut self.file_was_missing) || is_its_turn;
         let was_written = self.files_checked_at.replace(log.end_offset()).unwrap_or(Offset::ZERO) != log.end_offset();
         (all || was_written).then(|| FilesToCheck::Look(log.files(all)))
+    }
+
+    /// Returns whether the log is open and intact, and was not written to since its files were checked.
+    pub fn is_idle(&self) -> bool {
+        self.open().is_some_and(|log| {
+            self.files_checked_at.unwrap_or(Offset::ZERO) == log.end_offset()
+                && !self.file_was_missing
+                && !log.is_failed()
+                && log.corruption().is_none()
+                && !log.has_deferred_work()
+        })
     }
 
     pub fn note_missing_file(&mut self) {

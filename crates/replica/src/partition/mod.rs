@@ -145,6 +145,8 @@ pub struct Partition {
     keys_required: AtomicBool,
     /// True for the cluster's own topics, which only coordinators write to.
     internal: AtomicBool,
+    /// [`LockedState::is_idle`], as of the last release of the lock.
+    is_idle: AtomicBool,
     counters: Arc<TopicCounters>,
     /// Bytes that clients have written to this replica and read from it.
     client_bytes: Counter,
@@ -214,6 +216,7 @@ impl Partition {
             batch_bytes_max: AtomicU32::new(config.max_message_bytes),
             keys_required: AtomicBool::new(false),
             internal: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             counters,
             client_bytes: Counter::new(),
             files: tokio::sync::Mutex::default(),
@@ -337,6 +340,11 @@ impl Partition {
         });
     }
 
+    /// Returns whether the frequent background tasks have nothing to do here. Takes no lock.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle.load(Ordering::Relaxed)
+    }
+
     /// Returns whether this broker leads the partition.
     pub fn is_leader(&self) -> bool {
         self.lock().role.leader().is_some()
@@ -344,6 +352,14 @@ impl Partition {
 }
 
 impl LockedState {
+    /// Returns whether nothing is due before the state changes again: [`Partition::tick`] would do nothing, no written
+    /// file waits to be checked, and the replica is usable if its data dir is.
+    fn is_idle(&self) -> bool {
+        self.log.is_idle()
+            && self.waiting.outcome_deadline().is_none()
+            && self.role.leader().is_none_or(Leader::is_steady)
+    }
+
     /// Returns the leader's state and its log. Fails if this broker does not lead the partition in the leader epoch
     /// `asked`. With [`LeaderEpoch::NONE`] any epoch will do.
     fn as_leader(&mut self, me: BrokerId, asked: LeaderEpoch) -> Result<(&mut Leader, &mut Log), PartitionError> {

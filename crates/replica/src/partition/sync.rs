@@ -12,6 +12,9 @@ use super::{Partition, PartitionChange, PartitionError};
 
 /// Time between two full checkpoints of a log that grows little.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of those intervals for which a log stays unflushed if the journal has its records. A journal that fills
+/// up flushes it earlier.
+const JOURNALED_INTERVALS: u64 = 10;
 
 impl Flushable for Partition {
     fn begin_sync(&self) -> Option<SyncJob> {
@@ -74,7 +77,8 @@ impl Partition {
             let is_new_minute = state.log.open().is_some() && state.log.note_checkpoint(minute);
             let Some(log) = state.log.open_mut() else { return };
             log.age_cache();
-            let is_due = is_new_minute || log.needs_checkpoint();
+            let may_wait = log.relies_on_journal() && !minute.is_multiple_of(JOURNALED_INTERVALS);
+            let is_due = (is_new_minute && !may_wait) || log.needs_checkpoint();
             let written = if is_due { log.checkpoint(high_watermark) } else { log.note_positions(high_watermark) };
             match written {
                 // A sync of the journal may be running, which does not cover the checkpoint.
@@ -101,10 +105,28 @@ impl Partition {
         });
     }
 
-    /// Returns this partition's offset within the minute, which spreads the checkpoints of all partitions evenly.
+    /// Creates the files of a log that has a placeholder, and has them fsynced. Returns a receiver that resolves at the end
+    /// of a sync, or `None` if there is nothing to wait for. Blocks, so run it with [`highwater_storage::run_on`].
+    pub(crate) fn flush_new_log(&self) -> Option<oneshot::Receiver<()>> {
+        self.with_state(|state, wakeups| {
+            let log = state.log.open_mut().filter(|log| log.has_placeholder() && !log.is_failed())?;
+            log.create_files().ok()?;
+            log.request_flush();
+            wakeups.request_flush();
+            Some(state.log.end_of_next_sync())
+        })
+    }
+
+    /// Returns false once the log's own files are known to be durable.
+    pub(crate) fn may_have_placeholder(&self) -> bool {
+        self.lock().log.open().is_none_or(Log::has_placeholder)
+    }
+
+    /// Returns this partition's offset in time, which spreads the checkpoints of all partitions evenly.
     fn checkpoint_phase(&self) -> Duration {
         let topic = self.tp.topic.as_bytes().iter().fold(0, |sum, byte| sum + u64::from(*byte));
-        Duration::from_secs((topic + u64::from(self.tp.partition.get())) % CHECKPOINT_INTERVAL.as_secs())
+        let period = CHECKPOINT_INTERVAL.as_secs() * JOURNALED_INTERVALS;
+        Duration::from_secs((topic + u64::from(self.tp.partition.get())) % period)
     }
 
     /// Starts a new segment if the current one is old enough. As leader, also deletes segments that exceed the topic's

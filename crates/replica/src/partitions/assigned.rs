@@ -1,67 +1,135 @@
 //! Opens the logs of the partitions that the metadata has newly assigned to this broker.
 //!
-//! Creating thousands of logs takes seconds. A newer image may name new leaders, so it does not wait for that: the
-//! remaining logs are created with it. For them that is the same as if the broker had skipped the older image.
+//! Many new logs are created in bulk: without files, and with one fsync for all ([`DataDir::create_logs`]). The task
+//! `flush_new_logs` creates their files later.
+//!
+//! A newer image may name new leaders, so it does not wait for thousands of logs: the remaining ones are created with
+//! it. For them that is the same as if the broker had skipped the older image.
+//!
+//! [`DataDir::create_logs`]: highwater_storage::DataDir::create_logs
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use highwater_metadata::ClusterImage;
+use highwater_storage::NewLog;
 use highwater_types::{TopicId, TopicPartition};
 
-use super::Partitions;
 use super::dir_choice::dir_for_new_log;
-use crate::partition::Assignment;
+use super::{DirWithFlusher, Partitions};
+use crate::partition::{Assignment, Partition};
 
 /// The number of logs that are opened before a newer image gets its turn. So a stream of images can't stop the creation.
-const LOGS_PER_IMAGE_MIN: usize = 128;
+const LOGS_PER_TURN: usize = 128;
 
-/// The logs that the metadata assigns to this broker, and that are not open yet.
+/// The logs that the metadata assigns to this broker, and that are not open yet or have no files yet.
 #[derive(Default)]
 pub(super) struct LogCreation {
+    /// Fewer logs are not created in bulk.
+    bulk_logs_min: usize,
     logs: usize,
     /// The logs that were left to the next image. They have no directory.
     postponed: BTreeSet<TopicPartition>,
+    /// When each log was created that may still have a placeholder.
+    with_placeholder: BTreeMap<TopicPartition, Duration>,
 }
 
 impl LogCreation {
+    pub(super) fn new(bulk_logs_min: usize) -> Self {
+        Self { bulk_logs_min, ..Self::default() }
+    }
+
     pub(super) fn postponed_topics(&self) -> impl Iterator<Item = TopicId> {
         self.postponed.iter().map(|tp| tp.topic)
     }
 }
+
+/// A partition whose log is to be opened or created.
+type Assigned = (TopicPartition, Assignment);
 
 impl Partitions {
     /// Opens or creates the logs, and gives them their roles. Postpones new ones once `must_hurry` returns true.
     pub(super) async fn open_assigned(
         &self,
         image: &ClusterImage,
-        to_open: Vec<(TopicPartition, Assignment)>,
+        to_open: Vec<Assigned>,
         must_hurry: impl Fn() -> bool + Sync,
     ) {
-        let creation = LogCreation { logs: to_open.len(), postponed: BTreeSet::new() };
-        let postponed_before = std::mem::replace(&mut *self.creation.lock(), creation).postponed;
+        let (postponed_before, is_bulk) = {
+            let creation = &mut *self.creation.lock();
+            creation.logs = to_open.len();
+            (std::mem::take(&mut creation.postponed), to_open.len() >= creation.bulk_logs_min)
+        };
         if to_open.is_empty() {
             return;
         }
         let mut dirs = self.dir_states(image);
-        let opens = to_open.into_iter().enumerate().filter_map(|(count, (tp, assignment))| {
-            let find_directory = || self.dirs.iter().position(|dir| dir.data_dir.has_partition(tp));
-            let has = if postponed_before.contains(&tp) { None } else { find_directory() };
-            // Coordinators expect their logs with the image.
-            if count >= LOGS_PER_IMAGE_MIN && has.is_none() && !assignment.internal && must_hurry() {
-                self.creation.lock().postponed.insert(tp);
-                return None;
+        let mut opened = Vec::new();
+        for (turn, logs) in to_open.chunks(LOGS_PER_TURN).enumerate() {
+            let is_late = turn > 0 && must_hurry();
+            let mut in_bulk: BTreeMap<usize, Vec<&Assigned>> = BTreeMap::new();
+            let mut one_by_one = Vec::new();
+            for assigned @ (tp, assignment) in logs {
+                let find_directory = || self.dirs.iter().position(|dir| dir.data_dir.has_partition(*tp));
+                let has = if postponed_before.contains(tp) { None } else { find_directory() };
+                // Coordinators expect their logs with the image.
+                if is_late && has.is_none() && !assignment.internal {
+                    self.creation.lock().postponed.insert(*tp);
+                    continue;
+                }
+                let index = has.or_else(|| dir_for_new_log(&dirs)).unwrap_or(0);
+                dirs[index].logs += 1;
+                if is_bulk && has.is_none() && !self.is_being_deleted(*tp) && !self.is_undecided(*tp) {
+                    in_bulk.entry(index).or_default().push(assigned);
+                } else {
+                    one_by_one.push((index, assigned));
+                }
             }
-            let index = has.or_else(|| dir_for_new_log(&dirs)).unwrap_or(0);
-            dirs[index].logs += 1;
-            Some(async move { (self.open_replica(tp, &self.dirs[index], &assignment, image).await, assignment) })
-        });
-        let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
+            for (index, logs) in in_bulk {
+                match self.create_in_bulk(&self.dirs[index], &logs).await {
+                    Some(created) => opened.extend(created.into_iter().zip(logs.iter().map(|(_, role)| role))),
+                    None => one_by_one.extend(logs.into_iter().map(|assigned| (index, assigned))),
+                }
+            }
+            let mut opens = Vec::new();
+            for (index, (tp, role)) in one_by_one {
+                opens.push(async move { (self.open_replica(*tp, &self.dirs[index], role, image).await, role) });
+            }
+            opened.extend(stream::iter(opens).buffer_unordered(self.open_parallel_max).collect::<Vec<_>>().await);
+        }
         for (partition, assignment) in &opened {
             partition.assign(assignment);
         }
+        let now = self.context.clock.now();
+        let with_placeholder = opened.iter().filter(|(partition, _)| partition.may_have_placeholder());
+        let with_placeholder: Vec<_> = with_placeholder.map(|(partition, _)| (partition.tp(), now)).collect();
         self.creation.lock().logs -= opened.len();
         self.change_map(|map| map.extend(opened.into_iter().map(|(partition, _)| (partition.tp(), partition))));
+        self.creation.lock().with_placeholder.extend(with_placeholder);
+    }
+
+    /// Returns `None` if the data dir can't create logs in bulk now.
+    async fn create_in_bulk(&self, dir: &DirWithFlusher, logs: &[&Assigned]) -> Option<Vec<Arc<Partition>>> {
+        let new_log = |(partition, assignment): &&Assigned| NewLog {
+            partition: *partition,
+            leader_epoch: assignment.view.leader_epoch,
+            config: self.log_config.clone().with_topic(&assignment.config),
+        };
+        let new_logs = logs.iter().map(new_log).collect();
+        let created = dir.data_dir.create_logs(new_logs).await?;
+        Some(created.into_iter().map(|log| self.partition_for(log, dir)).collect())
+    }
+
+    /// Returns the logs that were created in bulk at least `age` ago, and whose files are not durable yet.
+    pub(crate) fn logs_with_placeholders(&self, age: Duration) -> Vec<TopicPartition> {
+        let now = self.context.clock.now();
+        let with_placeholder = &mut self.creation.lock().with_placeholder;
+        let map = self.all();
+        let is_due = |created_at: &Duration| now >= *created_at + age;
+        with_placeholder.retain(|tp, at| !is_due(at) || map.get(tp).is_some_and(|one| one.may_have_placeholder()));
+        with_placeholder.iter().filter(|(_, at)| is_due(at)).map(|(tp, _)| *tp).collect()
     }
 
     /// Returns the number of logs that the metadata assigns to this broker, and that it does not serve yet.
@@ -83,7 +151,7 @@ mod tests {
     use crate::testing::{ME, TestReplicas, batch, broker, partition_of};
 
     const LARGE: TopicId = TopicId::from_u128(1);
-    const LOGS: usize = 2 * LOGS_PER_IMAGE_MIN + 10;
+    const LOGS: usize = 2 * LOGS_PER_TURN + 10;
 
     /// Applies the metadata as a broker does for which a newer image has arrived.
     async fn apply_in_a_hurry(test: &TestReplicas) {

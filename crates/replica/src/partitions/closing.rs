@@ -10,6 +10,9 @@ use highwater_types::BrokerEpoch;
 use super::{DirWithFlusher, PartitionMap, Partitions};
 use crate::partition::Partition;
 
+/// The number of logs in one data dir that are closed concurrently: one for each thread on which its disk runs work.
+const CLOSED_AT_ONCE_MAX: usize = 8;
+
 impl Partitions {
     /// Ends all roles, then syncs and closes every log. Writes the clean-shutdown marker into each data dir whose logs
     /// were all closed in order, if `broker_epoch` is known.
@@ -47,12 +50,12 @@ impl Partitions {
                 );
             })
         });
-        let closed: Vec<_> = stream::iter(closes).buffer_unordered(self.open_parallel_max).collect().await;
+        let closed: Vec<_> = stream::iter(closes).buffer_unordered(CLOSED_AT_ONCE_MAX).collect().await;
         let dir = Arc::clone(data_dir);
         if let Err(error) = run_step(data_dir, move || dir.remove_journal()).await {
             tracing::warn!(
                 error,
-                "the journal stays: the next start reads it, and version 0.1.0 rejects this data dir"
+                "the journal stays: the next start reads it, and older versions may reject this data dir"
             );
         }
         if closed.iter().any(Result::is_err) || broker_epoch == BrokerEpoch::NONE {

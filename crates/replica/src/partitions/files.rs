@@ -17,9 +17,11 @@ impl Partitions {
     pub(crate) fn files_to_check(&self, dir: &Arc<DataDir>, look: usize) -> Vec<(Arc<Partition>, FilesToCheck)> {
         let map = self.all();
         let turns = map.len().div_ceil(PARTITIONS_PER_TURN).max(1);
-        let here = map.values().enumerate().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir));
-        let to_check = here.filter_map(|(index, partition)| {
-            let files = partition.files_to_check(index % turns == look % turns)?;
+        let with_turns = map.values().enumerate().map(|(index, partition)| (partition, index % turns == look % turns));
+        let due = with_turns.filter(|(partition, is_its_turn)| *is_its_turn || !partition.is_idle());
+        let here = due.filter(|(partition, _)| Arc::ptr_eq(&partition.dir(), dir));
+        let to_check = here.filter_map(|(partition, is_its_turn)| {
+            let files = partition.files_to_check(is_its_turn)?;
             Some((Arc::clone(partition), files))
         });
         to_check.collect()

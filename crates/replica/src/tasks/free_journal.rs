@@ -1,6 +1,6 @@
 //! Flushes the logs that pin the older half of a data dir's journal, so that it does not become full.
 //!
-//! Each log is flushed once a minute by its checkpoint. This task has work only if half of the journal is written in less.
+//! Each log is flushed every ten minutes by its checkpoint. This task has work only if half of the journal is written in less.
 
 use std::sync::Arc;
 use std::time::Duration;

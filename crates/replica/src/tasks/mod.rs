@@ -3,6 +3,7 @@
 pub(crate) mod checkpoint;
 pub(crate) mod compact;
 pub(crate) mod export_traces;
+pub(crate) mod flush_new_logs;
 pub(crate) mod free_journal;
 pub(crate) mod move_logs;
 pub(crate) mod remember_metadata;

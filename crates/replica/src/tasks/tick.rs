@@ -25,7 +25,7 @@ pub(crate) async fn run(
         interval.tick().await;
         throttles.copying.observe(producer_load());
         throttles.uploads.observe(producer_load());
-        partitions.for_each(|partition| partition.tick()).await;
+        partitions.for_each_active(|partition| partition.tick()).await;
         partitions.delete_replaced_logs();
     }
 }

@@ -135,6 +135,11 @@ impl IsrProposals {
         *self = Self::default();
     }
 
+    /// Returns whether no proposal is in flight, and none is left without a response.
+    pub(super) fn are_decided(&self) -> bool {
+        self.state == ProposalState::Idle && self.pending.is_empty()
+    }
+
     pub(super) fn end_pause(&mut self) {
         self.paused_until = Duration::ZERO;
     }

@@ -261,6 +261,18 @@ impl Leader {
         })
     }
 
+    /// Returns whether time alone changes nothing, so that [`tick`](Self::tick) need not be called before the next event.
+    /// Every follower is in the ISR then, and has the whole log.
+    pub fn is_steady(&self) -> bool {
+        let is_in_sync = |(broker, progress): (&BrokerId, &FollowerProgress)| {
+            self.view.isr.contains(broker) && progress.has_whole_log(self.log.end, self.config.durability)
+        };
+        self.high_watermark == self.log.end
+            && !self.view.recovering
+            && self.proposals.are_decided()
+            && self.followers.iter().all(is_in_sync)
+    }
+
     /// Call this after the follower's stream broke. `at` is the last time at which the stream was known to be open.
     ///
     /// The follower keeps its place in the ISR for `lag_time_max` from then on: it may come back, and the controller

@@ -9,7 +9,8 @@ use highwater_types::TopicPartition;
 use super::copies::{COPIED_SUFFIX, COPYING_SUFFIX};
 use super::{ASIDE_SUFFIX, DELETED_SUFFIX, set_directory_aside};
 use crate::disk::{self, Disk};
-use crate::log_directory::{self, DirectoryContent, LogOrigin};
+use crate::log_directory::{self, DirectoryContent, LogOrigin, parse_partition};
+use crate::placeholder::Placeholder;
 
 /// The directories in a data dir.
 #[derive(Default)]
@@ -20,6 +21,7 @@ pub(super) struct Directories {
     pub(super) set_aside: BTreeSet<PathBuf>,
     /// When the logs were created, as far as their directories say it.
     pub(super) origins: BTreeMap<TopicPartition, LogOrigin>,
+    pub(super) placeholders: BTreeMap<TopicPartition, Placeholder>,
 }
 
 impl Directories {
@@ -27,7 +29,13 @@ impl Directories {
     /// without a log.
     pub(super) fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         let (mut found, mut unneeded) = (Self::default(), Vec::new());
-        for entry in disk.read_dir(path)?.into_iter().filter(|entry| entry.is_dir) {
+        let (directories, files): (Vec<_>, Vec<_>) = disk.read_dir(path)?.into_iter().partition(|entry| entry.is_dir);
+        for placeholder in files.iter().filter_map(|file| Placeholder::parse(&file.name)) {
+            found.placeholders.insert(placeholder.partition, placeholder);
+            found.origins.insert(placeholder.partition, placeholder.origin);
+        }
+        found.partitions.extend(found.placeholders.keys());
+        for entry in directories {
             let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
             if let Some(name) = marked {
                 unneeded.extend(parse_partition(name).map(|_| path.join(&entry.name)));
@@ -35,6 +43,10 @@ impl Directories {
                 found.read_origin(disk, &path.join(&entry.name), partition)?;
                 found.copied.push(partition);
             } else if let Some(partition) = parse_partition(&entry.name) {
+                if found.placeholders.contains_key(&partition) {
+                    // The directory may be incomplete. Opening the log completes it.
+                    continue;
+                }
                 let directory = path.join(&entry.name);
                 match log_directory::content(disk, &directory) {
                     Ok(DirectoryContent::NoRecords) => unneeded.push(directory),
@@ -61,6 +73,8 @@ impl Directories {
                 );
             }
         }
+        // The previous run may have died between the removal of a placeholder and the fsync after it.
+        disk.sync_dir_blocking(path)?;
         remove_unneeded(disk, path, &unneeded)?;
         found.partitions.sort_unstable();
         Ok(found)
@@ -77,24 +91,16 @@ impl Directories {
     }
 }
 
-/// Removes directories that an earlier run has left in the data dir `path`. First makes their names durable.
+/// Removes directories that an earlier run has left in the data dir `path`. Their names must be durable.
 ///
 /// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data dir. The next one finds
-/// `P.deleted`, and removes it. Without the sync, a power loss after that could bring `P` back, with any part of its
+/// `P.deleted`, and removes it. Without a sync in between, a power loss after that could bring `P` back, with any part of its
 /// files.
 fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {
     if directories.is_empty() {
         return Ok(());
     }
-    disk.sync_dir_blocking(path)?;
     directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))?;
     // A new directory may get one of these names, and a power loss must not bring the old one back in its place.
     disk.sync_dir_blocking(path)
-}
-
-/// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.
-fn parse_partition(name: &str) -> Option<TopicPartition> {
-    let (topic, partition) = name.split_once('-')?;
-    let partition = TopicPartition::new(topic.parse().ok()?, partition.parse().ok()?);
-    (partition.to_string() == name).then_some(partition)
 }

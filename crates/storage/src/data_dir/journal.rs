@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: while a log may name the journal, the data dir has [`FormatVersion::JOURNAL`]. So version 0.1.0, which
 //! would ignore the journal, rejects the data dir. After a clean shutdown the file is gone, and that version can open the
-//! data dir again.
+//! data dir again. The same holds for [`FormatVersion::PLACEHOLDERS`] and the versions up to 0.4.0.
 
 use std::io;
 use std::path::Path;
@@ -85,10 +85,11 @@ impl DataDir {
 
     fn user_of_journal(&self) -> Option<TopicPartition> {
         // The error that keeps a log from being opened may also hit the lookup of its directory.
-        self.journal.any_user(|partition| !matches!(self.disk.file_id(&self.partition_path(partition)), Ok(None)))
+        let has_directory = |partition| !matches!(self.disk.file_id(&self.partition_path(partition)), Ok(None));
+        self.journal.any_user(|partition| self.placeholder(partition).is_some() || has_directory(partition))
     }
 
-    fn change_meta(&self, change: impl FnOnce(&mut DataDirMeta)) -> Result<(), DataDirError> {
+    pub(super) fn change_meta(&self, change: impl FnOnce(&mut DataDirMeta)) -> Result<(), DataDirError> {
         let mut meta = self.meta.lock();
         let mut changed = meta.clone();
         change(&mut changed);

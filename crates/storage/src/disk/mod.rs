@@ -5,6 +5,7 @@
 //! disk's own threads. The simulated disk runs it inline, after simulated time, so that a simulation stays
 //! deterministic.
 
+mod memory_file;
 mod platform;
 mod read_ahead;
 mod real;
@@ -12,6 +13,7 @@ mod removal;
 pub mod sim;
 mod threads;
 
+pub(crate) use memory_file::MemoryFile;
 pub(crate) use read_ahead::READ_AHEAD_BYTES;
 pub use real::RealDisk;
 
@@ -124,7 +126,8 @@ pub trait DiskFile: Send + Sync {
     /// Makes durable what was written before the call: data and length, but not the name.
     fn sync_blocking(&self) -> io::Result<()>;
     fn sync(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>>;
-    /// Syncs the file, and then lets the operating system drop its pages from the page cache.
+    /// Syncs the file, and then lets the operating system drop its pages from the page cache. A last page that is not
+    /// full stays, because the next append would have to read it from the device.
     fn sync_and_evict(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>> {
         self.sync()
     }
@@ -172,6 +175,17 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
 /// Returns whether the error means that disk space or file descriptors ran out. Then the device itself has not failed.
 pub fn is_shortage(error: &io::Error) -> bool {
     is_disk_full(error) || is_out_of_descriptors(error)
+}
+
+/// Creates the file at `path` with `content`, or overwrites it, and returns it. Syncs nothing.
+pub(crate) fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
+    let file = disk.open(path, OpenMode::Create)?;
+    // ext4 begins to write back a file that was truncated to 0 as soon as it is closed (`auto_da_alloc`).
+    if !file.is_empty()? {
+        file.truncate(0)?;
+    }
+    file.write_at(0, &[IoSlice::new(content)])?;
+    Ok(file)
 }
 
 /// Replaces the file at `path` durably and atomically: after a crash it has the old content or the new one. Blocks on

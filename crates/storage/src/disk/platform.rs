@@ -15,7 +15,7 @@ pub(super) trait Platform: Send + Sync {
     /// Begins to read a range into the page cache.
     fn prefetch(&self, _file: &File, _offset: u64, _len: u64) {}
 
-    /// Drops a range from the page cache. A length of 0 reaches to the end of the file.
+    /// Drops a range from the page cache.
     fn evict(&self, _file: &File, _offset: u64, _len: u64) {}
 
     /// Opens `file` once more, for reads past the page cache, if the cache lacks the byte at `probe`.
@@ -74,8 +74,10 @@ mod linux {
         }
 
         fn evict(&self, file: &File, offset: u64, len: u64) {
+            // The kernel takes a length of 0 for the rest of the file.
+            let Some(len) = NonZeroU64::new(len) else { return };
             // If this fails, the pages stay in the cache until the kernel needs the memory.
-            let _ = fadvise(file, offset, NonZeroU64::new(len), Advice::DontNeed);
+            let _ = fadvise(file, offset, Some(len), Advice::DontNeed);
         }
 
         fn open_direct_if_uncached(&self, file: &File, probe: u64) -> Option<File> {

@@ -14,6 +14,7 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -42,6 +43,8 @@ const SLOW_DISK_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct ReadAhead {
     chunks: Mutex<Vec<KeptChunk>>,
+    /// Set, under the lock of `chunks`, while there may be any. Otherwise writes and reads do not take that lock.
+    has_chunks: AtomicBool,
     buffers: Arc<Mutex<Buffers>>,
     speed: Arc<Mutex<DiskSpeed>>,
 }
@@ -139,13 +142,9 @@ impl ReadAhead {
         let speed = Arc::clone(&self.speed);
         let chunk = Arc::new(Chunk { offset, source: Mutex::new(Some(source)), bytes: OnceLock::new(), speed });
         let dropped_at = offset + READ_AHEAD_BYTES;
-        self.chunks.lock().push(KeptChunk {
-            file,
-            offset,
-            dropped_at,
-            used_at: Instant::now(),
-            chunk: Arc::clone(&chunk),
-        });
+        let mut chunks = self.chunks.lock();
+        self.has_chunks.store(true, Ordering::SeqCst);
+        chunks.push(KeptChunk { file, offset, dropped_at, used_at: Instant::now(), chunk: Arc::clone(&chunk) });
         Announced::New(chunk)
     }
 
@@ -158,6 +157,9 @@ impl ReadAhead {
         len: usize,
         read_file: impl Fn(u64, usize) -> io::Result<Vec<u8>>,
     ) -> io::Result<Bytes> {
+        if !self.has_chunks.load(Ordering::SeqCst) {
+            return read_file(offset, len).map(Bytes::from);
+        }
         let end = offset + len as u64;
         let first = offset - offset % READ_AHEAD_BYTES;
         self.note_read_in(file, first);
@@ -183,24 +185,31 @@ impl ReadAhead {
 
     /// Drops the chunks of `file` that have bytes from `offset` on. Must be called after each change of a file.
     pub(super) fn forget_from(&self, file: FileId, offset: u64) {
-        self.chunks.lock().retain(|chunk| chunk.file != file || chunk.offset + READ_AHEAD_BYTES <= offset);
-        self.drop_unused();
+        self.retain(|chunk| chunk.file != file || chunk.offset + READ_AHEAD_BYTES <= offset);
     }
 
     /// Notes a read in the chunk at `offset`. Drops the chunks that the reader has left behind, and keeps this chunk and
     /// the next one from expiring.
     fn note_read_in(&self, file: FileId, offset: u64) {
-        self.chunks.lock().retain_mut(|chunk| {
+        self.retain(|chunk| {
             if chunk.file == file && [offset, offset + READ_AHEAD_BYTES].contains(&chunk.offset) {
                 chunk.used_at = Instant::now();
             }
             (chunk.file, chunk.dropped_at) != (file, offset)
         });
-        self.drop_unused();
     }
 
     fn drop_unused(&self) {
-        self.chunks.lock().retain(|chunk| chunk.used_at.elapsed() < UNUSED_TIME_MAX);
+        self.retain(|_| true);
+    }
+
+    /// Keeps the chunks for which `keeps` returns true, unless they have expired.
+    fn retain(&self, mut keeps: impl FnMut(&mut KeptChunk) -> bool) {
+        if self.has_chunks.load(Ordering::SeqCst) {
+            let mut chunks = self.chunks.lock();
+            chunks.retain_mut(|chunk| keeps(chunk) && chunk.used_at.elapsed() < UNUSED_TIME_MAX);
+            self.has_chunks.store(!chunks.is_empty(), Ordering::SeqCst);
+        }
     }
 
     fn find(&self, file: FileId, offset: u64) -> Option<Arc<Chunk>> {

@@ -341,7 +341,8 @@ impl DiskFile for RealFile {
         let threads = self.threads.clone();
         run_on_threads(&threads.sync, move || {
             self.sync_blocking()?;
-            self.platform.evict(&self.file, 0, 0);
+            let len = self.len()?;
+            self.platform.evict(&self.file, 0, len - len % rustix::param::page_size() as u64);
             Ok(())
         })
     }

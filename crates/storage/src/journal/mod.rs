@@ -25,8 +25,8 @@
 //! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
 //!   batch of the leader epoch that preceded it, where no later segment begins. So whatever a crash interrupts, the log is
 //!   one that the replica once had.
-//! - J7. A log's synced checkpoint names the journal before the log's first entry, and until the log is closed or
-//!   recovered. So a log that meets another journal or none is in doubt: its directory was moved, or the file was replaced.
+//! - J7. A log's synced checkpoint or placeholder names the journal before the log's first entry, and until the log is closed
+//!   or recovered. So a log that meets another journal or none is in doubt: its directory was moved, or the file was replaced.
 //!
 //! A journal is never continued. Once no log names it any more, it is replaced by an empty one with another id.
 

@@ -231,6 +231,7 @@ impl Log {
     /// one buffer for all batches, or one for each.
     fn write_batches(&mut self, headers: &[BatchHeader], pieces: Vec<Bytes>) -> Result<Appended, AppendError> {
         let total: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+        self.create_files_for_append(total)?;
         let base_offset = self.end_offset();
         let mut epochs = headers.iter().map(|header| (header.leader_epoch, header.base_offset));
         epochs.try_for_each(|(epoch, start)| self.assign_epoch(epoch, start))?;

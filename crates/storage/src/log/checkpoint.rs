@@ -32,7 +32,7 @@ impl Log {
             log.check_open()?;
             log.note_high_watermark(high_watermark);
             let state = log.state_to_checkpoint();
-            if state == *log.checkpoint.latest() {
+            if log.is_in_memory() || state == *log.checkpoint.latest() {
                 return Ok(());
             }
             let written = log.checkpoint.write(&*log.disk, state);
@@ -46,6 +46,9 @@ impl Log {
         self.checked(|log| {
             log.check_open()?;
             log.note_high_watermark(high_watermark);
+            if log.is_in_memory() {
+                return Ok(());
+            }
             log.bytes_since_checkpoint = 0;
             log.request_flush();
             let changed = log.state_to_checkpoint() != *log.checkpoint.latest();
@@ -54,9 +57,12 @@ impl Log {
         })
     }
 
-    /// Writes the indexes of the active segment. Without disk space or a free file descriptor they are left out, and
-    /// the next start rebuilds them (T46).
+    /// Writes the indexes of the active segment, unless it is small. Without disk space or a free file descriptor they
+    /// are left out too, and the next start rebuilds them (T46).
     pub(super) fn save_indexes(&mut self) -> Result<(), LogError> {
+        if self.active.is_small() {
+            return Ok(());
+        }
         match self.active.save_indexes(&*self.disk) {
             Err(error) if disk::is_shortage(&error) => Ok(()),
             saved => self.check_io(saved),

@@ -108,9 +108,14 @@ impl Log {
     }
 
     /// Lets the next sync fsync the log's segments, if records are durable only in the journal. The log does not pin
-    /// the journal after that.
+    /// the journal after that, and has no placeholder.
     pub fn request_flush(&mut self) {
-        self.checked(|log| log.unsynced.active |= log.journal_use.end > Some(log.flushed));
+        self.checked(|log| log.unsynced.active |= log.journal_use.end > Some(log.flushed) || log.has_placeholder());
+    }
+
+    /// Returns whether the log has records that are not flushed, and the journal has made all of them durable.
+    pub fn relies_on_journal(&self) -> bool {
+        self.flushed < self.durable && self.config.fsyncs_appends
     }
 
     /// Returns the header of an entry that begins at the durable offset.

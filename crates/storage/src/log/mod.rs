@@ -16,6 +16,7 @@ mod append;
 mod checkpoint;
 mod compact;
 mod copy;
+mod creation;
 mod failure;
 mod heal;
 mod invariants;
@@ -55,10 +56,11 @@ use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::epoch_file::{EpochFile, EpochRecord};
 use crate::error::{AppendError, CorruptRange, OpenError};
-use crate::log_directory::LogOrigin;
+use crate::log_directory::{DirectoryOwner, LogOrigin};
 use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
+use creation::DirectoryState;
 use journaling::JournalUse;
 use producers::LogProducers;
 use sync::Unsynced;
@@ -116,8 +118,7 @@ pub struct Log {
     unsynced: Unsynced,
     /// Bytes that were appended since the last [`Log::checkpoint`].
     bytes_since_checkpoint: u64,
-    /// The name of the log's directory is durable, and so are the names of the files that every log has.
-    names_are_durable: bool,
+    directory: DirectoryState,
     /// `Some` while a sync job runs: the log's end offset when the job began, or the lowest offset to which the log was
     /// truncated since. Only records below it become durable by this job.
     sync_valid_to: Option<Offset>,
@@ -141,8 +142,6 @@ pub(crate) struct RecoveredLog {
     pub(crate) checkpoint: CheckpointFile,
     pub(crate) corruption: Vec<CorruptRange>,
     pub(crate) doubt: Option<Offset>,
-    /// Index files that recovery wrote, and that are not synced yet.
-    pub(crate) unsynced_indexes: Vec<PathBuf>,
 }
 
 impl Log {
@@ -158,46 +157,16 @@ impl Log {
         now: TimestampMs,
     ) -> Result<(Self, RecoveryReport), OpenError> {
         let dir: Arc<Path> = dir.into();
-        let (recovered, report) = recovery::recover(&*disk, &dir, partition, &config, options)?;
-        let mut log = Self {
-            cache: AppendCache::new(config.cache_budget.clone()),
-            page_cache: PageCacheUse::default(),
-            disk,
-            dir,
-            partition,
-            origin: report.origin,
-            config,
-            sealed: recovered.sealed,
-            active: recovered.active,
-            start: recovered.start,
-            // After an unclean stop the checkpoint that was read may exist in the page cache only, so the next crash
-            // can undo it.
-            durable_start: if report.clean { recovered.start } else { Offset::ZERO },
-            durable: recovered.durable,
-            flushed: recovered.durable,
-            journal_use: JournalUse::new(recovered.checkpoint.latest().journal),
-            high_watermark: recovered.high_watermark,
-            epochs: Arc::new(recovered.epochs),
-            epoch_file: recovered.epoch_file,
-            checkpoint: recovered.checkpoint,
-            corruption: recovered.corruption,
-            doubt: recovered.doubt,
-            producers: LogProducers::default(),
-            compaction: CompactionState::default(),
-            unsynced: Unsynced::default(),
-            bytes_since_checkpoint: 0,
-            names_are_durable: report.clean,
-            sync_valid_to: None,
-            removals: PendingRemovals::default(),
-            running_heal: None,
-            replaced_from: None,
-            state: LogState::Open,
-        };
+        let (recovered, unsynced_indexes, report) = recovery::recover(&*disk, &dir, partition, &config, options)?;
+        let directory =
+            if report.clean { DirectoryState::Durable } else { DirectoryState::Unsynced { placeholder: None } };
+        let owner = DirectoryOwner { partition, origin: report.origin };
+        let mut log = Self::assemble(disk, dir, owner, config, recovered, directory);
         if log.active.len > 0 {
             log.active.first_append_at = Some(now);
         }
         if !report.clean {
-            log.mark_unsynced_after_recovery(recovered.unsynced_indexes);
+            log.mark_unsynced_after_recovery(unsynced_indexes);
         }
         log.compaction =
             CompactionState::load(&*log.disk, &log.dir, &log.epochs, (log.end_offset(), report.recovery_point))
@@ -214,8 +183,56 @@ impl Log {
         Ok((log, report))
     }
 
+    fn assemble(
+        disk: Arc<dyn Disk>,
+        dir: Arc<Path>,
+        owner: DirectoryOwner,
+        config: LogConfig,
+        recovered: RecoveredLog,
+        directory: DirectoryState,
+    ) -> Self {
+        Self {
+            cache: AppendCache::new(config.cache_budget.clone()),
+            page_cache: PageCacheUse::default(),
+            disk,
+            dir,
+            partition: owner.partition,
+            origin: owner.origin,
+            config,
+            sealed: recovered.sealed,
+            active: recovered.active,
+            start: recovered.start,
+            // After an unclean stop the checkpoint that was read may exist in the page cache only, so the next crash
+            // can undo it.
+            durable_start: if matches!(directory, DirectoryState::Durable) { recovered.start } else { Offset::ZERO },
+            durable: recovered.durable,
+            flushed: recovered.durable,
+            journal_use: JournalUse::new(recovered.checkpoint.latest().journal),
+            high_watermark: recovered.high_watermark,
+            epochs: Arc::new(recovered.epochs),
+            epoch_file: recovered.epoch_file,
+            checkpoint: recovered.checkpoint,
+            corruption: recovered.corruption,
+            doubt: recovered.doubt,
+            producers: LogProducers::default(),
+            compaction: CompactionState::default(),
+            unsynced: Unsynced::default(),
+            bytes_since_checkpoint: 0,
+            directory,
+            sync_valid_to: None,
+            removals: PendingRemovals::default(),
+            running_heal: None,
+            replaced_from: None,
+            state: LogState::Open,
+        }
+    }
+
     pub fn partition(&self) -> TopicPartition {
         self.partition
+    }
+    /// When the log was created; `None`: not known.
+    pub fn origin(&self) -> Option<LogOrigin> {
+        self.origin
     }
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -345,8 +362,7 @@ impl Log {
             Ok(false) => return Ok(()),
             Ok(true) => {}
         }
-        self.unsynced.epochs = true;
-        match self.epoch_file.append(&*self.disk, EpochRecord::Assign(epoch, start)) {
+        match self.append_epoch_record(EpochRecord::Assign(epoch, start)) {
             Ok(()) => self.epochs = Arc::new(history),
             Err(error) => return Err(self.fail_append(error)),
         }
@@ -358,10 +374,18 @@ impl Log {
         let mut history = EpochHistory::clone(&self.epochs);
         if change(&mut history) {
             self.epochs = Arc::new(history);
-            self.unsynced.epochs = true;
-            self.epoch_file.append(&*self.disk, record)?;
+            self.append_epoch_record(record)?;
         }
         Ok(())
+    }
+
+    /// A log without files needs no record, because its file will be created with the whole history.
+    fn append_epoch_record(&mut self, record: EpochRecord) -> io::Result<()> {
+        if self.is_in_memory() {
+            return Ok(());
+        }
+        self.unsynced.epochs = true;
+        self.epoch_file.append(&*self.disk, record)
     }
 
     /// Replaces the configuration. The new one applies from the next append on.
@@ -387,6 +411,7 @@ impl Log {
         if self.active.len == 0 {
             return Ok(());
         }
+        self.write_first_files()?;
         let next = ActiveSegment::create(&*self.disk, &self.dir, self.active.end)?;
         self.unsynced.file_names = true;
         self.write_producer_snapshot();

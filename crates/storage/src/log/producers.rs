@@ -33,6 +33,11 @@ pub(super) struct LogProducers {
 }
 
 impl LogProducers {
+    /// Notes that the log has got a new directory, to which snapshots can be written.
+    pub(super) fn on_directory_created(&mut self) {
+        self.snapshots = Some(Snapshots::default());
+    }
+
     pub(super) fn has_gaps(&self) -> bool {
         self.has_gaps
     }

@@ -31,8 +31,8 @@ use crate::status::DirStatus;
 pub struct LogFiles {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
-    active_path: PathBuf,
-    active: Arc<dyn DiskFile>,
+    /// The active segment with its open file, or the placeholder of a log that has no files yet.
+    main: (PathBuf, Option<Arc<dyn DiskFile>>),
     /// The other files. Empty if only the active segment is to be checked.
     others: BTreeSet<PathBuf>,
 }
@@ -40,7 +40,9 @@ pub struct LogFiles {
 impl LogFiles {
     /// Returns whether all files are in place. This may wait for the disk, so call it in [`Disk::execute`].
     pub fn are_in_place(&self) -> io::Result<bool> {
-        if self.disk.file_id(&self.active_path)? != Some(self.active.file_id()?) {
+        let (path, open) = &self.main;
+        let Some(found) = self.disk.file_id(path)? else { return Ok(false) };
+        if open.as_ref().map(|file| file.file_id()).transpose()?.is_some_and(|open| open != found) {
             return Ok(false);
         }
         if self.others.is_empty() {
@@ -68,14 +70,14 @@ impl Log {
     /// Returns the files that should exist now: all of them, or the active segment only. Retention and compaction may
     /// remove files during the check. So if one is missing, confirm that with [`Log::has_lost_files`].
     pub fn files(&self, all: bool) -> LogFiles {
-        let others = if all { self.files_besides_active() } else { BTreeSet::new() };
-        LogFiles {
-            disk: self.disk.clone(),
-            dir: self.dir.clone(),
-            active_path: self.active.segment.log_path(),
-            active: self.active.file.clone(),
-            others,
-        }
+        let (main, others) = match self.directory.placeholder().filter(|_| self.is_in_memory()) {
+            Some(placeholder) => ((placeholder.clone(), None), BTreeSet::new()),
+            None => (
+                (self.active.segment.log_path(), Some(self.active.file.clone())),
+                if all { self.files_besides_active() } else { BTreeSet::new() },
+            ),
+        };
+        LogFiles { disk: self.disk.clone(), dir: self.dir.clone(), main, others }
     }
 
     /// Returns the files that must exist besides the active segment. Indexes are not among them, because they can be
@@ -134,12 +136,7 @@ impl Log {
                 log.state = LogState::Open;
             }
             // A sync may have failed after it had cleared these flags. So everything counts as unsynced.
-            let unsynced = &mut log.unsynced;
-            unsynced.active = true;
-            unsynced.epochs = true;
-            unsynced.checkpoint = true;
-            unsynced.file_names = true;
-            unsynced.directory_name = true;
+            log.unsynced.add_directory();
             Ok(restored)
         })
     }
@@ -147,6 +144,7 @@ impl Log {
     /// Writes the checkpoint first. If the process crashes after that, the missing records show as corruption, and not
     /// as a log that ends earlier than it did.
     fn make_missing_files(&mut self) -> io::Result<RestoredFiles> {
+        self.write_first_files()?;
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         disk.create_dir_all(&dir)?;

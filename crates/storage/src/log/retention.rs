@@ -153,6 +153,7 @@ impl Log {
             if offset <= log.start {
                 return Ok(());
             }
+            log.create_files()?;
             if offset == log.end_offset() {
                 match log.roll() {
                     // Disk space or file descriptors ran out: the records before the start stay in their file until the

@@ -10,6 +10,7 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use tokio::time::Instant;
 
+use super::creation::DirectoryState;
 use super::journaling::UnsyncedAppends;
 use super::sync_job::{FileSync, PageCacheUse, SyncJob, SyncWork};
 use super::{Log, LogState};
@@ -42,7 +43,7 @@ pub(super) struct Unsynced {
     pub(super) directory_name: bool,
     pub(super) epochs: bool,
     pub(super) checkpoint: bool,
-    /// The last attempt to sync could not write the leader epochs or the checkpoint.
+    /// The last attempt to sync could not write the leader epochs, the checkpoint, or the files of a new log.
     is_deferred: bool,
 }
 
@@ -55,6 +56,12 @@ impl Unsynced {
     pub(super) fn are_only_appends(&self) -> bool {
         let flags = self.active || self.file_names || self.directory_name || self.checkpoint;
         !flags && self.files.is_empty() && self.closed_files.is_empty()
+    }
+
+    /// Adds the log's directory, with the active segment, the leader epochs and the checkpoint.
+    pub(super) fn add_directory(&mut self) {
+        (self.directory_name, self.file_names) = (true, true);
+        (self.active, self.epochs, self.checkpoint) = (true, true, true);
     }
 
     pub(super) fn add_sealed(&mut self, sealed: &SealedSegment, file: Option<Arc<dyn DiskFile>>) {
@@ -82,6 +89,11 @@ impl Log {
     /// another one after a pause.
     pub fn has_deferred_sync(&self) -> bool {
         self.unsynced.is_deferred && self.needs_sync()
+    }
+
+    /// Returns whether anything is left undone for want of disk space or a file descriptor, even if a sync is running.
+    pub fn has_deferred_work(&self) -> bool {
+        self.unsynced.is_deferred || self.lacks_descriptors()
     }
 
     /// Returns whether a sync job is running.
@@ -114,6 +126,10 @@ impl Log {
     /// Returns the files that have to be synced to flush the log, if [`Log::begin_sync`] can return a job.
     fn take_unsynced(&mut self) -> Option<FileSync> {
         if !self.needs_sync() {
+            return None;
+        }
+        if self.create_files().is_err() {
+            self.unsynced.is_deferred = true;
             return None;
         }
         self.unsynced.epochs |= self.epoch_file.is_waiting();
@@ -165,6 +181,7 @@ impl Log {
             dirs,
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
             covers_names: unsynced.directory_name,
+            placeholder: self.directory.placeholder().cloned(),
             removals: covers_checkpoint.then(|| (self.removals.clone(), self.removals.next)),
             page_cache: self.page_cache,
             void: unsynced.void_entries.then(|| (self.config.journal.clone(), self.entry_header())),
@@ -185,7 +202,9 @@ impl Log {
             log.flushed = log.durable;
             log.journal_use.unflushed_bytes = 0;
             log.config.journal.unpin(log.partition);
-            log.names_are_durable |= sync.covers_names;
+            if sync.covers_names {
+                log.directory = DirectoryState::Durable;
+            }
             let mut written = match sync.start {
                 Some(start) => {
                     log.durable_start = log.durable_start.max(start).min(log.start);
@@ -220,15 +239,8 @@ impl Log {
     /// Marks everything above the durable offset as unsynced. After an unclean stop it is not known how much of it the
     /// disk has.
     pub(super) fn mark_unsynced_after_recovery(&mut self, indexes: Vec<PathBuf>) {
-        self.unsynced = Unsynced {
-            active: true,
-            epochs: true,
-            file_names: true,
-            directory_name: true,
-            checkpoint: true,
-            closed_files: indexes,
-            ..Unsynced::default()
-        };
+        self.unsynced.add_directory();
+        self.unsynced.closed_files = indexes;
         self.unsynced.closed_files.push(self.dir.join(TOPIC_ID_FILE));
         // A segment that ends exactly at the durable offset may have been sealed after the last sync.
         let unsynced: Vec<SealedSegment> =
@@ -242,6 +254,7 @@ impl Log {
         self.checked(|log| {
             log.check_open()?;
             log.note_high_watermark(high_watermark);
+            log.create_files()?;
             log.save_indexes()?;
             log.sync_now()?;
             let settled = log.settle_compaction();
@@ -255,15 +268,19 @@ impl Log {
                 log.fail("a sync was still running when the log was closed");
                 return Err(LogError::Closed);
             }
-            let trimmed = disk::trim(&*log.active.file, log.active.len);
-            log.check_io(trimmed)?;
-            log.write_producer_snapshot();
+            if !log.active.is_small() {
+                let trimmed = disk::trim(&*log.active.file, log.active.len);
+                log.check_io(trimmed)?;
+                log.unsynced.active = true;
+            }
+            if !log.active.is_small() || !log.sealed.is_empty() {
+                log.write_producer_snapshot();
+            }
             log.state = LogState::Closed;
             log.journal_use.id = None;
             let [_, offsets, times] = log.active.segment.paths();
             log.unsynced.closed_files.extend([offsets, times]);
             log.write_checkpoint_to_sync()?;
-            log.unsynced.active = true;
             log.sync_now()?;
             // Without a file descriptor the checkpoint may still name the journal.
             if !log.checkpoint.is_newer_unsynced() {

@@ -1,5 +1,6 @@
 //! The jobs that make a log durable. They run outside the log's lock.
 
+use std::future::ready;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::remove_files;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::journal::{EntryHeader, GroupId, Journal};
+use crate::placeholder;
 
 /// Number of files that a sync opens at a time.
 const OPENED_AT_ONCE_MAX: usize = 16;
@@ -90,6 +92,8 @@ pub(super) struct FileSync {
     /// The log start offset in the checkpoint, if the job syncs the checkpoint.
     pub(super) start: Option<Offset>,
     pub(super) covers_names: bool,
+    /// Removed once the files and their names are durable.
+    pub(super) placeholder: Option<PathBuf>,
     pub(super) removals: Option<(PendingRemovals, u64)>,
     pub(super) page_cache: PageCacheUse,
     /// The entry that voids the log's earlier ones, which are needed until the files are synced.
@@ -127,44 +131,35 @@ impl FileSync {
 
     /// Syncs the files, several at a time, and then the directories.
     async fn run(&self) -> io::Result<()> {
-        let mut files = self.files.clone();
+        // Only segments are evicted, because the other files are small, and are written again.
+        let sync_segment = |file: &Arc<dyn DiskFile>| match self.page_cache {
+            PageCacheUse::Keep => Arc::clone(file).sync(),
+            PageCacheUse::EvictSynced => Arc::clone(file).sync_and_evict(),
+        };
+        let mut segments = self.files.as_slice();
         let mut left = self.paths.as_slice();
-        loop {
+        while !segments.is_empty() || !left.is_empty() {
             let (paths, later) = left.split_at(left.len().min(OPENED_AT_ONCE_MAX));
+            let mut others = Vec::new();
             for (path, must_exist) in paths {
-                let opened = loop {
-                    match self.disk.open(path, OpenMode::ReadWrite) {
-                        Err(error) if disk::is_out_of_descriptors(&error) => sleep(DESCRIPTOR_RETRY_PERIOD).await,
-                        opened => break opened,
-                    }
-                };
-                match opened {
+                match with_descriptor(|| ready(self.disk.open(path, OpenMode::ReadWrite))).await {
                     Err(error) if error.kind() == io::ErrorKind::NotFound && !must_exist => {}
-                    opened => files.push(opened?),
+                    opened => others.push(opened?),
                 }
             }
-            let sync = |file: Arc<dyn DiskFile>| match self.page_cache {
-                PageCacheUse::Keep => file.sync(),
-                PageCacheUse::EvictSynced => file.sync_and_evict(),
-            };
-            match files.as_slice() {
-                [] => {}
-                [one] => sync(one.clone()).await?,
-                _ => drop(try_join_all(files.drain(..).map(sync)).await?),
-            }
-            files.clear();
-            if later.is_empty() {
-                break;
-            }
-            left = later;
+            let syncs = segments.iter().map(sync_segment).chain(others.into_iter().map(DiskFile::sync));
+            try_join_all(syncs.collect::<Vec<_>>()).await?;
+            (segments, left) = (&[], later);
         }
         for dir in &self.dirs {
-            while let Err(error) = self.disk.sync_dir(dir).await {
-                if !disk::is_out_of_descriptors(&error) {
-                    return Err(error);
-                }
-                sleep(DESCRIPTOR_RETRY_PERIOD).await;
-            }
+            with_descriptor(|| self.disk.sync_dir(dir)).await?;
+        }
+        if let Some(path) = &self.placeholder {
+            let remove = || {
+                let (disk, path) = (self.disk.clone(), path.clone());
+                async move { disk::run_on(&*self.disk, move || placeholder::remove_durably(&*disk, &path)).await? }
+            };
+            with_descriptor(remove).await?;
         }
         if let Some((removals, before)) = &self.removals {
             let removals = removals.clone();
@@ -184,10 +179,22 @@ impl FileSync {
         }
         self.files.iter().try_for_each(|file| file.sync_blocking())?;
         self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
+        self.placeholder.iter().try_for_each(|path| placeholder::remove_durably(&*self.disk, path))?;
         self.add_void_entry();
         match &self.removals {
             Some((removals, before)) => removals.remove(&*self.disk, *before),
             None => Ok(()),
         }
+    }
+}
+
+/// Repeats `step` as long as it fails for want of a file descriptor.
+async fn with_descriptor<T, F: Future<Output = io::Result<T>>>(step: impl Fn() -> F) -> io::Result<T> {
+    loop {
+        match step().await {
+            Err(error) if disk::is_out_of_descriptors(&error) => {}
+            result => return result,
+        }
+        sleep(DESCRIPTOR_RETRY_PERIOD).await;
     }
 }

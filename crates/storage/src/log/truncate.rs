@@ -40,6 +40,7 @@ impl Log {
             if offset < log.start {
                 return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
             }
+            log.create_files()?;
             let settled = log.settle_compaction();
             log.check_retriable_io(settled)?;
             let target = log.segment_at(offset);
@@ -146,6 +147,7 @@ impl Log {
     pub fn restart_at(&mut self, offset: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
+            log.create_files()?;
             // The new segment may have the name of an old one, so its file gets that name last.
             let segment = Segment::new(log.dir.clone(), offset);
             let file = log.disk.open(&segment.path("tmp"), OpenMode::Create);
@@ -197,15 +199,5 @@ impl Log {
         };
         let cleared = self.change_epochs(clear, EpochRecord::Clear { following: 0 });
         self.clear_producers().and(cleared)
-    }
-
-    /// Makes the names of the log's files durable, unless they are. Without its name the checkpoint would be lost in a
-    /// power loss.
-    fn sync_names_if_needed(&self) -> io::Result<()> {
-        if self.names_are_durable {
-            return Ok(());
-        }
-        self.disk.sync_dir_blocking(&self.dir)?;
-        self.dir.parent().map_or(Ok(()), |parent| self.disk.sync_dir_blocking(parent))
     }
 }

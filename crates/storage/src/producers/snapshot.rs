@@ -28,7 +28,7 @@ const VERSION: u16 = 1;
 const BYTES_MAX: u64 = 256 << 20;
 
 /// The snapshots of one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     /// The offsets of the snapshots, ascending.
     offsets: Vec<Offset>,

@@ -200,8 +200,13 @@ impl SimDisk {
 
     /// Removes every file in the selected directories, and leaves the directories, as a cleaner of old files does.
     pub fn empty_directories(&self, directories: impl Fn(&Path) -> bool) {
+        self.remove_files(|file| file.parent().is_some_and(&directories));
+    }
+
+    /// Removes the selected files.
+    pub fn remove_files(&self, is_selected: impl Fn(&Path) -> bool) {
         let mut state = self.state();
-        for file in state.tree.files().into_iter().filter(|file| file.parent().is_some_and(&directories)) {
+        for file in state.tree.files().into_iter().filter(|file| is_selected(file)) {
             // The file was listed just before, so this can't fail.
             let _ = state.tree.remove(&file);
         }

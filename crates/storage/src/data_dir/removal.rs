@@ -1,0 +1,89 @@
+//! Removes the log of a partition from a data dir: deletes it, or sets it aside under another name.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use highwater_types::TopicPartition;
+
+use super::{ASIDE_SUFFIX, DELETED_SUFFIX, DataDir, DataDirError, remove_directory};
+use crate::disk::{self, Disk};
+
+impl DataDir {
+    /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
+    /// must not be in use.
+    pub async fn set_aside(self: &Arc<Self>, partition: TopicPartition) -> Result<PathBuf, DataDirError> {
+        let this = Arc::clone(self);
+        let done = disk::run_on(&*self.disk, move || {
+            this.replace_placeholder(partition)?;
+            set_directory_aside(&*this.disk, &this.path, partition, &this.partition_path(partition))
+        });
+        let done = done.await.and_then(|done| done);
+        let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
+        self.journal.remove_user(partition);
+        self.set_aside.lock().insert(aside.clone());
+        Ok(aside)
+    }
+
+    /// Undoes [`set_aside`](Self::set_aside), which has returned `path`. The partition must have no other directory.
+    pub async fn put_back(&self, partition: TopicPartition, path: PathBuf) -> io::Result<()> {
+        let (disk, dir, aside, to) =
+            (self.disk.clone(), self.path.clone(), path.clone(), self.partition_path(partition));
+        disk::run_on(&*self.disk, move || disk.rename(&aside, &to).and_then(|()| disk.sync_dir_blocking(&dir)))
+            .await??;
+        self.set_aside.lock().remove(&path);
+        Ok(())
+    }
+
+    /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
+    pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
+        let (disk, aside) = (self.disk.clone(), path.clone());
+        disk::run_on(&*self.disk, move || disk.remove_dir_all(&aside)).await??;
+        self.set_aside.lock().remove(&path);
+        Ok(())
+    }
+
+    /// Returns the number of logs that were set aside. One that is removed by hand counts until the next start.
+    pub fn count_set_aside(&self) -> usize {
+        self.set_aside.lock().len()
+    }
+
+    /// Deletes a partition's directory. It is durably gone when this returns. The partition's log must not be in use.
+    pub async fn delete_partition(self: &Arc<Self>, partition: TopicPartition) -> Result<(), DataDirError> {
+        let path = self.partition_path(partition);
+        let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
+        let (this, disk) = (Arc::clone(self), self.disk.clone());
+        let done = disk::run_on(&*self.disk, move || {
+            if disk.exists(&deleted) {
+                disk.remove_dir_all(&deleted)?;
+            }
+            match disk.rename(&path, &deleted) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                renamed => renamed.and_then(|()| disk.sync_dir_blocking(&this.path))?,
+            }
+            // The placeholder goes last, because a directory that it stands for may be incomplete.
+            this.remove_placeholder(partition)?;
+            remove_directory(&*disk, &deleted)
+        });
+        let done = done.await.and_then(|done| done);
+        // The log's pin is removed even after an error. Nothing flushes the log now, so the journal would stay full.
+        self.journal.remove_user(partition);
+        done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
+    }
+}
+
+/// Renames a directory of a partition, so that it is not found any more, and returns its new path. `dir` is the data
+/// dir.
+pub(super) fn set_directory_aside(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: TopicPartition,
+    directory: &Path,
+) -> io::Result<PathBuf> {
+    let first = dir.join(format!("{partition}{ASIDE_SUFFIX}"));
+    let later = (2..).map(|number| dir.join(format!("{partition}{ASIDE_SUFFIX}-{number}")));
+    let aside = std::iter::once(first).chain(later).find(|aside| !disk.exists(aside)).unwrap_or_default();
+    disk.rename(directory, &aside)?;
+    disk.sync_dir_blocking(dir)?;
+    Ok(aside)
+}

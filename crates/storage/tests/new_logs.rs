@@ -1,0 +1,170 @@
+//! Logs that are created in bulk: what they cost, and what is left of them if files go missing. `journal_crash.rs` has
+//! their crashes.
+
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::executor::block_on;
+use highwater_record::{BatchBuilder, Compression, split};
+use highwater_storage::sim::{Crash, SimDisk};
+use highwater_storage::{AppendError, DataDir, Log, LogConfig, NewLog, OpenedDataDir, ServiceRun};
+use highwater_types::{
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
+};
+
+const NOW: TimestampMs = TimestampMs::new(0);
+const EPOCH: LeaderEpoch = LeaderEpoch::new(0);
+
+fn partition(index: u32) -> TopicPartition {
+    TopicPartition::new(TopicId::from_u128(7), PartitionId::new(index))
+}
+
+fn open(disk: &SimDisk) -> (Arc<DataDir>, OpenedDataDir) {
+    DataDir::open(disk.mount(), Path::new("/data"), BrokerId::new(1), 0).unwrap()
+}
+
+fn start(disk: &SimDisk) -> Arc<DataDir> {
+    let (dir, _) = open(disk);
+    dir.maintain_journal(1 << 20);
+    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    dir
+}
+
+fn create(dir: &Arc<DataDir>, count: u32, config: &LogConfig) -> Vec<Log> {
+    let new = |index| NewLog { partition: partition(index), leader_epoch: EPOCH, config: config.clone() };
+    block_on(dir.create_logs((0..count).map(new).collect())).unwrap()
+}
+
+/// Returns a log with one durable record, and without files.
+fn one_new_log(disk: &SimDisk) -> (Arc<DataDir>, Log) {
+    let dir = start(disk);
+    let mut log = create(&dir, 1, &LogConfig::default()).remove(0);
+    append(&mut log, 10).unwrap();
+    sync(&mut log);
+    assert!(log.has_placeholder() && log.durable_offset() == Offset::new(1));
+    (dir, log)
+}
+
+fn append(log: &mut Log, bytes: usize) -> Result<(), AppendError> {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    builder.append(NOW, None, Some(&vec![b'.'; bytes]), &[]).unwrap();
+    log.append_leader(&split(builder.build().unwrap()).unwrap(), EPOCH, TimestampType::CreateTime, NOW).map(drop)
+}
+
+fn sync(log: &mut Log) {
+    let job = log.begin_sync().unwrap();
+    block_on(job.run()).unwrap();
+    log.finish_sync(job);
+}
+
+/// Returns the end offset and the doubt of each log that a start finds after `crash`.
+fn recover(disk: &SimDisk, crash: Crash) -> Vec<(i64, Option<Offset>)> {
+    disk.crash(crash);
+    let (dir, found) = open(disk);
+    let logs = found.partitions.into_iter().map(|tp| block_on(dir.open_log(tp, LogConfig::default(), NOW)).unwrap().0);
+    logs.map(|log| (log.end_offset().get(), log.doubt())).collect()
+}
+
+#[test]
+fn a_hundred_logs_and_their_first_records_share_two_fsyncs_of_files() {
+    let disk = SimDisk::new(1);
+    let dir = start(&disk);
+    let before = (disk.sync_count(), disk.open_files());
+    let mut logs = create(&dir, 100, &LogConfig::default());
+    logs.iter_mut().for_each(|log| append(log, 10).unwrap());
+    let jobs: Vec<_> = logs.iter_mut().map(|log| log.begin_sync().unwrap()).collect();
+    jobs.iter().for_each(|job| block_on(job.run()).unwrap());
+    assert_eq!((disk.sync_count(), disk.open_files()), (before.0 + 2, before.1), "the format version and the journal");
+    assert_eq!(recover(&disk, Crash::PowerLosingAll), vec![(1, None); 100]);
+}
+
+#[test]
+fn a_log_whose_directory_was_removed_is_missing_and_not_new() {
+    let disk = SimDisk::new(1);
+    let (dir, mut log) = one_new_log(&disk);
+    append(&mut log, 100_000).unwrap();
+    sync(&mut log);
+    // If the removal of the placeholder were not durable, this crash would undo it.
+    disk.crash(Crash::PowerLosingAll);
+    disk.mount().remove_dir_all(&dir.partition_path(partition(0))).unwrap();
+    assert_eq!(recover(&disk, Crash::Process), []);
+}
+
+#[test]
+fn a_new_log_without_its_journal_is_in_doubt() {
+    let disk = SimDisk::new(1);
+    let _running = one_new_log(&disk);
+    disk.remove_files(|file| file.ends_with("journal"));
+    assert_eq!(recover(&disk, Crash::Process), [(0, Some(Offset::ZERO))]);
+}
+
+#[test]
+fn a_new_log_that_is_opened_again_without_being_closed_is_in_doubt() {
+    let (dir, log) = one_new_log(&SimDisk::new(1));
+    drop(log);
+    let (log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    assert_eq!(log.doubt(), Some(Offset::ZERO));
+}
+
+#[test]
+fn a_removed_placeholder_is_noticed_and_the_log_is_restored() {
+    let disk = SimDisk::new(1);
+    let (_dir, mut log) = one_new_log(&disk);
+    assert!(!log.has_lost_files());
+    disk.remove_files(|file| file.to_string_lossy().contains(".new-"));
+    assert!(log.has_lost_files());
+    log.restore_files().unwrap();
+    sync(&mut log);
+    assert_eq!(recover(&disk, Crash::PowerLosingAll), [(1, None)]);
+}
+
+#[test]
+fn records_that_are_acknowledged_without_an_fsync_outlive_the_process() {
+    let disk = SimDisk::new(1);
+    let mut logs = create(&start(&disk), 1, &LogConfig { fsyncs_appends: false, ..LogConfig::default() });
+    append(&mut logs[0], 10).unwrap();
+    assert_eq!(recover(&disk, Crash::Process), [(1, None)]);
+}
+
+#[test]
+fn without_file_descriptors_a_new_log_keeps_its_records_and_rejects_large_appends() {
+    let disk = SimDisk::new(1);
+    let (_dir, mut log) = one_new_log(&disk);
+    disk.set_open_files_max(disk.open_files() + 1);
+    assert!(matches!(append(&mut log, 100_000), Err(AppendError::OutOfDescriptors)));
+    assert!(log.lacks_descriptors() && !log.is_failed());
+    disk.set_open_files_max(usize::MAX);
+    append(&mut log, 100_000).unwrap();
+    sync(&mut log);
+    assert_eq!(recover(&disk, Crash::PowerLosingAll), [(2, None)]);
+}
+
+#[test]
+fn a_clean_shutdown_leaves_directories_that_older_versions_can_open() {
+    let disk = SimDisk::new(1);
+    let (dir, mut log) = one_new_log(&disk);
+    let format_version = || {
+        let meta = highwater_storage::read_small_file(&**dir.disk(), Path::new("/data/meta.json"), 4096).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&meta.unwrap()).unwrap()["format_version"].as_u64()
+    };
+    assert_eq!(format_version(), Some(3));
+    assert!(dir.remove_journal().is_err(), "the log needs it");
+    log.flush_and_close(Offset::new(1)).unwrap();
+    dir.remove_journal().unwrap();
+    assert_eq!(format_version(), Some(1));
+    assert!(!disk.files().iter().any(|file| file.to_string_lossy().contains(".new-")));
+    assert_eq!(recover(&disk, Crash::PowerLosingAll), [(1, None)]);
+}
+
+#[test]
+fn closing_a_small_flushed_log_takes_one_fsync() {
+    let disk = SimDisk::new(1);
+    let (_dir, mut log) = one_new_log(&disk);
+    log.request_flush();
+    sync(&mut log);
+    let before = disk.sync_count();
+    log.flush_and_close(Offset::new(1)).unwrap();
+    assert_eq!(disk.sync_count() - before, 1);
+}
