@@ -8,7 +8,7 @@ use highwater_broker::requests::{
     InitTransactionalProducer, names,
 };
 use highwater_coordination::ProducerIdentity;
-use highwater_coordination::group::{Heartbeat, HeartbeatReply, SubscriptionChange};
+use highwater_coordination::group::{Heartbeat, HeartbeatReply, Hold, SubscriptionChange};
 use highwater_protocol::status_from_error;
 use highwater_protocol::v1::coordinator_server::Coordinator;
 use highwater_protocol::v1::*;
@@ -86,6 +86,7 @@ pub(super) fn decode_heartbeat(
             .filter(|_| !caller.is_node)
             .map_or(request.client_host, |address| address.to_canonical().to_string()),
         viewer: None,
+        hold: Hold::Never,
     };
     Ok((caller, heartbeat))
 }

@@ -4,6 +4,7 @@
 //!   requests are the exception. Several of them may wait for their acknowledgements at the same time.
 //! - **Reading ahead**: while a request is in progress, the next one is read, but no further one. So this side notices
 //!   a client that has disconnected, and does not buffer what a client sends without end.
+//! - **Held heartbeats**: a heartbeat that waits for a rebalance gets its response as soon as the next request is read.
 //! - **Quotas**: a client that has used up a quota gets its response at once, with the time to wait. Until then, this
 //!   side reads nothing and begins no request, because many clients ignore that time (KIP-219).
 //! - **Slow readers**: the next request does not start while a large response waits to be written. So a client that
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_transport::{ConnectionInfo, GuardedIo, TooSlow};
+use highwater_transport::{ConnectionInfo, GuardedIo, RequestShare, TooSlow};
 use kafka_protocol::messages::ApiKey;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep};
@@ -25,6 +26,7 @@ use tokio::time::{Instant, Sleep};
 use crate::apis::produce::Pipeline;
 use crate::apis::{self, Call, ClientInfo, CloseConnection, Dispatch, KafkaApi, ResponseBytes};
 use crate::frame::{BudgetShare, Frame, FrameError, FrameReader, RequestHeader};
+use crate::held_heartbeats::{HELD_BYTES_MAX, HeldHeartbeats};
 use crate::listener::KafkaListener;
 use crate::login::{self, Login};
 use crate::metrics::CloseReason;
@@ -194,6 +196,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             activity: OnceLock::new(),
             throttled_until_ms: AtomicU64::new(0),
             share_sessions: apis::share::OpenedSessions::default(),
+            heartbeats: HeldHeartbeats::new(Instant::now()),
         }),
         reader,
         writer,
@@ -272,7 +275,10 @@ impl Connection {
                 }
                 ConnectionEvent::ProduceProgress | ConnectionEvent::ThrottleOver => {}
                 ConnectionEvent::Read(read) => match read? {
-                    Some(frame) => self.next_request = Some(frame),
+                    Some(frame) => {
+                        self.next_request = Some(frame);
+                        self.client.heartbeats.next_request.notify_waiters();
+                    }
                     None => return Ok(()),
                 },
                 ConnectionEvent::Stopping => {
@@ -415,6 +421,8 @@ impl Connection {
         match api.key {
             ApiKey::AddOffsetsToTxn => self.is_adding_offsets = frame.version == LIBRDKAFKA_ADD_OFFSETS_VERSION,
             ApiKey::EndTxn => self.is_adding_offsets = false,
+            // franz-go commits a transaction only after the response to a heartbeat, which it sends on this connection.
+            ApiKey::TxnOffsetCommit => self.client.heartbeats.disable(),
             _ => {}
         }
         let Frame { version, correlation_id, .. } = frame;
@@ -441,6 +449,9 @@ impl Connection {
             return Ok(());
         }
         call.share = frame.share;
+        if api.key == ApiKey::ConsumerGroupHeartbeat && body.len() <= HELD_BYTES_MAX {
+            call.share.held = RequestShare::default();
+        }
         self.listener.metrics.count_request(api.key);
         match api.dispatch {
             Dispatch::Handler(run) => self.in_progress = Some(run(call, body)),

@@ -14,6 +14,7 @@ mod apis;
 mod connection;
 mod error;
 mod frame;
+mod held_heartbeats;
 mod known_errors;
 mod listener;
 mod login;

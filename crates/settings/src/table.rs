@@ -232,6 +232,11 @@ settings! {
         /// Interval at which members of consumer groups send heartbeats.
         group_heartbeat_interval_ms: u64 = 1_000, allowed 1..;
 
+        /// Maximum time for which the response to a heartbeat of a Kafka client with group.protocol=consumer waits for a
+        /// rebalance. Their heartbeat interval is then this time plus 50 ms. 0: no response waits, and members
+        /// learn of a rebalance by their next heartbeat.
+        group_heartbeat_hold_ms: u64 = 250;
+
         /// Time for which the first member of a group of the classic protocol waits for others, prolonged as they
         /// come; 0: not at all.
         group_initial_rebalance_delay_ms: u64 = 3_000;

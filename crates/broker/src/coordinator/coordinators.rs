@@ -94,6 +94,7 @@ impl Coordinators {
         let group_config = GroupConfig {
             session_timeout: Duration::from_millis(settings.group_session_timeout_ms),
             heartbeat_interval: Duration::from_millis(settings.group_heartbeat_interval_ms),
+            heartbeat_hold: Duration::from_millis(settings.group_heartbeat_hold_ms),
             classic_initial_delay: Duration::from_millis(settings.group_initial_rebalance_delay_ms),
             members_max: settings.group_members_max,
             groups_max: broker.limits.groups_per_coordinator_max,

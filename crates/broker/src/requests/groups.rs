@@ -17,6 +17,7 @@ use highwater_types::{
     BrokerId, ErrorCode, GROUPS_TOPIC, Generation, GroupId, HostPort, InstanceId, MemberEpoch, MemberId,
     PUBLISHER_PREFIX, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition, TransactionalId,
 };
+use tokio::time::Instant;
 
 use super::{Caller, CoordinatorRequests, names, unexpected_response};
 use crate::audit::{AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
@@ -131,6 +132,32 @@ impl CoordinatorRequests {
             Response::Heartbeat(response) => Ok(response),
             other => Err(unexpected_response(&other)),
         }
+    }
+
+    /// Does the same as [`group_heartbeat`](Self::group_heartbeat), but holds the reply for as long as the coordinator
+    /// allows, counted from `arrived`. Returns at once when there is news for the member, when the coordinator moves, or
+    /// when `interrupt` is ready.
+    pub async fn held_group_heartbeat(
+        &self,
+        caller: &Caller,
+        heartbeat: Heartbeat,
+        arrived: Instant,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<HeartbeatReply, RequestError> {
+        let after_hold = heartbeat.after_hold();
+        let reply = self.group_heartbeat(caller, heartbeat).await?;
+        if reply.hold.is_zero() {
+            return Ok(reply);
+        }
+        let await_news = Request::AwaitNews { group: after_hold.group.clone(), member: after_hold.member.clone() };
+        // Without news, the reply is sent as it is. So the end of a hold never waits for the coordinator.
+        let has_news = tokio::select! {
+            biased;
+            () = interrupt => false,
+            () = tokio::time::sleep_until(arrived + reply.hold) => false,
+            news = self.ask_group(&after_hold.group, await_news) => matches!(news, Ok(Response::News(true))),
+        };
+        if has_news { self.group_heartbeat(caller, after_hold).await } else { Ok(reply) }
     }
 
     /// Checks that the caller may be a member of the group, and may see the topics that it names.

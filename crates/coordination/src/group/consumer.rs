@@ -90,17 +90,19 @@ impl GroupShard {
             // stay in epoch 0, and its next heartbeat would count as another join.
             next = after.reconcile(&member, &next, Some(request.owned.as_ref().unwrap_or(&BTreeSet::new())));
         }
+        let pace = self.decide_hold(&after, &request, &known, &mut next);
         let told = before.members.get(&member).map(|member| (member.epoch, member.assignment()));
         // The member is told its assignment again if it states another epoch than the current one: the last response
-        // may have been lost.
-        let repeats = request.epoch != next.epoch;
+        // may have been lost. So may the response after a hold, without the member noticing.
+        let repeats = request.epoch != next.epoch || self.holds.is_unconfirmed(&request);
         let news = joins || repeats || request.owned.is_some() || told != Some((next.epoch, next.assignment()));
         let response = HeartbeatReply {
             member: member.clone(),
             epoch: next.epoch,
-            heartbeat_interval: self.config.heartbeat_interval,
+            heartbeat_interval: pace.interval,
             session_timeout: self.config.session_timeout,
             assignment: news.then(|| next.assignment()),
+            hold: pace.hold,
         };
         self.timers.set(&id, Timer::Session(member.clone()), Some(now.elapsed + self.config.session_timeout));
         let is_revoking = !next.revoking.is_empty();
@@ -232,6 +234,7 @@ impl GroupShard {
             heartbeat_interval: self.config.heartbeat_interval,
             session_timeout: self.config.session_timeout,
             assignment: None,
+            hold: Duration::ZERO,
         };
         Ok((response, records))
     }

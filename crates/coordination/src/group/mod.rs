@@ -18,6 +18,8 @@
 //! 3. A has stopped reading 2 and 3, and says so with its next heartbeat. It enters epoch 2.
 //! 4. B sends a heartbeat and gets 2 and 3.
 //!
+//! Steps 2 and 4 need not wait for the next heartbeat: see `hold`.
+//!
 //! **Invariants**
 //! - A partition is given to a member only when no other member owns it or has yet to confirm that it gave it up (P5).
 //! - A member can commit an offset only in its current epoch, or in an older one since which it has kept the partition
@@ -33,6 +35,7 @@ mod classic;
 mod consumer;
 mod error;
 mod history;
+mod hold;
 mod invariants;
 mod migration;
 mod offsets;
@@ -50,6 +53,7 @@ mod timers;
 
 pub use classic::{JoinReply, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncReply, SyncRequest};
 pub use error::Error;
+pub use hold::Hold;
 pub use request::{
     CommittedOffset, DescribedGroup, DescribedMember, GroupConfig, GroupCounts, GroupKind, GroupProgress, Heartbeat,
     HeartbeatReply, ListedGroup, OffsetCommit, OffsetsInTransaction, OpaqueParts, PartitionProgress, Request, Response,

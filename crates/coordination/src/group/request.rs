@@ -11,7 +11,7 @@ use highwater_types::{
 };
 
 use super::{
-    Error, JoinReply, JoinRequest, LeavingMember, LeftMember, ShareRequest, ShareResponse, Subscription,
+    Error, Hold, JoinReply, JoinRequest, LeavingMember, LeftMember, ShareRequest, ShareResponse, Subscription,
     SubscriptionChange, SyncReply, SyncRequest,
 };
 use crate::ProducerIdentity;
@@ -23,6 +23,8 @@ pub struct GroupConfig {
     pub session_timeout: Duration,
     /// Time between two heartbeats of a KIP-848 member.
     pub heartbeat_interval: Duration,
+    /// The longest time for which the response to a KIP-848 heartbeat waits for news. Zero: none waits.
+    pub heartbeat_hold: Duration,
     /// The most members that one group may have.
     pub members_max: usize,
     /// The most groups that requests may create in one shard. A log may have more.
@@ -61,6 +63,7 @@ impl Default for GroupConfig {
         Self {
             session_timeout: Duration::from_secs(10),
             heartbeat_interval: Duration::from_secs(1),
+            heartbeat_hold: Duration::from_millis(250),
             members_max: 10_000,
             groups_max: 50_000,
             metadata_bytes_max: 4096,
@@ -96,6 +99,7 @@ pub struct Heartbeat {
     /// The client, if ACLs decide which topics it may see. Its pattern then matches only those. `None`: the pattern can
     /// match all topics.
     pub viewer: Option<ClientIdentity>,
+    pub hold: Hold,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,6 +111,8 @@ pub struct HeartbeatReply {
     /// The partitions that the member may keep or has been given. The member gives up all others, and confirms that
     /// with its next heartbeat. `None`: unchanged.
     pub assignment: Option<BTreeSet<TopicPartition>>,
+    /// The time from the heartbeat's arrival for which this reply may wait for [`Request::AwaitNews`].
+    pub hold: Duration,
 }
 
 /// An offset to commit for one partition.
@@ -137,6 +143,11 @@ pub struct OffsetsInTransaction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     Heartbeat(Heartbeat),
+    /// Waits until a heartbeat would change the partitions of a member whose reply is held. Changes nothing.
+    AwaitNews {
+        group: GroupId,
+        member: MemberId,
+    },
     Join(JoinRequest),
     Sync(SyncRequest),
     ClassicHeartbeat {
@@ -183,6 +194,8 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
     Heartbeat(HeartbeatReply),
+    /// Whether there is news for the member. `false`: a later request for the same member waits instead.
+    News(bool),
     Joined(JoinReply),
     /// The classic member has to join again with this id (KIP-394).
     MemberIdRequired(MemberId),

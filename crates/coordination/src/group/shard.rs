@@ -11,6 +11,7 @@ use highwater_types::{GroupId, LeaderEpoch, MemberChangeKind, MemberEpoch, Membe
 
 use super::classic::{ClassicEffects, ClassicGroup, ClassicOperation};
 use super::history::MemberHistory;
+use super::hold::Holds;
 use super::record::{self, Change};
 use super::state::{Group, PendingOffset, ReplayedGroup};
 use super::subscription::CompiledPatterns;
@@ -41,6 +42,7 @@ pub struct GroupShard {
     pub(super) history: MemberHistory,
     /// The highest heartbeat number of each KIP-848 member that numbers its heartbeats.
     pub(super) heartbeat_numbers: BTreeMap<GroupId, BTreeMap<MemberId, u64>>,
+    pub(super) holds: Holds,
     /// When a heartbeat has last caused a write: see [`GroupConfig::lease_period`].
     pub(super) lease_renewed_at: Option<Duration>,
     /// The number of records in the stored windows of all share groups.
@@ -74,6 +76,7 @@ impl GroupShard {
             timers: GroupTimers::default(),
             history: MemberHistory::default(),
             heartbeat_numbers: BTreeMap::new(),
+            holds: Holds::default(),
             lease_renewed_at: None,
             share_records: 0,
             next_retention: None,
@@ -91,6 +94,9 @@ impl GroupShard {
 
     /// Applies the change of one record. `position` is the record's offset in the coordinator's log.
     fn apply(&mut self, position: Offset, id: GroupId, change: Change, transaction_of: Option<ProducerIdentity>) {
+        if matches!(change, Change::Member(..) | Change::Target(..)) {
+            self.holds.note_change(&id);
+        }
         let entry = self.groups.entry(id.clone()).or_default();
         match (change, transaction_of) {
             (Change::Group(value), _) => {
@@ -208,9 +214,11 @@ impl GroupShard {
                 written(Response::Share(response), records)
             }
             // `handle` has already dealt with these requests.
-            Request::Join(_) | Request::Sync(_) | Request::ClassicHeartbeat { .. } | Request::Leave { .. } => {
-                Ok((Response::Alive, None))
-            }
+            Request::AwaitNews { .. }
+            | Request::Join(_)
+            | Request::Sync(_)
+            | Request::ClassicHeartbeat { .. }
+            | Request::Leave { .. } => Ok((Response::Alive, None)),
         }
     }
 
@@ -307,6 +315,7 @@ impl Shard for GroupShard {
         self.classic = BTreeMap::new();
         self.unrecorded_groups = BTreeSet::new();
         self.heartbeat_numbers = BTreeMap::new();
+        self.holds = Holds::default();
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
         // Members need time to find the new coordinator, so each of them gets a whole session. That begins when the
         // former coordinator has certainly stopped responding.
@@ -337,6 +346,9 @@ impl Shard for GroupShard {
         let is_translated = self.is_translated(&request);
         match request {
             request if is_translated => self.handle_translated(now, request_id, request),
+            Request::AwaitNews { group, member } => {
+                Effects { replies: self.await_news(request_id, &group, &member), ..Effects::default() }
+            }
             Request::Join(request) => {
                 let id = request.group.clone();
                 self.with_classic_group(now, &id, |operation| operation.join(request_id, request)).1.into()
@@ -370,11 +382,13 @@ impl Shard for GroupShard {
     }
 
     fn next_timer(&self) -> Option<Duration> {
-        [self.timers.first(), self.next_retention].into_iter().flatten().min()
+        // The state changes only when records are replayed, so news can't be part of the effects that cause it.
+        let news = self.holds.has_changes().then_some(Duration::ZERO);
+        [news, self.timers.first(), self.next_retention].into_iter().flatten().min()
     }
 
     fn on_time(&mut self, now: Now) -> GroupEffects {
-        let mut all = ClassicEffects::default();
+        let mut all = ClassicEffects { replies: self.announce_news(), ..ClassicEffects::default() };
         let mut gone: BTreeMap<GroupId, Vec<(MemberId, MemberChangeKind)>> = BTreeMap::new();
         while let Some((group, timer)) = self.timers.pop_due(now.elapsed) {
             match timer {

@@ -53,6 +53,7 @@ pub(super) fn beat(number: usize, epoch: i32) -> Heartbeat {
         client_id: "c".to_owned(),
         client_host: "h".to_owned(),
         viewer: None,
+        hold: Hold::Never,
     }
 }
 
@@ -119,7 +120,7 @@ impl World {
         reply
     }
 
-    fn beat(&mut self, beat: Heartbeat) -> Result<HeartbeatReply, Error> {
+    pub(super) fn beat(&mut self, beat: Heartbeat) -> Result<HeartbeatReply, Error> {
         match self.ask(Request::Heartbeat(beat))? {
             Response::Heartbeat(response) => Ok(response),
             other => panic!("{other:?}"),

@@ -63,6 +63,7 @@ use groups::{classic, consumer, describe, offsets};
 use transactions::{end, join, markers};
 
 use crate::frame::{BudgetShare, Frame, RequestHeader};
+use crate::held_heartbeats::HeldHeartbeats;
 use crate::known_errors;
 use crate::layout::{Layout, LayoutError};
 use crate::listener::KafkaListener;
@@ -174,6 +175,7 @@ pub(crate) struct ClientInfo {
     pub throttled_until_ms: AtomicU64,
     /// The share sessions that end with this connection.
     pub share_sessions: share::OpenedSessions,
+    pub heartbeats: HeldHeartbeats,
 }
 
 impl ClientInfo {
@@ -258,6 +260,8 @@ impl Call {
         if time.is_zero() {
             return 0;
         }
+        // A pause would not fit into the short interval of held heartbeats.
+        self.client.heartbeats.disable();
         let until_ms = u64::try_from((self.now() + time).as_millis()).unwrap_or(u64::MAX);
         self.client.throttled_until_ms.fetch_max(until_ms.saturating_add(1), Ordering::Relaxed);
         i32::try_from(time.as_millis()).unwrap_or(i32::MAX).max(1)

@@ -8,6 +8,7 @@ mod fetch;
 mod follower_reads;
 mod group_lag;
 mod harness;
+mod held_heartbeats;
 mod insight;
 mod link;
 mod log_moves;

@@ -25,7 +25,15 @@ impl GroupShard {
             config.member_timing(self.config.session_timeout, self.config.heartbeat_interval);
         let reply = |epoch, assignment| {
             let member = member.clone();
-            ShareResponse::Heartbeat(HeartbeatReply { member, epoch, heartbeat_interval, session_timeout, assignment })
+            let hold = Duration::ZERO;
+            ShareResponse::Heartbeat(HeartbeatReply {
+                member,
+                epoch,
+                heartbeat_interval,
+                session_timeout,
+                assignment,
+                hold,
+            })
         };
         let joins = request.epoch == MemberEpoch::FIRST;
         if !joins {

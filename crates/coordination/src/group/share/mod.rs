@@ -120,6 +120,7 @@ impl GroupShard {
             | Request::CommitOffsets { group, .. }
             | Request::DeleteOffsets { group, .. } => group,
             Request::Join(_)
+            | Request::AwaitNews { .. }
             | Request::FetchOffsets { .. }
             | Request::ListGroups
             | Request::CountGroups

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use highwater_broker::requests::names;
-use highwater_coordination::group::{Heartbeat, HeartbeatReply, SubscriptionChange};
+use highwater_coordination::group::{Heartbeat, HeartbeatReply, Hold, SubscriptionChange};
 use highwater_types::{MemberEpoch, PartitionId, RequestError, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions as Owned;
 use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use kafka_protocol::protocol::StrBytes;
+use tokio::time::Instant;
 
 use super::super::topics::{topic_id, uuid_of};
 use super::super::{Call, CloseConnection, Handler};
@@ -51,7 +52,7 @@ impl Handler for ConsumerGroupHeartbeat {
         request: ConsumerGroupHeartbeatRequest,
     ) -> Result<ConsumerGroupHeartbeatResponse, CloseConnection> {
         let response = match heartbeat(call, request) {
-            Ok(heartbeat) => call.listener.api.coordinator.group_heartbeat(&call.caller(), heartbeat).await,
+            Ok(heartbeat) => hold_heartbeat(call, heartbeat).await,
             Err(error) => Err(error),
         };
         Ok(match response {
@@ -69,6 +70,20 @@ impl Handler for ConsumerGroupHeartbeat {
             }
         })
     }
+}
+
+/// Passes a heartbeat to the coordinator. Its hold ends when the client sends another request, or the broker stops.
+async fn hold_heartbeat(call: &Call, mut heartbeat: Heartbeat) -> Result<HeartbeatReply, RequestError> {
+    let (api, heartbeats) = (&call.listener.api, &call.client.heartbeats);
+    let arrived = call.share.queued_since.unwrap_or_else(Instant::now);
+    if call.share.held.bytes() == 0 {
+        heartbeat.hold = heartbeats.on_heartbeat(arrived);
+    }
+    let next_request = heartbeats.next_request.notified();
+    let interrupt = async { _ = api.stopping.run_until_cancelled(next_request).await };
+    let reply = api.coordinator.held_group_heartbeat(&call.caller(), heartbeat, arrived, interrupt).await;
+    heartbeats.on_response(Instant::now());
+    reply
 }
 
 fn heartbeat(call: &Call, request: ConsumerGroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
@@ -110,6 +125,7 @@ fn heartbeat(call: &Call, request: ConsumerGroupHeartbeatRequest) -> Result<Hear
         client_id: client_id(call),
         client_host: call.client.host(),
         viewer: None,
+        hold: Hold::Never,
     })
 }
 

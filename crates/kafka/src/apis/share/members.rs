@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use highwater_broker::requests::names;
-use highwater_coordination::group::{self, GroupKind, Heartbeat, HeartbeatReply, SubscriptionChange};
+use highwater_coordination::group::{self, GroupKind, Heartbeat, HeartbeatReply, Hold, SubscriptionChange};
 use highwater_metadata::ClusterImage;
 use highwater_security::ResourceType;
 use highwater_types::{MemberEpoch, RequestError, TopicPartition};
@@ -61,6 +61,7 @@ fn heartbeat(call: &Call, request: ShareGroupHeartbeatRequest) -> Result<Heartbe
         client_id: client_id(call),
         client_host: call.client.host(),
         viewer: None,
+        hold: Hold::Never,
     })
 }
 

@@ -105,6 +105,7 @@ fn other_beat(epoch: i32) -> Heartbeat {
         client_id: String::new(),
         client_host: String::new(),
         viewer: None,
+        hold: crate::group::Hold::Never,
     }
 }
 
