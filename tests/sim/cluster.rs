@@ -143,6 +143,8 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
         data_dirs: data_dirs.to_vec(),
         // Shorter than the longest fault, so that other members take over the partitions of a dead one.
         group_session_timeout_ms: 3_000,
+        // On odd seeds, the brokers have one, two and three streams to each leader.
+        replica_fetchers: if world.seed() % 2 == 1 { 1 + id % 3 } else { 1 },
         compaction_interval_ms: 1_000,
         journal_bytes: swarm.journal_bytes,
         checkpoint_interval_ms: swarm.checkpoint_interval_ms.unwrap_or(plain.settings.checkpoint_interval_ms),

@@ -225,12 +225,16 @@ impl BrokerParts {
             TRANSACTIONS_TOPIC,
         ));
         partitions.set_verifier(verifier.clone());
-        let (registered, reports) = (link.clone(), link.clone());
+        let (registered, newest, reports) = (link.clone(), link.clone(), link.clone());
         let context = FollowerContext {
             partitions: partitions.clone(),
             peers: link.peers().clone(),
             entropy: env.entropy.clone(),
             broker_epoch: Box::new(move || registered.broker_epoch()),
+            streams: self.config.settings.replica_fetchers,
+            feature_level: Box::new(move |id| {
+                newest.image().broker(id).map(|broker| broker.feature_level).unwrap_or_default()
+            }),
             set_unreachable: Box::new(move |leader, is_unreachable| reports.set_unreachable(leader, is_unreachable)),
         };
         start_following(tasks, context, events.following);

@@ -39,17 +39,14 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 const NODE_STACK_BYTES: usize = 8 << 20;
 
 /// Runs a server until a signal ends it, or until it fails. `file` is where `config` was read from.
-pub fn run(config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Result<(), ServerError> {
+pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Result<(), ServerError> {
     let (_logging, log_level) =
         logging::start(&config.log).map_err(|error| ServerError::Failed(format!("can't start the log: {error}")))?;
     log_configuration_file(file);
     let shares = descriptors::share_out(config.limits.connections_max);
-    let threads = match config.node.worker_threads {
-        0 => std::thread::available_parallelism().map_or(1, usize::from),
-        given => given,
-    };
+    fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
     let runtime = Builder::new_multi_thread()
-        .worker_threads(threads)
+        .worker_threads(config.node.worker_threads)
         .thread_name("highwater")
         .enable_all()
         .build()
@@ -61,6 +58,19 @@ pub fn run(config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Result<
         supervise(runtime, async || end.wait().await, move |stop| serve(config, dev, log_level, shares, health, stop))
             .await
     })
+}
+
+/// Chooses the settings whose defaults depend on the machine. The simulation does not come here, so it runs alike on all.
+///
+/// One CPU is left to the threads that fsync and read files. On two CPUs, that leaves one worker: a second one would be
+/// woken for microseconds of work whenever a task wakes two others, which costs half as many context switches again.
+fn fit_to_cpus(config: &mut Config, cpus: usize) {
+    if config.node.worker_threads == 0 {
+        config.node.worker_threads = cpus.saturating_sub(1).max(1);
+    }
+    if config.broker.replica_fetchers == 0 {
+        config.broker.replica_fetchers = config.node.worker_threads.div_ceil(4).min(4) as u32;
+    }
 }
 
 fn cant_start(error: std::io::Error) -> ServerError {
@@ -264,6 +274,21 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
+
+    #[test]
+    fn workers_and_replication_streams_follow_the_number_of_cpus() {
+        let fitted = |cpus, worker_threads, replica_fetchers| {
+            let mut config = Config::default();
+            (config.node.worker_threads, config.broker.replica_fetchers) = (worker_threads, replica_fetchers);
+            fit_to_cpus(&mut config, cpus);
+            (config.node.worker_threads, config.broker.replica_fetchers)
+        };
+        assert_eq!(
+            [1, 2, 4, 8, 16, 64].map(|cpus| fitted(cpus, 0, 0)),
+            [(1, 1), (1, 1), (3, 1), (7, 2), (15, 4), (63, 4)]
+        );
+        assert_eq!([fitted(64, 2, 0), fitted(2, 0, 8)], [(2, 1), (1, 8)]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn signals_end_a_process_whose_runtime_is_stuck() {

@@ -39,7 +39,7 @@ settings! {
         /// controller, broker or both. Small clusters run both in each process; large ones keep controllers apart.
         roles: Roles = Roles([Role::Controller, Role::Broker].into());
 
-        /// Threads that run the server's tasks; 0: one per CPU.
+        /// Threads that run the server's tasks; 0: one less than the number of CPUs, and at least one.
         worker_threads: usize = 0, allowed ..=1024;
 
         /// The address for Prometheus (GET /metrics) and for health checks (GET /healthz). An address that other
@@ -194,6 +194,10 @@ settings! {
 
         /// Maximum number of logs in one data directory that are opened, or recovered after a crash, concurrently.
         recovery_parallel_max: usize = 4, allowed 1..;
+
+        /// Number of streams over which the broker spreads the partitions that it copies from one leader. Each has its own
+        /// task and connection. 0: one for every four worker threads, and at most four.
+        replica_fetchers: u32 = 0, allowed ..=64;
 
         /// Replication throttle: maximum bytes per second that the broker sends to replicas which are not in sync, such
         /// as those of a new broker. 0: adapts, so that produce latency stays as usual. With a limit below the rate at

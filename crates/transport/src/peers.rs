@@ -12,12 +12,15 @@ use tonic::transport::Channel;
 #[derive(Clone)]
 pub struct Peers {
     net: Arc<dyn Net>,
-    channels: Arc<Mutex<BTreeMap<(String, u16), Channel>>>,
+    channels: Arc<Mutex<BTreeMap<ChannelKey, Channel>>>,
 }
 
-/// Number of channels to keep. Clusters have fewer nodes; the limit removes channels to ports that restarted nodes
+/// Host, port, and the number of the channel among those to that port.
+type ChannelKey = (String, u16, u32);
+
+/// Number of channels to keep. Clusters need fewer; the limit removes channels to ports that restarted nodes
 /// have left.
-const CHANNELS_MAX: usize = 256;
+const CHANNELS_MAX: usize = 1024;
 
 impl Peers {
     pub fn new(net: Arc<dyn Net>) -> Self {
@@ -26,8 +29,13 @@ impl Peers {
 
     /// Returns the channel to `endpoint`. Does not wait: the channel connects at its first use.
     pub fn channel(&self, endpoint: &HostPort) -> Channel {
+        self.numbered_channel(endpoint, 0)
+    }
+
+    /// Returns one of several channels to `endpoint`, each with a connection of its own. Number 0 is [`Self::channel`].
+    pub fn numbered_channel(&self, endpoint: &HostPort, number: u32) -> Channel {
         let mut channels = self.channels.lock();
-        let key = (endpoint.host.clone(), endpoint.port);
+        let key = (endpoint.host.clone(), endpoint.port, number);
         if let Some(channel) = channels.get(&key) {
             return channel.clone();
         }

@@ -1,4 +1,4 @@
-//! The follower's end of the replication stream to one leader. Asks for the next records of every partition, appends
+//! The follower's end of one replication stream to a leader. Asks for the next records of every partition, appends
 //! them, and acknowledges what is on disk.
 //!
 //! A response is processed completely before the next request is made, so that one request has the fetches and
@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::alarm::Alarm;
 use super::context::FollowerContext;
+use super::fetchers::{CutOffFetchers, StreamId};
 use super::following::FollowedPartitions;
 use super::wire;
 use crate::partition::{Partition, PartitionError};
@@ -56,12 +57,14 @@ pub(super) enum FetcherChange {
 struct Fetcher {
     context: Arc<FollowerContext>,
     leader: BrokerId,
+    stream: u32,
     followed: FollowedPartitions,
     reconnect: Backoff,
     /// Start of the time without a stream, while partitions are followed.
     without_stream_since: Option<Instant>,
-    /// The controllers were told that the leader can't be reached.
+    /// This fetcher is counted in `cut_off`.
     is_unreachable: bool,
+    cut_off: CutOffFetchers,
     failure_warnings: KeyedLogLimiter,
 }
 
@@ -78,7 +81,8 @@ enum StreamEnd {
 /// Fetches from `leader` until the broker stops.
 pub(super) async fn run(
     context: Arc<FollowerContext>,
-    leader: BrokerId,
+    StreamId { leader, number: stream }: StreamId,
+    cut_off: CutOffFetchers,
     mut changes: mpsc::UnboundedReceiver<FetcherChange>,
 ) {
     let reconnect = Backoff::with_half_jitter(RECONNECT_FIRST, RECONNECT_MAX);
@@ -86,10 +90,12 @@ pub(super) async fn run(
     let mut fetcher = Fetcher {
         context,
         leader,
+        stream,
         followed,
         reconnect,
         without_stream_since: None,
         is_unreachable: false,
+        cut_off,
         failure_warnings: KeyedLogLimiter::new(FAILURE_LOG_INTERVAL, FAILURES_LOGGED_MAX),
     };
     loop {
@@ -105,7 +111,7 @@ pub(super) async fn run(
         };
         let pause = fetcher.reconnect.next(&*fetcher.context.entropy);
         tracing::debug!(
-            %leader, why, ?pause,
+            %leader, stream, why, ?pause,
             "the replication stream to this leader ended; opening a new one after a pause"
         );
         let again = Instant::now() + pause;
@@ -140,23 +146,28 @@ impl Fetcher {
                 opened = &mut opening => return opened,
                 () = tokio::time::sleep_until(since + UNREACHABLE_AFTER) => {}
             }
-            tracing::warn!(
-                leader = %self.leader, partitions = self.followed.len(), since = ?since.elapsed(),
-                "this broker can't fetch from the leader of these partitions: the link between the two brokers is \
-                 cut, or its process hangs. The controllers are told, so that leadership can move to where the others \
-                 are"
-            );
             self.is_unreachable = true;
-            (self.context.set_unreachable)(self.leader, true);
+            self.cut_off.add(|| {
+                tracing::warn!(
+                    leader = %self.leader, partitions = self.followed.len(), since = ?since.elapsed(),
+                    "this broker can't fetch from the leader of these partitions: the link between the two brokers is \
+                     cut, or its process hangs. The controllers are told, so that leadership can move to where the \
+                     others are"
+                );
+                (self.context.set_unreachable)(self.leader, true);
+            });
         }
         opening.await
     }
 
-    /// Notes that there is a stream, or that none is needed. Tells the controllers if they count the leader as
-    /// unreachable.
+    /// Notes that there is a stream, or that none is needed. Tells the controllers if that makes the leader
+    /// reachable again.
     fn clear_unreachable(&mut self) {
         self.without_stream_since = None;
-        if std::mem::take(&mut self.is_unreachable) {
+        if !std::mem::take(&mut self.is_unreachable) {
+            return;
+        }
+        self.cut_off.remove(|| {
             if self.followed.is_empty() {
                 tracing::info!(
                     leader = %self.leader,
@@ -166,7 +177,7 @@ impl Fetcher {
                 tracing::info!(leader = %self.leader, "this broker can fetch from the leader again")
             }
             (self.context.set_unreachable)(self.leader, false);
-        }
+        });
     }
 
     /// Opens a stream, and fetches until it ends.
@@ -180,7 +191,7 @@ impl Fetcher {
             return StreamEnd::Broken("the metadata does not say where the leader listens".to_owned());
         };
         self.followed.reset_for_new_stream();
-        let channel = self.context.peers.channel(&endpoint);
+        let channel = self.context.peers.numbered_channel(&endpoint, self.stream);
         let (requests, to_send) = mpsc::channel(REQUESTS_AHEAD);
         let opening =
             Inbound::<ReplicaFetchResponse>::call(channel, REPLICATE, ReceiverStream::new(to_send), MESSAGE_SIZE_MAX);
@@ -222,6 +233,7 @@ impl Fetcher {
                         if is_first {
                             request.broker_id = (self.context.partitions.me()).get();
                             request.broker_epoch = broker_epoch.get();
+                            request.stream = self.stream;
                             request.max_bytes = RESPONSE_BYTES_MAX;
                         }
                         is_first = false;

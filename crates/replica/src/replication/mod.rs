@@ -1,5 +1,5 @@
-//! Replication between brokers. Each follower has one stream to each leader broker, for all partitions that it copies
-//! from there.
+//! Replication between brokers. Each follower has a few streams to each leader broker, and spreads the partitions that
+//! it copies from there over them.
 //!
 //! - [`session`] is the leader's end. It takes fetches as acknowledgements, responds to those that ask for records, and
 //!   tells followers the high watermark.
@@ -11,6 +11,7 @@
 //! positions of many partitions at once.
 //!
 //! **Invariants**
+//! - A partition uses the same stream for as long as both processes run.
 //! - At most one fetch of a partition is open in a stream. A new one replaces it.
 //! - If a stream breaks, its session ends on both sides. The next session relies on nothing from it (T27).
 //! - No task waits while it holds a partition's lock. A response that waits for the network does not delay

@@ -10,7 +10,7 @@ use futures::future::{Ready, ready};
 use highwater_env::Peer;
 use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, vectored};
 use highwater_transport::ConnectionInfo;
-use highwater_types::BrokerId;
+use highwater_types::{BrokerEpoch, BrokerId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -76,38 +76,40 @@ impl Service<http::Request<Body>> for ReplicationService {
     }
 }
 
-/// The newest session of each follower. A new session ends the older one, whose connection may be dead without anybody
-/// having noticed.
+/// The newest session on each stream of each follower. A new session ends the older one, whose connection may be dead
+/// without anybody having noticed.
 #[derive(Default)]
 pub(super) struct FollowerSessions {
-    newest: Mutex<BTreeMap<BrokerId, (u64, CancellationToken)>>,
+    newest: Mutex<BTreeMap<BrokerId, FollowerStreams>>,
+}
+
+/// The sessions of one process of a follower.
+struct FollowerStreams {
+    broker_epoch: BrokerEpoch,
+    /// The token of [`SessionGuard::superseded`], by the number of the stream.
+    sessions: BTreeMap<u32, CancellationToken>,
 }
 
 /// Identifies one session of a follower.
 pub(super) struct SessionGuard {
-    follower: BrokerId,
-    number: u64,
-    /// Cancelled when the follower opens a newer session.
+    /// Cancelled when the follower opens a newer session, which takes over the partitions.
     pub(super) superseded: CancellationToken,
 }
 
 impl FollowerSessions {
-    /// Begins a session of `follower`, and ends its older one.
-    pub(super) fn begin(&self, follower: BrokerId) -> SessionGuard {
+    /// Begins a session of `follower`, and ends the older one of the same stream. A session in another broker epoch ends
+    /// those of all streams, because a new process may spread its partitions differently.
+    pub(super) fn begin(&self, follower: BrokerId, broker_epoch: BrokerEpoch, stream: u32) -> SessionGuard {
         let mut newest = self.newest.lock();
+        let streams = newest.entry(follower).or_insert(FollowerStreams { broker_epoch, sessions: BTreeMap::new() });
+        if std::mem::replace(&mut streams.broker_epoch, broker_epoch) != broker_epoch {
+            std::mem::take(&mut streams.sessions).values().for_each(CancellationToken::cancel);
+        }
         let superseded = CancellationToken::new();
-        let number = newest.get(&follower).map_or(0, |(number, _)| number + 1);
-        if let Some((_, older)) = newest.insert(follower, (number, superseded.clone())) {
+        if let Some(older) = streams.sessions.insert(stream, superseded.clone()) {
             older.cancel();
         }
-        SessionGuard { follower, number, superseded }
-    }
-
-    /// Ends a session. Returns true if the follower has no newer one.
-    pub(super) fn end(&self, guard: &SessionGuard) -> bool {
-        let newest = self.newest.lock();
-        // The number stays in the map, so that the next session gets another one.
-        newest.get(&guard.follower).is_some_and(|(number, _)| *number == guard.number)
+        SessionGuard { superseded }
     }
 }
 
@@ -116,14 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_session_ends_the_older_and_the_follower_is_gone_with_the_newest() {
+    fn a_session_ends_the_older_one_of_its_stream_and_all_of_another_process() {
         let sessions = FollowerSessions::default();
-        let follower = BrokerId::new(2);
-        let first = sessions.begin(follower);
-        let other = sessions.begin(BrokerId::new(3));
-        let second = sessions.begin(follower);
-        assert!(first.superseded.is_cancelled() && !second.superseded.is_cancelled());
-        assert!(!sessions.end(&first));
-        assert!(sessions.end(&second) && sessions.end(&other));
+        let begin = |follower, epoch, stream| sessions.begin(BrokerId::new(follower), BrokerEpoch::new(epoch), stream);
+        let guards = [begin(2, 5, 0), begin(2, 5, 1), begin(3, 6, 0), begin(2, 5, 0)];
+        let superseded = || guards.each_ref().map(|guard| guard.superseded.is_cancelled());
+        assert_eq!(superseded(), [true, false, false, false]);
+        assert!(!begin(2, 7, 0).superseded.is_cancelled());
+        assert_eq!(superseded(), [true, true, false, true]);
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's end of one follower's replication stream.
+//! The leader's end of one replication stream of a follower.
 //!
 //! Each fetch is an acknowledgement, which is processed when it arrives. A fetch that asks for records gets its
 //! response when there are some: at once, or when the log has grown. One response has as many partitions as are ready
@@ -159,7 +159,7 @@ pub(super) async fn run(
         let _ = responses.send(Err(status_from_error(error))).await;
         return;
     }
-    let guard = sessions.begin(follower);
+    let guard = sessions.begin(follower, broker_epoch, first.stream);
     let mut session = ReplicaFetchSession {
         context,
         follower,
@@ -180,7 +180,7 @@ pub(super) async fn run(
     let status = session.serve(&mut inbound, &responses, &guard).await;
     tracing::debug!(%follower, ?status, "the replication stream of a follower ended");
     let partitions = session.fetches.close();
-    let is_gone = sessions.end(&guard);
+    let is_gone = !guard.superseded.is_cancelled();
     if is_gone {
         partitions.iter().for_each(|partition| partition.on_replica_session_closed(follower, session.silent_for));
     }

@@ -89,6 +89,7 @@ impl Cluster {
     pub async fn start_node(&mut self, id: u32, disk: SimDisk, change: impl FnOnce(&mut BrokerConfig)) {
         let mut config = config(id);
         change(&mut config);
+        let (streams, metadata) = (config.settings.replica_fetchers, Arc::clone(&self.image));
         let (server, _, ReplicaEvents { proposals, following, .. }) = DataServer::start(config, &disk).await;
         let DataServer { parts, port, internal_port, stop_accepting: stop } = server;
         let (replicas, records) = (parts.replicas, parts.records);
@@ -100,6 +101,10 @@ impl Cluster {
             partitions: Arc::clone(&replicas.partitions),
             entropy: pauses.clone(),
             broker_epoch: Box::new(move || epoch_of(id)),
+            streams,
+            feature_level: Box::new(move |id| {
+                metadata.lock().broker(id).map(|broker| broker.feature_level).unwrap_or_default()
+            }),
             set_unreachable: Box::new(move |leader, is_unreachable| {
                 let mut told = told.lock();
                 let changed = if is_unreachable { told.insert(leader) } else { told.remove(&leader) };

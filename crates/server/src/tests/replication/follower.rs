@@ -377,3 +377,27 @@ async fn a_follower_reports_its_leader_as_unreachable_until_it_is_back() {
     cluster.start_node(1, disk, |_| {}).await;
     eventually(|| unreachable.lock().is_empty()).await;
 }
+
+#[tokio::test]
+async fn several_streams_do_not_end_each_other_and_report_their_leader_once() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.start_node(2, SimDisk::new(2), |config| config.settings.replica_fetchers = 4).await;
+    let topic = cluster.create_topic(12, &[1, 2], &[]).await;
+    let commit_to_all = async |cluster: &Cluster| {
+        for partition in 0..12 {
+            cluster.commit(1, tp(topic, partition), batch(&["a"])).await;
+            assert_eq!(cluster.isr(tp(topic, partition)), [1, 2]);
+        }
+    };
+    commit_to_all(&cluster).await;
+    let pauses = cluster.nodes[&2].pauses.count();
+    commit_to_all(&cluster).await;
+    assert_eq!(cluster.nodes[&2].pauses.count(), pauses, "a stream was opened again");
+
+    let unreachable = Arc::clone(&cluster.nodes[&2].unreachable);
+    let disk = cluster.kill(1).await;
+    eventually(|| *unreachable.lock() == [BrokerId::new(1)].into()).await;
+    cluster.start_node(1, disk, |_| {}).await;
+    eventually(|| unreachable.lock().is_empty()).await;
+    commit_to_all(&cluster).await;
+}
