@@ -39,7 +39,7 @@ settings! {
         /// controller, broker or both. Small clusters run both in each process; large ones keep controllers apart.
         roles: Roles = Roles([Role::Controller, Role::Broker].into());
 
-        /// Threads that run the server's tasks; 0: one per CPU.
+        /// Threads that run the server's tasks; 0: one less than the number of CPUs, and at least one.
         worker_threads: usize = 0, allowed ..=1024;
 
         /// The address for Prometheus (GET /metrics) and for health checks (GET /healthz). An address that other
@@ -198,6 +198,9 @@ settings! {
         /// Minimum number of logs that a broker must create at once to create their files later, in the background. Until
         /// then, the journal has their records.
         bulk_creation_logs_min: usize = 100, allowed 1..;
+        /// Number of streams over which the broker spreads the partitions that it copies from one leader. Each has its own
+        /// task and connection. 0: one for every four worker threads, and at most four.
+        replica_fetchers: u32 = 0, allowed ..=64;
 
         /// Replication throttle: maximum bytes per second that the broker sends to replicas which are not in sync, such
         /// as those of a new broker. 0: adapts, so that produce latency stays as usual. With a limit below the rate at
@@ -235,6 +238,11 @@ settings! {
 
         /// Interval at which members of consumer groups send heartbeats.
         group_heartbeat_interval_ms: u64 = 1_000, allowed 1..;
+
+        /// Maximum time for which the response to a heartbeat of a Kafka client with group.protocol=consumer waits for a
+        /// rebalance. Their heartbeat interval is then this time plus 50 ms. 0: no response waits, and members
+        /// learn of a rebalance by their next heartbeat.
+        group_heartbeat_hold_ms: u64 = 250;
 
         /// Time for which the first member of a group of the classic protocol waits for others, prolonged as they
         /// come; 0: not at all.
