@@ -21,6 +21,7 @@ mod kafka;
 mod kafka_admin;
 mod kafka_both_protocols;
 mod kafka_client;
+mod kafka_fetch;
 mod kafka_quotas;
 mod kafka_share;
 mod kafka_versions;

@@ -39,7 +39,7 @@ pub async fn ask(scene: &Scene, node: NodeId, what: &str) -> (String, String) {
     (head.to_owned(), body.to_owned())
 }
 
-async fn scrape(scene: &Scene, node: NodeId) -> Exposition {
+pub async fn scrape(scene: &Scene, node: NodeId) -> Exposition {
     let (head, body) = ask(scene, node, "GET /metrics").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/plain; version=0.0.4"), "{head}");
     Exposition::parse(&body).unwrap_or_else(|error| panic!("{node}: {error}"))

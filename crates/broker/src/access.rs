@@ -202,7 +202,7 @@ impl AccessControl {
     }
 
     /// Returns whether `caller` needs ACLs for what it does.
-    fn applies_to(&self, caller: &Caller) -> bool {
+    pub(crate) fn applies_to(&self, caller: &Caller) -> bool {
         !caller.is_node && self.is_enabled()
     }
 

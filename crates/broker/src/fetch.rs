@@ -1,10 +1,12 @@
 //! Consumers' fetch requests for several partitions, whichever protocol they arrive by.
 //!
-//! [`RecordRequests::fetch`] looks at each partition once, and does not wait. A request that may wait is a [`LongPoll`].
+//! The partitions of a request are a [`FetchSet`], which the protocol keeps for the consumer's next request. So a request reads
+//! only the partitions that have changed. [`RecordRequests::poll`] decides whether it has to wait.
 //!
 //! Records in the cache are passed on without a copy. Records in files are read after the attempt, without any lock
 //! ([`RecordRequests::respond`]). A response takes a share of `limits.unsent_bytes_max` until it is sent.
 
+mod fetch_set;
 mod long_poll;
 
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_replica::FetchTrace;
 use highwater_replica::partition::{
-    FetchFrom, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds,
+    CaughtUp, FetchFrom, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds,
 };
 use highwater_security::Operation;
 use highwater_storage::{AbortedTransaction, ReadError, ReadPlan};
@@ -23,12 +25,13 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::Caller;
 use crate::records::RecordRequests;
-pub use long_poll::LongPoll;
+pub use fetch_set::FetchSet;
+pub(crate) use fetch_set::KEPT_PARTITIONS_MAX;
 
 /// The least that is reserved for a response from files, because its first batch may be larger than the request allows.
 const FILE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
-/// A fetch request.
+/// A fetch request, without its partitions.
 #[derive(Debug, Clone)]
 pub struct FetchRequest {
     /// Identifies the request to its caller. It also selects the partition that is read first.
@@ -40,10 +43,9 @@ pub struct FetchRequest {
     pub min_bytes: usize,
     /// The largest size of all records in the response. The first batch is returned even if it is larger.
     pub max_bytes: usize,
-    pub partitions: Vec<FetchFrom>,
     /// The location of the consumer. `None`: only the leaders of the partitions serve it.
     pub reader: Option<Reader>,
-    /// Also return the positions (high watermark, log start) of partitions that have no new records.
+    /// Also return the positions (high watermark, log start) of partitions that have no new records, unless they are idle.
     pub with_empty: bool,
     /// See [`ReadBounds::to_log_end`].
     pub to_log_end: bool,
@@ -57,7 +59,7 @@ pub struct Reader {
     pub spread: u64,
 }
 
-/// The result of looking at each partition of a request once.
+/// The result of looking at partitions once.
 pub struct Attempt {
     /// Partitions with records, with an error, with a pending download, or with another replica that the consumer should
     /// read from. With [`FetchRequest::with_empty`], partitions without records too.
@@ -113,45 +115,36 @@ pub struct Fetched {
 }
 
 impl RecordRequests {
-    /// Looks at each partition of `request` once.
-    ///
-    /// The token selects the partition that is read first. So if the first partitions always fill the response, the
-    /// others still get their turn. Example: a request names partitions 0, 1 and 2, and one batch fills the response.
-    /// The requests with the tokens 6, 7 and 8 get records of partition 0, 1 and 2.
-    pub fn fetch(&self, request: &FetchRequest) -> Attempt {
-        self.attempt(request, |index, bounds, _| {
-            let from = &request.partitions[index];
+    /// Looks at each of `partitions` once, in their order, and keeps no state.
+    pub fn fetch(&self, request: &FetchRequest, partitions: &[FetchFrom]) -> Attempt {
+        self.attempt(request, self.nearby_brokers(request).as_ref(), partitions, |index, bounds| {
+            let from = &partitions[index];
             self.partitions.find(from.partition)?.fetch(from, bounds, None)
         })
     }
 
-    /// Does the work of [`fetch`](Self::fetch). `read` gets the index of a partition in the request, the limits of its
-    /// read, and whether the attempt has found enough already.
+    /// Does the work of [`fetch`](Self::fetch). `read` gets an index in `partitions`, and the limits of that read.
     fn attempt(
         &self,
         request: &FetchRequest,
-        mut read: impl FnMut(usize, ReadBounds<'_>, bool) -> Result<PartitionRead, PartitionError>,
+        nearby: Option<&NearbyBrokers>,
+        partitions: &[FetchFrom],
+        mut read: impl FnMut(usize, ReadBounds<'_>) -> Result<PartitionRead, PartitionError>,
     ) -> Attempt {
-        let count = request.partitions.len();
-        let first = (request.token % count.max(1) as u64) as usize;
-        let found = Vec::with_capacity(if request.with_empty { count } else { 0 });
-        let mut attempt =
-            Attempt { found, is_enough: count == 0, needs_read: false, file_bytes_max: 0, cached_bytes: 0 };
+        let found = Vec::with_capacity(if request.with_empty { partitions.len() } else { 0 });
+        let mut attempt = Attempt { found, is_enough: false, needs_read: false, file_bytes_max: 0, cached_bytes: 0 };
         let mut available = 0;
         let mut bytes_left = request.max_bytes;
-        let nearby = request.reader.as_ref().map(|reader| self.nearby_brokers(reader));
         let mut permissions = self.access.topics(&request.caller, Operation::Read);
-        for index in (first..count).chain(0..first) {
-            let from = &request.partitions[index];
+        for (index, from) in partitions.iter().enumerate() {
             let nothing_yet = attempt.cached_bytes == 0 && !attempt.needs_read;
             if bytes_left == 0 && !nothing_yet && !request.with_empty {
                 break;
             }
             let max_bytes = from.max_bytes.min(bytes_left);
-            let (nearby, to_log_end) = (nearby.as_ref(), request.to_log_end);
-            let bounds = ReadBounds { max_bytes, at_least_one: nothing_yet, nearby, to_log_end };
+            let bounds = ReadBounds { max_bytes, at_least_one: nothing_yet, nearby, to_log_end: request.to_log_end };
             let allowed = permissions.check(from.partition.topic).map_err(PartitionError::NotAuthorized);
-            let read = allowed.and_then(|()| read(index, bounds, attempt.is_enough));
+            let read = allowed.and_then(|()| read(index, bounds));
             let read = read.map(|read| if bytes_left == 0 && !nothing_yet { read.without_records() } else { read });
             match &read {
                 Err(_) | Ok(PartitionRead { preferred: Some(_), .. }) => attempt.is_enough = true,
@@ -178,15 +171,16 @@ impl RecordRequests {
         attempt
     }
 
-    /// Returns the brokers in the consumer's rack.
-    fn nearby_brokers(&self, reader: &Reader) -> NearbyBrokers {
+    /// Returns the brokers in the consumer's rack, if it has stated one.
+    fn nearby_brokers(&self, request: &FetchRequest) -> Option<NearbyBrokers> {
+        let reader = request.reader.as_ref()?;
         let image = self.partitions.image();
         let brokers = image.brokers.values().filter(|broker| broker.rack.as_deref() == Some(&*reader.rack));
-        NearbyBrokers { brokers: brokers.map(|broker| broker.id).collect(), spread: reader.spread }
+        Some(NearbyBrokers { brokers: brokers.map(|broker| broker.id).collect(), spread: reader.spread })
     }
 
     /// Returns the response of an attempt at `request`. Reads the records that are in files, once the read budget has
-    /// room for them. If `memory` has no room for the response, makes a new attempt for a small one.
+    /// room for them. If `memory` has no room for the response, makes a new attempt at the same partitions for a small one.
     ///
     /// The future holds a share of the read budget at times, so the caller must not stop polling it.
     pub async fn respond(
@@ -201,14 +195,15 @@ impl RecordRequests {
             if let Some(share) = memory.try_reserve(attempt.response_bytes_max()) {
                 return self.read(attempt, turn, share).await;
             }
+            let partitions: Vec<FetchFrom> = attempt.found.iter().map(|(from, _)| *from).collect();
             drop((attempt, turn));
             if let Some(share) = memory.wait_for_small_response().await {
                 let max_bytes = request.max_bytes.min(SMALL_RESPONSE_BYTES);
-                let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() });
+                let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() }, &partitions);
                 let turn = self.acquire_read_permit(&attempt).await;
                 return self.read(attempt, turn, share).await;
             }
-            attempt = self.fetch(request);
+            attempt = self.fetch(request, &partitions);
         }
     }
 
@@ -304,6 +299,13 @@ fn available_bytes(from: &FetchFrom, bounds: ReadBounds<'_>, read: &PartitionRea
     };
     let has_more = (found > 0 || !bounds.at_least_one) && read.records.records_end().max(from.offset) < readable_below;
     if has_more { found.max(bounds.max_bytes) } else { found }
+}
+
+impl From<CaughtUp> for Fetched {
+    fn from(CaughtUp { high_watermark, last_stable, log_start, leader_epoch }: CaughtUp) -> Self {
+        let (aborted, records) = (Vec::new(), Vec::new());
+        Self { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred: None }
+    }
 }
 
 impl FetchReply {

@@ -10,8 +10,10 @@ use highwater_security::Operation;
 use highwater_settings::Limits;
 use highwater_transport::{Budget, PerAddressLimiter};
 use highwater_types::TopicPartition;
+use tokio::sync::Semaphore;
 
 use crate::access::{AccessControl, Caller};
+use crate::fetch::KEPT_PARTITIONS_MAX;
 
 /// Checks what a caller may do, and passes its requests for records to the partitions.
 pub struct RecordRequests {
@@ -27,6 +29,8 @@ pub struct RecordRequests {
     /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
     /// clients send (T47). Each client address has at most one batch in the queue.
     pub(crate) large_batches: PerAddressLimiter,
+    /// Has a permit for each of [`KEPT_PARTITIONS_MAX`].
+    pub(crate) kept_partitions: Arc<Semaphore>,
     /// The number of fetch streams and Kafka connections so far.
     readers: AtomicU64,
 }
@@ -47,6 +51,7 @@ impl RecordRequests {
             read_budget,
             decompressed_bytes_max: limits.decompressed_bytes_max,
             large_batches: PerAddressLimiter::new(1),
+            kept_partitions: Arc::new(Semaphore::new(KEPT_PARTITIONS_MAX)),
             readers: AtomicU64::new(0),
         }
     }

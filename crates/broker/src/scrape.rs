@@ -129,6 +129,7 @@ impl BrokerScrape {
     fn requests(&self, metrics: &BrokerMetrics, page: &mut Page) {
         page.histogram(&f::PRODUCE_SECONDS, &[], &metrics.produce_took);
         page.histogram(&f::FETCH_SECONDS, &[], &metrics.fetch_took);
+        page.add(&f::FETCH_PARTITION_READS, &[], self.replica_metrics.fetch_partition_reads.get());
         for api in Api::ALL {
             for code in ErrorCode::ALL {
                 // Most combinations never occur, and are left out. One is always written, so that the metric exists.

@@ -17,7 +17,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_broker::Api;
 use highwater_broker::access::Caller;
 use highwater_broker::clients::ClientConnection;
-use highwater_broker::fetch::{Attempt, FetchReply, FetchRequest, FetchedPartition, LongPoll, Reader};
+use highwater_broker::fetch::{Attempt, FetchReply, FetchRequest, FetchSet, FetchedPartition, Reader};
 use highwater_broker::requests::Deadlines;
 use highwater_protocol::vectored::VectoredMessage;
 use highwater_protocol::{Inbound, PartitionKey, topic_id_bytes, v1};
@@ -56,7 +56,7 @@ struct OpenFetch {
     received: ReceivedRequest,
     request: FetchRequest,
     deadline: Instant,
-    poll: LongPoll,
+    set: FetchSet,
 }
 
 /// A task that reads from files or waits for memory, and returns the response to a request.
@@ -71,6 +71,8 @@ struct FetchSession {
     inbound: Option<Inbound<v1::FetchRequest>>,
     /// The requests that wait, by token.
     open: BTreeMap<u64, OpenFetch>,
+    /// The partitions of the request that has ended last. A consumer usually asks for the same ones next.
+    last_set: Option<FetchSet>,
     reads: FuturesUnordered<Read>,
     deadlines: Deadlines,
     next_token: u64,
@@ -117,6 +119,7 @@ pub(crate) fn fetch(
         memory,
         inbound: Some(inbound),
         open: BTreeMap::new(),
+        last_set: None,
         reads: FuturesUnordered::new(),
         deadlines: Deadlines::default(),
         next_token: 0,
@@ -140,9 +143,9 @@ impl FetchSession {
                 Event::Read(Err(error)) => return Some(Err(Status::internal(format!("a read has failed: {error}")))),
                 Event::Expired(token) => match self.open.remove(&token) {
                     Some(open) if self.quota_pause.is_on() => Some(self.encode(open.received, Vec::new())),
-                    Some(open) => {
-                        let attempt = self.data.records.fetch(&open.request);
-                        self.respond(open.received, open.request, attempt)
+                    Some(mut open) => {
+                        let attempt = self.data.records.fetch_active(&open.request, &mut open.set);
+                        self.respond(open.received, open.request, open.set, attempt)
                     }
                     None => None,
                 },
@@ -191,34 +194,36 @@ impl FetchSession {
         let received = ReceivedRequest { request_id: request.request_id, received_at: Instant::now() };
         let token = self.next_token;
         self.next_token += 1;
-        let request = match decode(token, &self.caller, request, &self.data, self.spread) {
-            Ok(request) => request,
+        let (request, partitions) = match decode(token, &self.caller, request, &self.data, self.spread) {
+            Ok(decoded) => decoded,
             Err(error) => {
                 self.data.metrics.rejected(Api::Fetch, error.error_code());
                 return Some(rejection(received.request_id, error));
             }
         };
+        let mut set = self.last_set.take().unwrap_or_else(|| FetchSet::new(self.ready_sender.clone()));
+        set.replace(partitions);
+        set.begin_request(token);
         if request.max_wait.is_zero() {
-            let attempt = self.data.records.fetch(&request);
-            return self.respond(received, request, attempt);
+            let attempt = self.data.records.fetch_active(&request, &mut set);
+            return self.respond(received, request, set, attempt);
         }
-        let mut poll = LongPoll::new(&request, self.ready_sender.clone());
-        if let Some(attempt) = self.data.records.poll(&request, &mut poll) {
-            return self.respond(received, request, attempt);
+        if let Some(attempt) = self.data.records.poll(&request, &mut set) {
+            return self.respond(received, request, set, attempt);
         }
         let deadline = Instant::now() + request.max_wait;
         self.deadlines.add(deadline, token);
-        self.open.insert(token, OpenFetch { received, request, deadline, poll });
+        self.open.insert(token, OpenFetch { received, request, deadline, set });
         None
     }
 
     /// Returns the response to a waiting request, if the changes of its partitions have given it enough records.
     fn retry(&mut self, token: u64) -> Option<VectoredMessage> {
         let open = self.open.get_mut(&token)?;
-        let attempt = self.data.records.poll(&open.request, &mut open.poll)?;
-        let OpenFetch { received, request, deadline, .. } = self.open.remove(&token)?;
+        let attempt = self.data.records.poll(&open.request, &mut open.set)?;
+        let OpenFetch { received, request, deadline, set } = self.open.remove(&token)?;
         self.deadlines.remove(deadline, token);
-        self.respond(received, request, attempt)
+        self.respond(received, request, set, attempt)
     }
 
     /// Returns the response to a request. If that needs records from files or has to wait for memory, starts a task for
@@ -227,8 +232,10 @@ impl FetchSession {
         &mut self,
         received: ReceivedRequest,
         request: FetchRequest,
+        mut set: FetchSet,
         attempt: Attempt,
     ) -> Option<VectoredMessage> {
+        self.last_set = self.data.records.may_keep(&mut set).then_some(set);
         let attempt = match attempt.try_into_response(&self.memory) {
             Ok(response) => return Some(self.encode_response(received, response)),
             Err(attempt) => attempt,
@@ -282,8 +289,11 @@ impl FetchSession {
             };
             match result {
                 Ok(fetched) => {
-                    if let (false, Ok(found)) = (fetched.records.is_empty(), self.data.partitions.find(partition)) {
-                        found.count_sent(&fetched.records);
+                    if !fetched.records.is_empty() {
+                        match self.last_set.as_ref().and_then(|set| set.replica(partition)) {
+                            Some(replica) => replica.count_sent(&fetched.records),
+                            None => self.data.partitions.count_sent(partition, &fetched.records),
+                        }
                     }
                     self.activity.note_fetched(partition, offset, &fetched.records);
                     record_bytes += fetched.records.iter().map(Bytes::len).sum::<usize>();
@@ -338,7 +348,7 @@ fn decode(
     request: v1::FetchRequest,
     data: &DataContext,
     spread: u64,
-) -> Result<FetchRequest, v1::Error> {
+) -> Result<(FetchRequest, Vec<FetchFrom>), v1::Error> {
     let limits = &data.limits;
     let count = request.partitions.len();
     if count > limits.partitions_per_request_max {
@@ -364,15 +374,15 @@ fn decode(
             no_redirect: from.no_redirect,
         });
     }
-    Ok(FetchRequest {
+    let request = FetchRequest {
         token,
         caller: caller.clone(),
         max_wait: Duration::from_millis(request.max_wait_ms.min(limits.wait_ms_max).into()),
         min_bytes: (request.min_bytes as usize).min(max_bytes),
         max_bytes,
-        partitions,
         reader: Some(request.rack).filter(|rack| !rack.is_empty()).map(|rack| Reader { rack, spread }),
         with_empty: false,
         to_log_end: request.to_log_end,
-    })
+    };
+    Ok((request, partitions))
 }

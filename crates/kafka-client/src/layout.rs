@@ -254,6 +254,12 @@ impl LayoutChecker<'_> {
         if self.is_flexible { self.check_tagged_fields(fields) } else { Ok(()) }
     }
 
+    /// Returns the size of a structure without its tagged fields, if that size is fixed.
+    fn fixed_size(&self, fields: &[Field]) -> Option<usize> {
+        let untagged = fields.iter().filter(|field| field.tag.is_none() && field.is_in(self.version));
+        untagged.map(|field| if let FieldType::Fixed(size) = field.field_type { Some(size) } else { None }).sum()
+    }
+
     fn check_tagged_fields(&mut self, fields: &[Field]) -> Result<(), LayoutError> {
         let count = self.read_varint()? as usize;
         self.count_elements(count)?;
@@ -288,7 +294,14 @@ impl LayoutChecker<'_> {
             FieldType::Array(fields) => {
                 let count = self.read_length(true)?.unwrap_or(0);
                 self.count_elements(count)?;
-                (0..count).try_for_each(|_| self.check_fields(fields))
+                let Some(size) = self.fixed_size(fields) else {
+                    return (0..count).try_for_each(|_| self.check_fields(fields));
+                };
+                // A fetch may have thousands of such elements.
+                (0..count).try_for_each(|_| {
+                    self.skip(size)?;
+                    if self.is_flexible { self.check_tagged_fields(fields) } else { Ok(()) }
+                })
             }
             FieldType::Struct(fields) => self.check_fields(fields),
             FieldType::Optional(fields) => match self.take()? {

@@ -194,6 +194,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             activity: OnceLock::new(),
             throttled_until_ms: AtomicU64::new(0),
             share_sessions: apis::share::OpenedSessions::default(),
+            fetch_reader: parking_lot::Mutex::default(),
         }),
         reader,
         writer,

@@ -60,6 +60,8 @@ families! {
         "From a produce request's arrival to its response.";
     FETCH_SECONDS: Histogram "highwater_fetch_request_seconds" []
         "From a consumer's fetch request to its response, with the time it asked to wait for records.";
+    FETCH_PARTITION_READS: Counter "highwater_fetch_partition_reads_total" []
+        "Times that consumers' fetches locked a partition to read it.";
     REQUESTS_REJECTED: Counter "highwater_requests_rejected_total" ["api", "reason"]
         "Partitions of produce and fetch requests, or whole requests, that got an error.";
     PRODUCE_THROTTLED: Counter "highwater_produce_throttled_total" []

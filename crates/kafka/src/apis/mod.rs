@@ -174,6 +174,8 @@ pub(crate) struct ClientInfo {
     pub throttled_until_ms: AtomicU64,
     /// The share sessions that end with this connection.
     pub share_sessions: share::OpenedSessions,
+    /// The partitions of the last fetch, if it had no session.
+    pub fetch_reader: parking_lot::Mutex<Option<fetch::SetReader>>,
 }
 
 impl ClientInfo {

@@ -16,6 +16,7 @@ pub struct ReplicaMetrics {
     pub isr_shrinks: Counter,
     pub isr_expansions: Counter,
     pub leaderships: Counter,
+    pub fetch_partition_reads: Counter,
     pub replica_bytes_in: Counter,
     pub replica_bytes_out: Counter,
     pub compactions: Counter,

@@ -1,11 +1,12 @@
 //! Collects the tasks that a change of a partition wakes.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use highwater_replication::AckOutcome;
 
 use super::append::ToAppend;
-use super::{AckWaiter, FetchWaiter, Partition, PartitionChange, ProduceResult, Subscription};
+use super::fetch_waiters::FetchWakeups;
+use super::{AckWaiter, Partition, PartitionChange, ProduceResult, Subscription};
 
 /// Wakeups that are collected under the partition's lock and run after its release, so that a woken task finds the
 /// lock free.
@@ -13,7 +14,7 @@ use super::{AckWaiter, FetchWaiter, Partition, PartitionChange, ProduceResult, S
 pub(super) struct DeferredWakeups {
     acks: Vec<(AckWaiter, AckOutcome)>,
     responses: Vec<(ToAppend, ProduceResult)>,
-    fetches: Vec<Weak<FetchWaiter>>,
+    pub(super) fetches: FetchWakeups,
     subscriptions: Vec<(Arc<Subscription>, PartitionChange)>,
     flush: bool,
     unusable: bool,
@@ -26,14 +27,6 @@ impl DeferredWakeups {
 
     pub(super) fn respond_to_produce(&mut self, to_append: ToAppend, result: ProduceResult) {
         self.responses.push((to_append, result));
-    }
-
-    pub(super) fn wake_fetches(&mut self, waiters: Vec<Weak<FetchWaiter>>) {
-        if self.fetches.is_empty() {
-            self.fetches = waiters;
-        } else {
-            self.fetches.extend(waiters);
-        }
     }
 
     pub(super) fn notify(&mut self, subscriptions: &[Arc<Subscription>], changes: PartitionChange) {
@@ -69,11 +62,7 @@ impl DeferredWakeups {
         for (to_append, result) in self.responses {
             to_append.complete(result);
         }
-        for waiter in self.fetches {
-            if let Some(waiter) = waiter.upgrade() {
-                waiter.fire(partition.tp);
-            }
-        }
+        drop(self.fetches);
         if self.unusable {
             partition.context.unusable.notify_one();
         }

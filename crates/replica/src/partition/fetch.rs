@@ -1,14 +1,15 @@
 //! Reads of consumers.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use highwater_storage::{AbortedTransaction, CorruptRange, Log, PageCacheUse, ReadError, ReadPlan};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition, invariant};
 
-use super::{FetchWaiter, LockedState, Partition, PartitionError, divergence_of_reader};
+use super::{FetchWatch, LockedState, Partition, PartitionError, divergence_of_reader};
 
 /// A consumer's read of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,9 +63,42 @@ pub struct PartitionRead {
     pub preferred: Option<BrokerId>,
     /// The read needs the bucket. Its records are in memory, or there are none until their download has ended.
     pub is_from_tier: bool,
+    /// There is nothing to read, and the same read returns the same until its watch fires.
+    pub is_caught_up: bool,
+}
+
+/// The whole result of a read that [is caught up](PartitionRead::is_caught_up).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CaughtUp {
+    pub high_watermark: Offset,
+    pub last_stable: Offset,
+    pub log_start: Offset,
+    pub leader_epoch: LeaderEpoch,
+}
+
+impl From<CaughtUp> for PartitionRead {
+    fn from(CaughtUp { high_watermark, last_stable, log_start, leader_epoch }: CaughtUp) -> Self {
+        Self {
+            high_watermark,
+            last_stable,
+            aborted: Vec::new(),
+            log_start,
+            leader_epoch,
+            records: ReadPlan::Empty,
+            preferred: None,
+            is_from_tier: false,
+            is_caught_up: true,
+        }
+    }
 }
 
 impl PartitionRead {
+    /// Returns the positions, if the read [is caught up](Self::is_caught_up).
+    pub fn caught_up(&self) -> Option<CaughtUp> {
+        let Self { high_watermark, last_stable, log_start, leader_epoch, .. } = *self;
+        self.is_caught_up.then_some(CaughtUp { high_watermark, last_stable, log_start, leader_epoch })
+    }
+
     /// Returns whether there are records at the offset, which have yet to come from the bucket.
     pub fn awaits_download(&self) -> bool {
         self.is_from_tier && matches!(self.records, ReadPlan::Empty)
@@ -81,6 +115,8 @@ struct Readable {
     leader_epoch: LeaderEpoch,
     high_watermark: Offset,
     preferred: Option<BrokerId>,
+    /// An in-sync follower is near the reader. Whether it is preferred depends on its progress, for which no watch fires.
+    may_redirect: bool,
     /// The reader's leader epochs are compared with this log below this offset only. Beyond it, a follower's log may
     /// still be truncated.
     comparable_below: Offset,
@@ -90,14 +126,15 @@ struct Readable {
 
 impl Partition {
     /// Reads committed records. With `read_committed`, reads only below the last stable offset. The leader serves
-    /// every consumer; in-sync followers serve those that state their rack. Unless the read fails, `waiter` is
-    /// registered, and fires when there may be more records or this replica's role has changed.
+    /// every consumer; in-sync followers serve those that state their rack. Unless the read fails, `watch` is
+    /// registered, and fires when there may be more records, or the positions or this replica's role have changed.
     pub fn fetch(
         &self,
         from: &FetchFrom,
         bounds: ReadBounds<'_>,
-        waiter: Option<&Arc<FetchWaiter>>,
+        watch: Option<&Arc<FetchWatch>>,
     ) -> Result<PartitionRead, PartitionError> {
+        self.context.metrics.fetch_partition_reads.inc();
         let mut state = self.lock();
         let read = state.fetch(self, from, bounds)?;
         let is_validated =
@@ -106,13 +143,29 @@ impl Partition {
             Some(tier) => tier.plan_fetch(from.offset, is_validated, self.context.clock.now())?,
             None => None,
         };
-        if let Some(waiter) = waiter {
-            state.waiting.wait_for_records(waiter);
+        if let Some(watch) = watch {
+            state.register_watch(watch);
         }
         drop(state);
         match in_tier {
             Some(plan) => self.fetch_from_tier(plan, from, bounds, read),
             None => Ok(read),
+        }
+    }
+
+    /// Asserts that a read still returns `known`, unless `watch` has fired since the read that returned it.
+    pub fn check_caught_up(
+        &self,
+        from: &FetchFrom,
+        nearby: Option<&NearbyBrokers>,
+        watch: &FetchWatch,
+        known: CaughtUp,
+    ) {
+        let mut state = self.lock();
+        if watch.is_registered() {
+            let bounds = ReadBounds { max_bytes: from.max_bytes, at_least_one: true, nearby, to_log_end: false };
+            let found = state.fetch(self, from, bounds).map(|read| read.caught_up());
+            invariant!(matches!(found, Ok(Some(now)) if now == known), "{from:?} was {known:?}, and is {found:?}");
         }
     }
 
@@ -136,7 +189,8 @@ impl LockedState {
         bounds: ReadBounds<'_>,
     ) -> Result<PartitionRead, PartitionError> {
         let readable = self.readable(partition.context.me, from, bounds.nearby)?;
-        let Readable { leader_epoch, high_watermark, preferred, comparable_below, may_be_committed } = readable;
+        let Readable { leader_epoch, high_watermark, preferred, may_redirect, comparable_below, may_be_committed } =
+            readable;
         if self.snapshot.is_partial_at(high_watermark) && !bounds.to_log_end {
             return Err(PartitionError::OffsetNotAvailable);
         }
@@ -170,28 +224,23 @@ impl LockedState {
         }
         // T32: the last stable offset and the aborted transactions must be of the same moment as the records.
         let last_stable = last_stable(log, high_watermark);
+        let readable = match from.isolation {
+            IsolationLevel::ReadCommitted => last_stable,
+            _ if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) => Offset::MAX,
+            IsolationLevel::ReadUncommitted => high_watermark,
+        };
+        // No watch fires for a change of the log above the high watermark, or of the leader epochs in the tier.
+        let is_watched = asked <= high_watermark && matches!(epochs, Some(Cow::Borrowed(_))) && !may_redirect;
         let nothing = PartitionRead {
-            high_watermark,
-            last_stable,
-            aborted: Vec::new(),
-            log_start: start,
-            leader_epoch,
-            records: ReadPlan::Empty,
             preferred: preferred.filter(|_| !is_from_tier),
             is_from_tier,
+            is_caught_up: asked >= readable && is_watched && !is_from_tier,
+            ..PartitionRead::from(CaughtUp { high_watermark, last_stable, log_start: start, leader_epoch })
         };
-        let readable = match from.isolation {
-            _ if preferred.is_some() || is_from_tier => return Ok(nothing),
-            IsolationLevel::ReadUncommitted
-                if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) =>
-            {
-                end
-            }
-            IsolationLevel::ReadUncommitted => high_watermark,
-            IsolationLevel::ReadCommitted if asked < last_stable => last_stable,
-            IsolationLevel::ReadCommitted => return Ok(nothing),
-        };
-        let plan = match log.read(asked, readable, bounds.max_bytes, bounds.at_least_one) {
+        if asked >= readable || preferred.is_some() || is_from_tier {
+            return Ok(nothing);
+        }
+        let plan = match log.read(asked, readable.min(end), bounds.max_bytes, bounds.at_least_one) {
             Ok(plan) => plan,
             Err(ReadError::Corrupt(range)) => return Err(PartitionError::Corrupt(range)),
             Err(error) => return Err(error.into()),
@@ -219,12 +268,16 @@ impl LockedState {
             return self.readable_as_follower(me, from);
         }
         let (leader, _) = self.as_leader(me, from.leader_epoch)?;
-        let elsewhere = nearby.filter(|_| !from.no_redirect);
+        let elsewhere = nearby.filter(|nearby| {
+            let is_near = |broker| nearby.brokers.contains(broker);
+            !from.no_redirect && !nearby.brokers.contains(&me) && leader.view().isr.iter().any(is_near)
+        });
         Ok(Readable {
             leader_epoch: leader.leader_epoch(),
             high_watermark: leader.high_watermark(),
             preferred: elsewhere
                 .and_then(|nearby| leader.preferred_replica(from.offset, &nearby.brokers, nearby.spread)),
+            may_redirect: elsewhere.is_some(),
             // T6: a new leader does not know yet how far its predecessor had committed.
             may_be_committed: !leader.high_watermark_is_certain(),
             comparable_below: Offset::MAX,
@@ -249,6 +302,7 @@ impl LockedState {
             leader_epoch: current,
             high_watermark,
             preferred: None,
+            may_redirect: false,
             comparable_below: high_watermark,
             may_be_committed: follower.is_yet_to_come(from.offset),
         })

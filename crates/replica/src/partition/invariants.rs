@@ -7,18 +7,22 @@ use highwater_storage::Log;
 use highwater_types::{BrokerId, TopicPartition, invariant};
 use parking_lot::MutexGuard;
 
+use super::fetch_waiters::FetchWakeups;
 use super::{LockedState, Partition};
 
-/// The lock on a partition's state, which is the only way to the state. Checks the invariants when it is released.
+/// The lock on a partition's state, which is the only way to the state. When it is released, it tells consumers of
+/// changes, and checks the invariants.
 pub(super) struct StateGuard<'a> {
     partition: &'a Partition,
     state: MutexGuard<'a, LockedState>,
     may_have_changed: bool,
+    /// Declared after `state`, so that it is dropped when the lock is free.
+    fetches: FetchWakeups,
 }
 
 impl<'a> StateGuard<'a> {
     pub(super) fn lock(partition: &'a Partition) -> Self {
-        Self { partition, state: partition.state.lock(), may_have_changed: false }
+        Self { partition, state: partition.state.lock(), may_have_changed: false, fetches: FetchWakeups::default() }
     }
 }
 
@@ -39,6 +43,9 @@ impl DerefMut for StateGuard<'_> {
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
+        if self.may_have_changed {
+            self.state.fire_outdated_watches(&mut self.fetches);
+        }
         // A second panic would abort the process, and hide the first one.
         if invariant::are_checked() && self.may_have_changed && !std::thread::panicking() {
             let tp = self.partition.tp;

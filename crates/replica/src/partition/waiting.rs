@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::acks::AckWaiter;
 use super::deferred_wakeups::DeferredWakeups;
-use super::fetch_waiters::{FetchWaiter, FetchWaiters};
+use super::fetch_waiters::FetchWatches;
 use super::subscription::{PartitionChange, Subscription};
 
 /// See the [module](self). The methods collect the requests that get a response in a [`DeferredWakeups`].
@@ -23,7 +23,7 @@ pub(super) struct WaitingRequests {
     outcome_deadline: Option<Duration>,
     /// Requests with `acks=leader`, by the offset up to which this replica's log must be on disk.
     for_sync: AckQueue<AckWaiter>,
-    fetches: FetchWaiters,
+    pub fetches: FetchWatches,
     /// Delete-records requests, by the offset at which the log of every in-sync replica must start.
     deletions: Vec<(Offset, oneshot::Sender<()>)>,
     subscriptions: Vec<Arc<Subscription>>,
@@ -38,10 +38,6 @@ impl WaitingRequests {
     /// Responds to `waiter` once this replica's log is on disk up to `end`.
     pub fn wait_for_sync(&mut self, end: Offset, waiter: AckWaiter) {
         self.for_sync.insert(end, waiter);
-    }
-
-    pub fn wait_for_records(&mut self, waiter: &Arc<FetchWaiter>) {
-        self.fetches.register(waiter);
     }
 
     /// Returns a receiver that resolves once the log of every in-sync replica starts at `start`.
@@ -101,7 +97,7 @@ impl WaitingRequests {
     }
 
     pub fn wake_fetches(&mut self, wakeups: &mut DeferredWakeups) {
-        wakeups.wake_fetches(self.fetches.take_all());
+        self.fetches.fire(&mut wakeups.fetches);
     }
 
     /// Responds to the producers whose records are committed now, and wakes the consumers.

@@ -5,6 +5,7 @@ mod classic;
 mod connections;
 mod coordinator;
 mod fetch;
+mod fetch_sets;
 mod follower_reads;
 mod group_lag;
 mod harness;

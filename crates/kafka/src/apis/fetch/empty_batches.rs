@@ -17,17 +17,23 @@ use highwater_record::{BatchHeader, filler};
 use highwater_replica::partition::FetchFrom;
 use highwater_types::{IsolationLevel, LeaderEpoch};
 
-use super::{Call, long_poll};
+use super::Call;
+use super::reader::{SetReader, respond};
 
 /// The size of each read in the search for records, whatever the consumer's limits are. It holds 1,000 fillers.
 const SEARCH_BYTES: usize = 64 << 10;
 /// kafka-go accepts a response without records only after its own deadline, and rounds `max_wait_ms` down from that.
 const EXTRA_WAIT: Duration = Duration::from_millis(2);
 
-/// Carries out `request`; see the module.
-pub(super) async fn fetch_records(call: &Call, mut request: FetchRequest) -> Vec<FetchedPartition> {
-    let isolation = request.partitions.first().map_or(IsolationLevel::ReadUncommitted, |from| from.isolation);
-    let mut fetched = read(call, &request).await;
+/// Carries out `request`; see the module. Returns the results of the partitions that are not idle.
+pub(super) async fn fetch_records(
+    call: &Call,
+    reader: &mut SetReader,
+    request: FetchRequest,
+    isolation: IsolationLevel,
+) -> Vec<FetchedPartition> {
+    reader.set.begin_request(request.token);
+    let mut fetched = reader.read(call, &request).await;
     let without_records =
         fetched.iter_mut().filter_map(|found| Some((found.partition, remove_empty(found, isolation)?)));
     let mut skipped: BTreeMap<_, _> = without_records.collect();
@@ -35,16 +41,16 @@ pub(super) async fn fetch_records(call: &Call, mut request: FetchRequest) -> Vec
         return fetched;
     }
     drop(fetched);
-    let mut partitions = std::mem::take(&mut request.partitions);
-    for from in &mut partitions {
-        if let Some(last) = skipped.get_mut(&from.partition) {
-            *last = find_last_empty(call, &request, *from, *last).await;
-            *from = after(*from, last);
-        }
+    let mut requested = Vec::new();
+    for (partition, last) in &mut skipped {
+        let Some(from) = reader.set.position(*partition) else { continue };
+        *last = find_last_empty(call, &request, from, *last).await;
+        reader.set.insert(after(from, last));
+        requested.push(from);
     }
     // The whole request is repeated, so that the response keeps to its limits.
-    let mut fetched =
-        read(call, &FetchRequest { partitions, max_wait: request.max_wait + EXTRA_WAIT, ..request }).await;
+    let mut fetched = reader.read(call, &FetchRequest { max_wait: request.max_wait + EXTRA_WAIT, ..request }).await;
+    requested.into_iter().for_each(|from| reader.set.insert(from));
     for found in &mut fetched {
         remove_empty(found, isolation);
         if let (Ok(read), Some(last)) = (&mut found.result, skipped.get(&found.partition))
@@ -56,12 +62,6 @@ pub(super) async fn fetch_records(call: &Call, mut request: FetchRequest) -> Vec
     fetched
 }
 
-async fn read(call: &Call, request: &FetchRequest) -> Vec<FetchedPartition> {
-    let attempt = long_poll(call, request).await;
-    // The response's share of the memory ends here. The connection takes its own for the encoded response.
-    call.listener.api.records.respond(request, attempt, &call.client.memory).await.partitions
-}
-
 /// Returns the read that continues `from` behind a batch. The first read has checked the consumer's last fetched epoch.
 fn after(from: FetchFrom, batch: &BatchHeader) -> FetchFrom {
     FetchFrom { offset: batch.next_offset(), last_fetched_epoch: LeaderEpoch::NONE, no_redirect: true, ..from }
@@ -70,9 +70,10 @@ fn after(from: FetchFrom, batch: &BatchHeader) -> FetchFrom {
 /// Returns the last of the empty batches that follow each other from `last` on, as far as they can be read without waiting.
 async fn find_last_empty(call: &Call, request: &FetchRequest, from: FetchFrom, mut last: BatchHeader) -> BatchHeader {
     loop {
-        let partitions = vec![FetchFrom { max_bytes: SEARCH_BYTES, ..after(from, &last) }];
-        let search = FetchRequest { partitions, max_wait: Duration::ZERO, max_bytes: SEARCH_BYTES, ..request.clone() };
-        let Some(FetchedPartition { result: Ok(read), .. }) = read(call, &search).await.pop() else { return last };
+        let search = FetchRequest { max_bytes: SEARCH_BYTES, ..request.clone() };
+        let from = FetchFrom { max_bytes: SEARCH_BYTES, ..after(from, &last) };
+        let found = respond(call, &search, call.listener.api.records.fetch(&search, &[from])).await.pop();
+        let Some(FetchedPartition { result: Ok(read), .. }) = found else { return last };
         match headers(&read.records).take_while(is_empty).last() {
             Some(later) => last = later,
             None => return last,

@@ -9,8 +9,8 @@ use highwater_types::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 
-use super::session::{PartitionToFetch, RejectedFetch, TopicKey};
-use super::{FetchResult, FetchedPartition, TOPIC_IDS_SINCE};
+use super::listed::{Listed, TopicKey};
+use super::{FetchResult, ResponsePartition, TOPIC_IDS_SINCE};
 use crate::apis::topics::{self, LeaderHint};
 use crate::apis::{Call, CloseConnection, ResponseBytes};
 use crate::error;
@@ -23,11 +23,17 @@ const FLEXIBLE_SINCE: i16 = 12;
 const SESSIONS_SINCE: i16 = 7;
 /// The first version that lists the addresses of current leaders (KIP-951).
 const LEADER_ENDPOINTS_SINCE: i16 = 16;
+/// The largest size of a partition without records, aborted transactions and tagged fields.
+const EMPTY_PARTITION_BYTES: usize = 42;
 
 /// Encodes the response to a request that is rejected as a whole.
-pub(super) fn error_response(call: &Call, rejected: &RejectedFetch) -> Result<ResponseBytes, CloseConnection> {
-    call.listener.metrics.count_error(ApiKey::Fetch, rejected.error.code());
-    encode_rejection(call.reply_header(), call.version, rejected)
+pub(super) fn error_response(
+    call: &Call,
+    error: ResponseError,
+    listed: &Listed<'_>,
+) -> Result<ResponseBytes, CloseConnection> {
+    call.listener.metrics.count_error(ApiKey::Fetch, error.code());
+    encode_rejection(call.reply_header(), call.version, error, listed)
 }
 
 /// Versions without an error code for the whole request have it in each partition, as in Kafka. Without that, the
@@ -35,18 +41,17 @@ pub(super) fn error_response(call: &Call, rejected: &RejectedFetch) -> Result<Re
 fn encode_rejection(
     header: ReplyHeader,
     version: i16,
-    rejected: &RejectedFetch,
+    error: ResponseError,
+    listed: &Listed<'_>,
 ) -> Result<ResponseBytes, CloseConnection> {
-    let mut writer = FetchResponseWriter::new(header, version, 0, rejected.error.code(), 0);
-    let partitions = if version < SESSIONS_SINCE { &*rejected.partitions } else { &[] };
-    let of_one_topic = |one: &PartitionToFetch, next: &PartitionToFetch| one.key.topic == next.key.topic;
-    writer.array_length(partitions.chunk_by(of_one_topic).count());
-    for partitions in partitions.chunk_by(of_one_topic) {
-        writer.topic(&partitions[0].key.topic);
+    let mut writer = FetchResponseWriter::new(header, version, 0, error.code(), 0);
+    let topics = if version < SESSIONS_SINCE { &*listed.topics } else { &[] };
+    writer.array_length(topics.len());
+    for (topic, partitions) in topics {
+        writer.topic(topic);
         writer.array_length(partitions.len());
-        for partition in partitions {
-            let error = known_errors::to_known_error(ApiKey::Fetch, rejected.error);
-            writer.error(partition.key.index, error, None, None, false);
+        for partition in *partitions {
+            writer.error(partition.partition, known_errors::to_known_error(ApiKey::Fetch, error), None, None, false);
         }
         writer.no_tagged_fields();
     }
@@ -58,27 +63,23 @@ pub(super) fn response(
     call: &Call,
     session_id: i32,
     is_read_committed: bool,
-    partitions: Vec<FetchedPartition>,
+    mut partitions: Vec<ResponsePartition<'_>>,
     throttle_time_ms: i32,
 ) -> Result<ResponseBytes, CloseConnection> {
     let image = call.listener.api.image();
     let header = call.reply_header();
     let mut writer = FetchResponseWriter::new(header, call.version, throttle_time_ms, error::NONE, session_id);
-    let mut topics: Vec<(TopicKey, Vec<FetchedPartition>)> = Vec::new();
-    for fetched in partitions {
-        let topic = &fetched.partition.key.topic;
-        match topics.last_mut() {
-            Some((last_topic, of_topic)) if last_topic == topic => of_topic.push(fetched),
-            _ => topics.push((topic.clone(), vec![fetched])),
-        }
-    }
+    writer.out().reserve(partitions.len() * EMPTY_PARTITION_BYTES);
+    let of_one_topic = |one: &ResponsePartition<'_>, next: &ResponsePartition<'_>| {
+        std::ptr::eq(one.topic, next.topic) || one.topic == next.topic
+    };
     let mut hints = BTreeMap::new();
-    writer.array_length(topics.len());
-    for (topic, partitions) in topics {
-        writer.topic(&topic);
+    writer.array_length(partitions.chunk_by(of_one_topic).count());
+    for partitions in partitions.chunk_by_mut(of_one_topic) {
+        writer.topic(partitions[0].topic);
         writer.array_length(partitions.len());
-        for FetchedPartition { partition, result } in partitions {
-            let index = partition.key.index;
+        for ResponsePartition { index, result, .. } in partitions {
+            let index = *index;
             let known_error = |error: ResponseError| {
                 let error = known_errors::to_known_error(ApiKey::Fetch, error);
                 call.listener.metrics.count_error(ApiKey::Fetch, error.code());
@@ -87,12 +88,12 @@ pub(super) fn response(
             match result {
                 FetchResult::Fetched(fetched) => writer.records(index, fetched, is_read_committed),
                 FetchResult::NotFound(error) => {
-                    writer.error(index, known_error(error), None, None, is_read_committed);
+                    writer.error(index, known_error(*error), None, None, is_read_committed);
                 }
                 FetchResult::Failed(error) => {
-                    let hint = topics::leader_hint(&call.listener, &image, &error);
-                    let code = topics::partition_error(&image, &error, call.version >= TOPIC_IDS_SINCE);
-                    writer.error(index, known_error(code), Some(&error), hint.as_ref(), is_read_committed);
+                    let hint = topics::leader_hint(&call.listener, &image, error);
+                    let code = topics::partition_error(&image, error, call.version >= TOPIC_IDS_SINCE);
+                    writer.error(index, known_error(code), Some(error), hint.as_ref(), is_read_committed);
                     hints.extend(hint.map(|hint| (hint.leader, hint)));
                 }
             }
@@ -184,8 +185,8 @@ impl FetchResponseWriter {
     }
 
     /// Writes a partition that was read.
-    fn records(&mut self, index: i32, fetched: Fetched, is_read_committed: bool) {
-        let Fetched { high_watermark, last_stable, mut aborted, log_start, records, preferred, .. } = fetched;
+    fn records(&mut self, index: i32, fetched: &mut Fetched, is_read_committed: bool) {
+        let Fetched { high_watermark, last_stable, aborted, log_start, records, preferred, .. } = fetched;
         // In any other order, KafkaJS returns records of a transaction that encloses another one.
         aborted.sort_unstable_by_key(|transaction| transaction.first_offset);
         self.partition_head(index, error::NONE, high_watermark.get(), last_stable.get(), log_start.get());
@@ -197,9 +198,9 @@ impl FetchResponseWriter {
                 self.no_tagged_fields();
             }
         }
-        self.preferred_replica(preferred);
+        self.preferred_replica(*preferred);
         self.nullable_length(Some(records.iter().map(Bytes::len).sum()));
-        for chunk in records {
+        for chunk in records.drain(..) {
             self.reply.push_payload(chunk);
         }
         self.no_tagged_fields();
@@ -270,24 +271,19 @@ impl FetchResponseWriter {
 #[cfg(test)]
 mod tests {
     use kafka_protocol::messages::FetchResponse;
+    use kafka_protocol::messages::fetch_request::FetchPartition;
     use kafka_protocol::protocol::Decodable;
 
-    use super::super::session::{FetchKey, ReadPosition};
     use super::*;
 
     #[test]
     fn clients_of_every_version_see_the_error_of_a_rejected_request() {
-        let position = ReadPosition { offset: 0, leader_epoch: -1, last_fetched_epoch: -1, max_bytes: 1 };
-        let partition = |topic: &str, index| PartitionToFetch {
-            key: FetchKey { topic: TopicKey::Name(topic.to_owned()), index },
-            position,
-            sent: None,
-        };
-        let partitions = vec![partition("a", 0), partition("a", 3), partition("b", 0)];
-        let rejected = RejectedFetch { error: ResponseError::InvalidRequest, partitions };
+        let partitions = [0, 3].map(|index| FetchPartition::default().with_partition(index));
+        let name = |name: &str| TopicKey::Name(name.to_owned());
+        let listed = Listed { topics: vec![(name("a"), &partitions[..]), (name("b"), &partitions[..1])], count: 3 };
         for version in 4..=18 {
             let header = ReplyHeader { correlation_id: 7, is_flexible: false };
-            let response = encode_rejection(header, version, &rejected).unwrap().concat();
+            let response = encode_rejection(header, version, ResponseError::InvalidRequest, &listed).unwrap().concat();
             // The length and the header take four bytes each.
             let response = FetchResponse::decode(&mut Bytes::from(response).slice(8..), version).unwrap();
             let of_partitions: Vec<_> = response

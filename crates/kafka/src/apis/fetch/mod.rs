@@ -1,36 +1,38 @@
 //! Fetch: reads record batches. They are sent exactly as the log stores them, and are not copied. Only
 //! batches without records are left out (`empty_batches`).
 //!
-//! A request that finds too few bytes waits as in the gRPC API: see [`LongPoll`].
+//! As in the gRPC API, a request reads only the partitions that have changed, and waits if it finds too few bytes (`reader`).
+//! A response without a session still has every partition of its request.
 //!
 //! A client that has used up its quota gets an empty response at once, and keeps its session (KIP-219).
 
 mod empty_batches;
 mod encode;
+mod listed;
+mod reader;
 pub(crate) mod session;
+mod session_partitions;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_broker::Api as MeasuredApi;
-use highwater_broker::fetch::{Attempt, FetchRequest as Fetch, Fetched, LongPoll, Reader};
+use highwater_broker::fetch::{FetchRequest as Fetch, Fetched, FetchedPartition, Reader};
 use highwater_broker::quotas::{MeteredClient, measure_time};
-use highwater_metadata::ClusterImage;
-use highwater_replica::partition::{FetchFrom, PartitionError};
-use highwater_security::{Operation, QuotaKey};
-use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TopicPartition};
+use highwater_replica::partition::PartitionError;
+use highwater_security::QuotaKey;
+use highwater_types::IsolationLevel;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, FetchRequest};
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::{Call, CloseConnection, ResponseBytes, decode, topics};
-use crate::error::{self, Responder};
+use super::{Call, CloseConnection, ResponseBytes, decode};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, structure, text, uuid};
-use session::{FetchContext, PartitionToFetch, SentOffsets, TopicKey};
+use listed::{Listed, TopicKey};
+pub(crate) use reader::SetReader;
+use session::{ContinuedSession, FetchContext};
+use session_partitions::SessionPartitions;
 
 pub(crate) const LAYOUT: Layout = Layout {
     flexible: 12,
@@ -78,9 +80,16 @@ enum FetchResult {
     NotFound(ResponseError),
 }
 
-/// A partition, and what was read from it.
-struct FetchedPartition {
-    partition: PartitionToFetch,
+impl From<FetchedPartition> for FetchResult {
+    fn from(found: FetchedPartition) -> Self {
+        found.result.map_or_else(Self::Failed, Self::Fetched)
+    }
+}
+
+/// A partition of a response.
+struct ResponsePartition<'a> {
+    topic: &'a TopicKey,
+    index: i32,
     result: FetchResult,
 }
 
@@ -90,217 +99,171 @@ pub(super) fn run(call: Call, body: Bytes) -> BoxFuture<'static, Result<Response
         let began = Instant::now();
         let request: FetchRequest = decode(ApiKey::Fetch, &LAYOUT, call.version, body)?;
         call.wait_for_metadata().await?;
-        let listener = Arc::clone(&call.listener);
-        let api = &listener.api;
-        let is_read_committed = request.isolation_level == 1;
-        let client = call.metered_client();
-        let charge = |bytes| {
-            let charge = |client: &MeteredClient<'_>| client.charge(QuotaKey::ConsumerByteRate, bytes, call.now());
-            client.as_ref().map_or(Duration::ZERO, charge)
+        let isolation = match request.isolation_level {
+            1 => IsolationLevel::ReadCommitted,
+            _ => IsolationLevel::ReadUncommitted,
         };
+        let fetch = FetchCall { call: &call, request: &request, client: call.metered_client(), isolation, began };
         // Another connection of the client may have used up the quota.
-        let wait = charge(0);
-        let without_records =
-            |session_id| encode::response(&call, session_id, is_read_committed, Vec::new(), call.throttle(wait));
+        let wait = fetch.charge(0);
         // The client begins its session with the next request. Until then, none is opened for it.
         if !wait.is_zero() && request.session_epoch <= 0 {
-            return without_records(0);
+            return fetch.encode(0, Vec::new(), wait);
         }
-        let response_bytes_max = client.as_ref().map_or(usize::MAX, MeteredClient::fetch_bytes_max);
-        let limits = FetchLimits::new(&call, &request, response_bytes_max);
-        let partitions_max = api.config.limits.partitions_per_request_max;
-        let context = match call.listener.fetch_sessions.open(&call, request, partitions_max) {
-            Ok(context) => context,
-            Err(rejected) => return encode::error_response(&call, &rejected),
-        };
-        if !wait.is_zero() {
-            return without_records(context.session_id);
+        let listed = Listed::new(&request, call.version >= TOPIC_IDS_SINCE);
+        let sessions = &call.listener.fetch_sessions;
+        match sessions.open(&call, &request, &listed) {
+            Err(error) => encode::error_response(&call, error, &listed),
+            Ok(FetchContext::Full { session_id }) => fetch.respond_in_full(session_id, &listed).await,
+            Ok(FetchContext::Incremental(mut session)) => {
+                let response = if wait.is_zero() {
+                    fetch.respond_incrementally(&mut session).await
+                } else {
+                    fetch.encode(session.id, Vec::new(), wait)
+                };
+                sessions.put_back(session.id, session.partitions);
+                response
+            }
         }
-        let (fetched, spent) = measure_time(fetch(&call, &context, is_read_committed, limits)).await;
-        api.metrics.fetch_took.record(began.elapsed());
-        let changed = remove_unchanged(&call, &context, fetched);
-        let throttle_time_ms = call.throttle(charge(record_bytes(&changed)).max(call.charge_time(spent)));
-        encode::response(&call, context.session_id, is_read_committed, changed, throttle_time_ms)
     })
 }
 
-/// Returns the size of all records.
-fn record_bytes(partitions: &[FetchedPartition]) -> usize {
-    let fetched = partitions.iter().filter_map(|partition| match &partition.result {
-        FetchResult::Fetched(fetched) => Some(fetched),
-        FetchResult::Failed(_) | FetchResult::NotFound(_) => None,
-    });
-    fetched.flat_map(|fetched| &fetched.records).map(Bytes::len).sum()
+/// A Fetch request that is being carried out.
+struct FetchCall<'a> {
+    call: &'a Call,
+    request: &'a FetchRequest,
+    /// `None`: no quota limits the client.
+    client: Option<MeteredClient<'a>>,
+    isolation: IsolationLevel,
+    began: Instant,
 }
 
-/// Limits on the waiting time and the size of a request.
-#[derive(Clone, Copy)]
-struct FetchLimits {
-    /// The longest time to wait for `min_bytes`.
-    max_wait: Duration,
-    min_bytes: usize,
-    max_bytes: usize,
-}
+impl FetchCall<'_> {
+    /// Responds with all listed partitions. They begin the session with this id, unless it is 0.
+    async fn respond_in_full(&self, session_id: i32, listed: &Listed<'_>) -> Result<ResponseBytes, CloseConnection> {
+        let Call { listener, client, .. } = self.call;
+        let mut reader = client.fetch_reader.lock().take().unwrap_or_default();
+        let mut found = Vec::new();
+        let (partitions, spent) = measure_time(async {
+            let image = listener.api.image();
+            found.extend(listed.topics.iter().map(|(topic, _)| topic.find(self.call, &image)));
+            drop(image);
+            let has_errors = listed.fill(&mut reader.set, &found, self.isolation);
+            // The client rotates the partitions itself (KIP-74).
+            let fetched = self.read(&mut reader, 0, has_errors).await;
+            listed.respond(&found, reader.set.with_idle(fetched))
+        })
+        .await;
+        if session_id != 0 {
+            let session = SessionPartitions::new(listed, &found, &partitions, reader);
+            listener.fetch_sessions.put_back(session_id, Box::new(session));
+        } else if listener.api.records.may_keep(&mut reader.set) {
+            *client.fetch_reader.lock() = Some(reader);
+        }
+        self.finish(session_id, partitions, spent)
+    }
 
-impl FetchLimits {
-    /// The client's quota allows a response of `response_bytes_max`.
-    fn new(call: &Call, request: &FetchRequest, response_bytes_max: usize) -> Self {
+    /// Responds with the partitions of a session that have something new.
+    async fn respond_incrementally(&self, session: &mut ContinuedSession) -> Result<ResponseBytes, CloseConnection> {
+        let ContinuedSession { id, rotation, partitions } = session;
+        let (fetched, spent) = measure_time(async {
+            let image = self.call.listener.api.image();
+            let has_errors = partitions.find_topics(self.isolation, move |topic| topic.find(self.call, &image));
+            self.read(&mut partitions.reader, *rotation, has_errors).await
+        })
+        .await;
+        self.finish(*id, partitions.respond(fetched), spent)
+    }
+
+    /// Reads the partitions that are not idle, and counts what is sent. With `has_errors`, further partitions of the request
+    /// were not found, so it does not wait for records.
+    async fn read(&self, reader: &mut SetReader, token: u64, has_errors: bool) -> Vec<FetchedPartition> {
+        let (call, api) = (self.call, &self.call.listener.api);
+        let mut request = self.to_broker_request(token);
+        if has_errors {
+            let delay = std::mem::take(&mut request.max_wait).min(ALL_REJECTED_DELAY);
+            if reader.set.is_empty() {
+                tokio::select! {
+                    biased;
+                    () = api.stopping.cancelled() => {}
+                    () = tokio::time::sleep(delay) => {}
+                }
+            }
+        }
+        let fetched = empty_batches::fetch_records(call, reader, request, self.isolation).await;
+        let image = api.image();
+        for FetchedPartition { partition, offset, result } in &fetched {
+            match result {
+                Ok(read) if read.records.is_empty() => {}
+                Ok(read) => {
+                    call.activity().note_fetched(*partition, *offset, &read.records);
+                    if let Some(replica) = reader.set.replica(*partition) {
+                        replica.count_sent(&read.records);
+                    }
+                }
+                Err(error) => {
+                    call.activity().note_partition_error(&image, *partition, error);
+                    api.metrics.rejected(MeasuredApi::Fetch, error.code());
+                }
+            }
+        }
+        fetched
+    }
+
+    /// Applies the limits of the broker and of the client's quota to the request.
+    fn to_broker_request(&self, token: u64) -> Fetch {
+        let Self { call, request, .. } = *self;
         let limits = &call.listener.api.config.limits;
         let bytes = |requested: i32| usize::try_from(requested).unwrap_or(0);
-        let max_bytes = bytes(request.max_bytes).min(limits.fetch_bytes_max).min(response_bytes_max);
+        let quota = self.client.as_ref().map_or(usize::MAX, MeteredClient::fetch_bytes_max);
+        let max_bytes = bytes(request.max_bytes).min(limits.fetch_bytes_max).min(quota);
         let wait_ms = u32::try_from(request.max_wait_ms).unwrap_or(0).min(limits.wait_ms_max);
         // A request that asks for no minimum number of bytes does not wait.
-        let max_wait = if request.min_bytes <= 0 { 0 } else { wait_ms };
-        let max_wait = Duration::from_millis(max_wait.into());
-        Self { max_wait, min_bytes: bytes(request.min_bytes).min(max_bytes), max_bytes }
+        let wait_ms = if request.min_bytes <= 0 { 0 } else { wait_ms };
+        // In-sync followers in the client's rack serve it, too (KIP-392).
+        let rack = Some(request.rack_id.to_string()).filter(|rack| !rack.is_empty());
+        Fetch {
+            token,
+            caller: call.caller(),
+            max_wait: Duration::from_millis(wait_ms.into()),
+            min_bytes: bytes(request.min_bytes).min(max_bytes),
+            max_bytes,
+            reader: rack.map(|rack| Reader { rack, spread: call.client.number }),
+            with_empty: true,
+            to_log_end: false,
+        }
     }
-}
 
-/// Looks up the partitions of `context`. For a topic name that the client may not read, the error is the same whether
-/// the topic exists or not. Consecutive partitions of the same topic cost one look-up.
-fn find_partitions(
-    call: &Call,
-    image: &ClusterImage,
-    context: &FetchContext,
-) -> Vec<Result<TopicPartition, ResponseError>> {
-    let find_topic = |topic: &TopicKey| {
-        if let TopicKey::Name(name) = topic
-            && let Err(error) = call.check_topic(Operation::Read, name)
-        {
-            call.listener.api.metrics.rejected(MeasuredApi::Fetch, error.code);
-            return Err(error::from_code(Responder::Leader, error.code));
-        }
-        topic.resolve(image)
-    };
-    let mut found = Vec::with_capacity(context.partitions.len());
-    for of_topic in context.partitions.chunk_by(|one, next| one.key.topic == next.key.topic) {
-        let topic = find_topic(&of_topic[0].key.topic);
-        found.extend(of_topic.iter().map(|to_fetch| topics::partition(topic?, to_fetch.key.index)));
+    /// Charges the client for bytes of records. Returns how long it has to wait.
+    fn charge(&self, bytes: usize) -> Duration {
+        let charge = |client: &MeteredClient<'_>| client.charge(QuotaKey::ConsumerByteRate, bytes, self.call.now());
+        self.client.as_ref().map_or(Duration::ZERO, charge)
     }
-    found
-}
 
-/// Reads all partitions of `context`. The result leaves out those for which the response had no space.
-async fn fetch(
-    call: &Call,
-    context: &FetchContext,
-    is_read_committed: bool,
-    limits: FetchLimits,
-) -> Vec<FetchedPartition> {
-    let api = &call.listener.api;
-    let image = call.listener.api.image();
-    let isolation = if is_read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
-    let mut partitions = Vec::with_capacity(context.partitions.len());
-    let found = find_partitions(call, &image, context);
-    for (to_fetch, tp) in context.partitions.iter().zip(&found) {
-        let position = &to_fetch.position;
-        if let Ok(partition) = *tp {
-            partitions.push(FetchFrom {
-                partition,
-                offset: Offset::new(position.offset),
-                leader_epoch: LeaderEpoch::new(position.leader_epoch),
-                last_fetched_epoch: LeaderEpoch::new(position.last_fetched_epoch),
-                isolation,
-                max_bytes: usize::try_from(position.max_bytes).unwrap_or(0),
-                no_redirect: false,
-            });
-        }
+    /// Charges the client for a response on which this broker has worked for `spent`, and encodes it.
+    fn finish(
+        &self,
+        session_id: i32,
+        partitions: Vec<ResponsePartition<'_>>,
+        spent: Duration,
+    ) -> Result<ResponseBytes, CloseConnection> {
+        self.call.listener.api.metrics.fetch_took.record(self.began.elapsed());
+        let record_bytes = partitions.iter().map(|partition| match &partition.result {
+            FetchResult::Fetched(fetched) => fetched.records.iter().map(Bytes::len).sum::<usize>(),
+            FetchResult::Failed(_) | FetchResult::NotFound(_) => 0,
+        });
+        let wait = self.charge(record_bytes.sum()).max(self.call.charge_time(spent));
+        self.encode(session_id, partitions, wait)
     }
-    let has_errors = found.iter().any(Result::is_err);
-    if has_errors && partitions.is_empty() {
-        tokio::select! {
-            biased;
-            () = api.stopping.cancelled() => {}
-            () = tokio::time::sleep(limits.max_wait.min(ALL_REJECTED_DELAY)) => {}
-        }
-    }
-    let request = Fetch {
-        token: context.rotation,
-        caller: call.caller(),
-        max_wait: if has_errors { Duration::ZERO } else { limits.max_wait },
-        min_bytes: limits.min_bytes,
-        max_bytes: limits.max_bytes,
-        partitions,
-        reader: context.rack.clone().map(|rack| Reader { rack, spread: call.client.number }),
-        with_empty: true,
-        to_log_end: false,
-    };
-    let fetched = empty_batches::fetch_records(call, request).await;
-    for found in &fetched {
-        match &found.result {
-            Ok(read) => call.activity().note_fetched(found.partition, found.offset, &read.records),
-            Err(error) => call.activity().note_partition_error(&image, found.partition, error),
-        }
-    }
-    let mut results: BTreeMap<TopicPartition, _> =
-        fetched.into_iter().map(|fetched| (fetched.partition, fetched.result)).collect();
-    let in_order = context.partitions.iter().zip(found).filter_map(|(partition, tp)| {
-        let result = match tp {
-            Err(error) => FetchResult::NotFound(error),
-            Ok(tp) => match results.remove(&tp)? {
-                Ok(fetched) => FetchResult::Fetched(fetched),
-                Err(error) => FetchResult::Failed(error),
-            },
-        };
-        Some(FetchedPartition { partition: partition.clone(), result })
-    });
-    in_order.collect()
-}
 
-/// Looks for records until there are enough, the time is up, or the broker stops.
-async fn long_poll(call: &Call, request: &Fetch) -> Attempt {
-    let api = &call.listener.api;
-    if request.max_wait.is_zero() {
-        return api.records.fetch(request);
+    /// Encodes the response, and throttles the client for `wait`.
+    fn encode(
+        &self,
+        session_id: i32,
+        partitions: Vec<ResponsePartition<'_>>,
+        wait: Duration,
+    ) -> Result<ResponseBytes, CloseConnection> {
+        let is_read_committed = self.isolation == IsolationLevel::ReadCommitted;
+        encode::response(self.call, session_id, is_read_committed, partitions, self.call.throttle(wait))
     }
-    let (wake, mut woken) = mpsc::unbounded_channel();
-    let mut poll = LongPoll::new(request, wake);
-    let mut time_is_up = std::pin::pin!(tokio::time::sleep(request.max_wait));
-    loop {
-        if let Some(attempt) = api.records.poll(request, &mut poll) {
-            return attempt;
-        }
-        tokio::select! {
-            biased;
-            () = api.stopping.cancelled() => return api.records.fetch(request),
-            () = &mut time_is_up => return api.records.fetch(request),
-            _ = woken.recv() => {}
-        }
-    }
-}
-
-/// Removes the partitions about which the client of a session knows everything already. Also counts what is sent, and
-/// remembers it in the session.
-fn remove_unchanged(call: &Call, context: &FetchContext, fetched: Vec<FetchedPartition>) -> Vec<FetchedPartition> {
-    let partitions = &call.listener.api.partitions;
-    let image = call.listener.api.image();
-    let mut sent = Vec::new();
-    let mut changed = Vec::with_capacity(fetched.len());
-    for FetchedPartition { partition, result } in fetched {
-        let offsets = match &result {
-            FetchResult::Fetched(fetched) => {
-                if !fetched.records.is_empty()
-                    && let Ok(topic) = partition.key.topic.resolve(&image)
-                    && let Ok(tp) = topics::partition(topic, partition.key.index)
-                {
-                    partitions.count_sent(tp, &fetched.records);
-                }
-                Some(SentOffsets { high_watermark: fetched.high_watermark, log_start: fetched.log_start })
-            }
-            FetchResult::Failed(error) => {
-                call.listener.api.metrics.rejected(MeasuredApi::Fetch, error.code());
-                None
-            }
-            FetchResult::NotFound(_) => None,
-        };
-        let has_records_or_redirect =
-            matches!(&result, FetchResult::Fetched(it) if !it.records.is_empty() || it.preferred.is_some());
-        let is_error = offsets.is_none();
-        if !context.is_incremental || has_records_or_redirect || is_error || offsets != partition.sent {
-            sent.push((partition.key.clone(), offsets));
-            changed.push(FetchedPartition { partition, result });
-        }
-    }
-    call.listener.fetch_sessions.record_sent(context, sent);
-    changed
 }

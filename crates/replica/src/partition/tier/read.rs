@@ -142,9 +142,10 @@ impl Partition {
         timeout: Duration,
     ) -> Result<PartitionRead, PartitionError> {
         let (ready, mut woken) = mpsc::unbounded_channel();
-        let (waiter, deadline) = (FetchWaiter::new(0, ready), tokio::time::Instant::now() + timeout);
+        let (waiter, deadline) = (FetchWaiter::new(ready), tokio::time::Instant::now() + timeout);
+        let watch = waiter.watch(from.partition);
         loop {
-            let read = self.fetch(from, bounds, Some(&waiter))?;
+            let read = self.fetch(from, bounds, Some(&watch))?;
             if !read.awaits_download() {
                 return Ok(read);
             }
