@@ -197,6 +197,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             throttled_until_ms: AtomicU64::new(0),
             share_sessions: apis::share::OpenedSessions::default(),
             heartbeats: HeldHeartbeats::new(Instant::now()),
+            fetch_reader: parking_lot::Mutex::default(),
         }),
         reader,
         writer,

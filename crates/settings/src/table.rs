@@ -198,6 +198,7 @@ settings! {
         /// Minimum number of logs that a broker must create at once to create their files later, in the background. Until
         /// then, the journal has their records.
         bulk_creation_logs_min: usize = 100, allowed 1..;
+
         /// Number of streams over which the broker spreads the partitions that it copies from one leader. Each has its own
         /// task and connection. 0: one for every four worker threads, and at most four.
         replica_fetchers: u32 = 0, allowed ..=64;

@@ -176,6 +176,8 @@ pub(crate) struct ClientInfo {
     /// The share sessions that end with this connection.
     pub share_sessions: share::OpenedSessions,
     pub heartbeats: HeldHeartbeats,
+    /// The partitions of the last fetch, if it had no session.
+    pub fetch_reader: parking_lot::Mutex<Option<fetch::SetReader>>,
 }
 
 impl ClientInfo {
