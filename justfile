@@ -230,6 +230,11 @@ chaos minutes="10": release
     cargo build --workspace --locked --bin highwater-chaos
     "{{ target }}/debug/highwater-chaos" --binary "{{ binary }}" --minutes {{ minutes }}
 
+# Check that memory, descriptors and disk space level off while clients come and go; needs at least 60 minutes for that
+[group("before a release")]
+soak minutes="120": release
+    tests/soak/run.sh "{{ binary }}" --minutes {{ minutes }} --output "{{ target }}/soak"
+
 # Run each fuzz target; needs a C++ compiler
 [group("before a release")]
 fuzz seconds="60":

@@ -125,6 +125,13 @@ class Node:
     def check_running(self):
         assert self.process.poll() is None, f"the node in {self.directory} has exited:\n{self.log()[-2000:]}"
 
+    def is_ready(self):
+        """Whether the node has caught up since its start. Needs `node.metrics_listen`."""
+        self.check_running()
+        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{self.config['node']['metrics_listen']}/readyz", timeout=10):
+            return True
+        return False
+
     def cpu_seconds(self):
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
@@ -147,6 +154,33 @@ class Node:
         """Resets the peak of the resident memory, and returns the current value."""
         Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
         return self.resident_bytes()
+
+
+def disk_usage(directory):
+    """Returns the allocated bytes and the number of the files and directories below a directory, which may change meanwhile."""
+    sizes = []
+    for parent, directories, files in os.walk(directory):
+        for name in directories + files:
+            with contextlib.suppress(FileNotFoundError):
+                sizes.append(os.stat(os.path.join(parent, name)).st_blocks * 512)
+    return sum(sizes), len(sizes)
+
+
+def combined_nodes(binary, directory, first_port):
+    """Configures three nodes that are each controller and broker, and returns them by their ids. They take twelve ports, and keep
+    their data in the directories `controller` and `broker`. No node runs yet."""
+    ports = {number: first_port + 4 * (number - 1) for number in (1, 2, 3)}
+    voters = [f"{number}@127.0.0.1:{port + 1}" for number, port in ports.items()]
+    return {
+        number: Node(
+            binary,
+            directory / str(number),
+            node={"console_listen": "off", "metrics_listen": f"127.0.0.1:{port + 3}"},
+            controller={"id": number, "listen": f"127.0.0.1:{port + 1}", "voters": voters, "data_dir": "controller"},
+            broker={"id": number, "listen": f"127.0.0.1:{port}", "internal_listen": f"127.0.0.1:{port + 2}", "data_dirs": ["broker"]},
+        )
+        for number, port in ports.items()
+    }
 
 
 class SupervisedCluster:
