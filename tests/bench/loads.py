@@ -1,136 +1,163 @@
-"""The loads. Each takes a cluster, drives it with librdkafka, and returns its figures by name. A name ends with the unit."""
+"""The loads. Each takes a cluster and a duration, and returns its figures by their labels. A figure that is not known is `None`."""
 
 import contextlib
+import functools
+import json
+import mmap
 import multiprocessing
 import random
+import shutil
+import statistics
 import struct
+import subprocess
 import time
+from pathlib import Path
 
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException
 
-from clusters import TIMEOUT_S, LocalCluster, until
+import machine
+from clients import PADDING, RECORD_BYTES, Librdkafka, new_producer, write_to_each
+from cluster import disk_usage, run_command
+from clusters import TIMEOUT_S, until
 
-RECORD_BYTES = 1024
-WARM_UP_S = 3
+# The time before a measurement, as a share of the measured time.
+WARM_UP = 1 / 3
 # A cluster has fallen behind if records are still missing so long after the last one was due.
 LATE_S = 10
-PADDING = random.Random(0).randbytes(RECORD_BYTES)
+# Bulk loads write for at most this time, so that the page cache and the disk hold their records.
+BULK_S_MAX = 3
+# The brokers' checkpoint interval, so that each measurement of idle nodes covers one checkpoint.
+IDLE_S = 5
+MEMBERS, JOINS, GROUP_PARTITIONS = 100, 5, 1000
 PROCESSES = multiprocessing.get_context("spawn")
-
-
-def new_producer(config, **more):
-    return Producer(config | {"acks": "all", "enable.idempotence": True, "linger.ms": 0} | more)
-
-
-def new_reader(config, topic, partitions):
-    # With librdkafka's default of 1 s, a consumer whose queue was full sleeps, and a fast broker looks slow.
-    consumer = Consumer(config | {"group.id": topic, "enable.auto.commit": False, "fetch.queue.backoff.ms": 10})
-    consumer.assign([TopicPartition(topic, partition, 0) for partition in range(partitions)])
-    return consumer
-
-
-def write_to_each(producer, topic, partitions):
-    """Writes one small record to each of the partitions, and returns the seconds until all are acknowledged."""
-    began, errors = time.monotonic(), []
-    for partition in partitions:
-        producer.produce(topic, b"x", partition=partition, on_delivery=lambda error, _: errors.append(error))
-    if producer.flush(TIMEOUT_S) or any(errors):
-        raise RuntimeError(f"records were not acknowledged: {set(map(str, errors))}")
-    return time.monotonic() - began
+HERE = Path(__file__).parent
 
 
 @contextlib.contextmanager
 def used_by(cluster):
-    """Yields a dictionary, which gets the duration of the block and what the servers have used meanwhile."""
+    """Yields a dictionary, which gets the duration of the block and what servers and clients have used meanwhile."""
     used, before, began = {}, cluster.usage(), time.monotonic()
     yield used
     used |= {name: value - before[name] for name, value in cluster.usage().items()} | {"seconds": time.monotonic() - began}
 
 
-def ratios(used, **wanted):
-    """Divides what was used, if it is known. Each argument has the name of a figure in `used`, and the divisor."""
-    return {name: used[figure] / divisor for name, (figure, divisor) in wanted.items() if figure in used}
+def ratio(counts, name, divisor):
+    return counts[name] / divisor if name in counts else None
+
+
+def cores(used):
+    return {"servers, cores": ratio(used, "server_cpu_s", used["seconds"]), "clients, cores": used["client_cpu_s"] / used["seconds"]}
 
 
 def percentiles(seconds):
     ordered = sorted(seconds)
-    return {f"p{percent}_ms": 1000 * ordered[len(ordered) * percent // 100] for percent in (50, 99)}
+    return {f"p{percent}, ms": 1000 * ordered[len(ordered) * percent // 100] for percent in (50, 99)}
 
 
-def read_latencies(config, topic, partitions, count, pipe):
-    """Runs in a process of its own. Sends the latencies of `count` records, with `LATE_S` for those that are missing."""
-    consumer = new_reader(config, topic, partitions)
-    for _ in range(partitions):
-        until("the first records", lambda: consumer.poll(1))
+def read_latencies(client, warm_up, measured, pipe):
+    """Runs in a process of its own. Sends the latencies after the warm-up, with `LATE_S` for missing records, and its share of a core."""
+    values = client.values()
+    for _ in range(client.partitions):
+        until("the first records", lambda: next(values), pause_s=0)
     pipe.send("ready")
     deadline, latencies = pipe.recv(), []
-    while len(latencies) < count and time.monotonic() < deadline:
-        if (message := consumer.poll(0.1)) is not None and not message.error():
-            latencies.append(time.monotonic() - struct.unpack_from("d", message.value())[0])
-    pipe.send(latencies + [LATE_S] * (count - len(latencies)))
-    consumer.close()
+    cpu_before, began = time.process_time(), time.monotonic()
+    while len(latencies) < warm_up + measured and time.monotonic() < deadline:
+        if value := next(values):
+            latencies.append(time.monotonic() - struct.unpack_from("d", value)[0])
+    latencies = latencies[warm_up:]
+    pipe.send((latencies + [LATE_S] * (measured - len(latencies)), (time.process_time() - cpu_before) / (time.monotonic() - began)))
 
 
-def latency(cluster, seconds, rate, partitions):
-    """Open loop: the latency of a record counts from the moment at which it was due until a consumer has it."""
-    topic, producer = cluster.create_topic(partitions), new_producer(cluster.config)
-    write_to_each(producer, topic, range(partitions))
-    warm_up, measured = WARM_UP_S * rate, int(seconds * rate)
+def fetch_counts(cluster):
+    return cluster.metric("highwater_fetch_partition_reads_total"), cluster.metric("highwater_kafka_requests_total", api="Fetch")
+
+
+def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=()):
+    """Open loop: the latency of a record counts from the moment at which it was due until a consumer has it.
+
+    With `events`, the figures are their counts for a record instead, because counting slows the nodes down."""
+    client = client_type(cluster.config, cluster.create_topic(partitions), partitions)
+    warm_up, measured, dice = int(WARM_UP * seconds * rate), int(seconds * rate), random.Random(0)
     pipe, other_end = PROCESSES.Pipe()
-    reader = PROCESSES.Process(target=read_latencies, args=(cluster.config, topic, partitions, warm_up + measured, other_end), daemon=True)
-    reader.start()
-    other_end.close()
-    pipe.recv()
-    start, dice = time.monotonic(), random.Random(0)
-    pipe.send(start + WARM_UP_S + seconds + LATE_S)
+    reader = PROCESSES.Process(target=read_latencies, args=(client, warm_up, measured, other_end), daemon=True)
 
-    def send(numbers):
+    def send_when_due(numbers):
         for number in numbers:
             due = start + number / rate
             if (early := due - time.monotonic()) > 0:
                 time.sleep(early)
-            # A record for which the producer has no room is missing at the consumer.
-            with contextlib.suppress(BufferError):
-                producer.produce(topic, struct.pack("d", due) + PADDING[8:], partition=dice.randrange(partitions))
-            if number % 100 == 0:
-                producer.poll(0)
+            send(struct.pack("d", due) + PADDING[8:], dice.randrange(partitions))
 
-    send(range(warm_up))
-    with used_by(cluster) as used:
-        send(range(warm_up, warm_up + measured))
-    latencies = pipe.recv()[warm_up:]
+    with client.sender() as send:
+        reader.start()
+        other_end.close()
+        pipe.recv()
+        before = fetch_counts(cluster)
+        with cluster.counting(*events) as counts:
+            start = time.monotonic()
+            pipe.send(start + (warm_up + measured) / rate + LATE_S)
+            send_when_due(range(warm_up))
+            with used_by(cluster) as used:
+                send_when_due(range(warm_up, warm_up + measured))
+            latencies, reader_cores = pipe.recv()
+        locked, fetches = (now - then for now, then in zip(fetch_counts(cluster), before))
     reader.join()
-    producer.purge()
-    return percentiles(latencies) | ratios(used, cores=("cpu_s", used["seconds"]), disk_writes_per_record=("disk_writes", measured))
+    if events:
+        return {f"{name.replace('_', ' ')} for a record": ratio(counts, name, warm_up + measured) for name in events}
+    used["client_cpu_s"] += reader_cores * used["seconds"]
+    figures = percentiles(latencies) | cores(used) | {"disk writes for a record": ratio(used, "disk_writes", measured)}
+    return figures | ({"partitions that a fetch locks": locked / fetches if locked else None} if client_type is Librdkafka else {})
 
 
-def throughput(cluster, seconds, partitions=6):
-    """Writes as fast as possible with large batches, and then reads everything from the page cache."""
-    topic, count, errors = cluster.create_topic(partitions), int(seconds * 100_000), []
-    producer = new_producer(cluster.config, **{"linger.ms": 5, "delivery.report.only.error": True, "on_delivery": lambda error, _: errors.append(error)})
-    write_to_each(new_producer(cluster.config), topic, range(partitions))
-    with used_by(cluster) as writing:
-        sent = 0
-        while sent < count:
-            try:
-                producer.produce(topic, PADDING)
-                sent += 1
-            except BufferError:
-                producer.poll(0.005)
-        if producer.flush(TIMEOUT_S) or errors:
-            raise RuntimeError(f"records were not acknowledged: {set(map(str, errors))}")
-    consumer = new_reader(cluster.config, topic, partitions)
-    left = count + partitions - len(until("the first record", lambda: consumer.consume(1, 1)))
-    with used_by(cluster) as reading:
-        while left > 0:
-            left -= len(until("more records", lambda: consumer.consume(min(left, 10_000), 1)))
-    consumer.close()
+def bulk_figures(action, records, used):
     return {
-        "produce_mb_per_s": count * RECORD_BYTES / 1e6 / writing["seconds"],
-        **ratios(writing, produce_cpu_s_per_million=("cpu_s", count / 1e6)),
-        "consume_mb_per_s": count * RECORD_BYTES / 1e6 / reading["seconds"],
-        **ratios(reading, consume_cpu_s_per_million=("cpu_s", count / 1e6)),
+        f"{action}, MB/s": records * RECORD_BYTES / 1e6 / used["seconds"],
+        f"{action}: servers, CPU-s a million records": ratio(used, "server_cpu_s", records / 1e6),
+        f"{action}: client, CPU-s a million records": ratio(used, "client_cpu_s", records / 1e6),
     }
+
+
+def bulk(cluster, seconds, client_type=Librdkafka, partitions=6):
+    """Writes as fast as possible with large batches, and then reads everything from the page cache."""
+    client = client_type(cluster.config, cluster.create_topic(partitions), partitions)
+    write_to_each(new_producer(cluster.config), client.topic, range(partitions))
+    with used_by(cluster) as writing:
+        count = client.write_in_bulk(min(seconds, BULK_S_MAX))
+    with contextlib.closing(client.read_in_bulk(count + partitions)) as parts:
+        # Neither connecting nor closing is measured.
+        left = unread = count + partitions - next(parts)
+        with used_by(cluster) as reading:
+            while left > 0:
+                left -= next(parts)
+    return bulk_figures("produce", count, writing) | bulk_figures("consume", unread, reading)
+
+
+def rust_bench(cluster, topic, *arguments):
+    """Runs `highwater bench` of the cluster's binary. Returns its report, and what the whole command has used."""
+    with used_by(cluster) as used:
+        report = run_command(cluster.binary, "bench", *arguments, "--topic", topic, "--bootstrap", cluster.bootstrap, "--output", "json")
+    return json.loads(report), used
+
+
+def rust_latency(cluster, seconds, rate, partitions):
+    report, used = rust_bench(cluster, cluster.create_topic(partitions), "end-to-end", "--rate", rate, "-d", seconds, "--warm-up", round(WARM_UP * seconds, 3))
+    return {f"{name}, ms": report["latency_ms"][name] for name in ("p50", "p99")} | cores(used)
+
+
+def rust_bulk(cluster, seconds, partitions=6):
+    topic, figures = cluster.create_topic(partitions), {}
+    write_to_each(new_producer(cluster.config), topic, range(partitions))
+    for action, *arguments in [("produce", "-d", min(seconds, BULK_S_MAX), "--warm-up", "1ms"), ("consume", "--repeat", 1)]:
+        report, used = rust_bench(cluster, topic, action, *arguments)
+        figures |= bulk_figures(action, report["records"], used | {"seconds": report["seconds"]})
+    return figures
+
+
+def queue(cluster, seconds):
+    """Four workers of the Rust client take a backlog of small records from one partition, and do no work."""
+    report, _ = rust_bench(cluster, cluster.create_topic(1), "queue", "--locks", 10_000, "--records", int(seconds * 100_000))
+    return {"records/s": report["records_per_second"]}
 
 
 def transaction(cluster, seconds):
@@ -138,74 +165,122 @@ def transaction(cluster, seconds):
     topic = cluster.create_topic(1)
     producer = new_producer(cluster.config, **{"transactional.id": topic})
     producer.init_transactions(TIMEOUT_S)
-    took, measured_from = [], time.monotonic() + WARM_UP_S
-    while (began := time.monotonic()) < measured_from + seconds or not took:
-        producer.begin_transaction()
-        producer.produce(topic, PADDING, partition=0)
-        producer.commit_transaction(TIMEOUT_S)
-        if began >= measured_from:
+
+    def commit_for(duration):
+        took, end = [], time.monotonic() + duration
+        while (began := time.monotonic()) < end:
+            producer.begin_transaction()
+            producer.produce(topic, PADDING, partition=0)
+            producer.commit_transaction(TIMEOUT_S)
             took.append(time.monotonic() - began)
-    return percentiles(took)
+        return took
+
+    commit_for(WARM_UP * seconds)
+    with used_by(cluster) as used:
+        took = commit_for(seconds)
+    return percentiles(took) | cores(used)
 
 
-def rebalance(cluster, _seconds, members=100, partitions=1000):
-    """The time from the subscription of one more member of a KIP-848 group until it has its share of the partitions."""
-    topic, group = cluster.create_topic(partitions), []
+def join_figures(seconds):
+    return {"p50, ms": 1000 * statistics.median(seconds), "slowest, ms": 1000 * max(seconds)}
 
-    def join():
-        group.append(Consumer(cluster.config | {"group.id": topic, "group.protocol": "consumer", "enable.auto.commit": False}))
-        group[-1].subscribe([topic])
+
+def rebalance(cluster, _seconds):
+    """The time from the subscription of one more member of a KIP-848 group until all members have their share of the partitions."""
+    topic, shares = cluster.create_topic(GROUP_PARTITIONS), {}
+
+    def count(sign, member, partitions):
+        shares[member] += sign * len(partitions)
 
     def is_balanced():
-        for member in group:
+        for member in shares:
             member.poll(0)
-        shares = [len(member.assignment()) for member in group]
-        return sum(shares) == partitions and max(shares) - min(shares) <= 1
+        return sum(shares.values()) == GROUP_PARTITIONS and max(shares.values()) - min(shares.values()) <= 1
 
-    for _ in range(members):
-        join()
-    until("a balanced group", is_balanced)
-    took = []
-    for _ in range(5):
+    def join(members):
+        new = [Consumer(cluster.config | {"group.id": topic, "group.protocol": "consumer", "enable.auto.commit": False}) for _ in range(members)]
         began = time.monotonic()
-        join()
-        until("a balanced group", is_balanced)
-        took.append(time.monotonic() - began)
-    for member in group:
+        for member in new:
+            shares[member] = 0
+            member.subscribe([topic], on_assign=functools.partial(count, 1), on_revoke=functools.partial(count, -1))
+        until("a balanced group", is_balanced, pause_s=0.005)
+        return time.monotonic() - began
+
+    join(MEMBERS)
+    took = [join(1) for _ in range(JOINS)]
+    for member in shares:
         member.unsubscribe()
-    for member in group:
+    for member in shares:
         member.close()
-    return {"p50_ms": percentiles(took)["p50_ms"]}
+    return join_figures(took)
 
 
-def many_partitions(cluster, seconds, partitions):
-    """The time to write one record to each partition: from the creation of the topic on, and later. A local cluster is also stopped."""
-    began = time.monotonic()
-    topic, producer = cluster.create_topic(partitions), new_producer(cluster.config, **{"linger.ms": 5})
+def java_rebalance(cluster, _seconds):
+    """The same with Kafka's Java client. Needs a JDK."""
+    if not shutil.which("javac"):
+        return {"p50, ms": None}
+    jars = machine.call(HERE / "../install.sh", "jars")
+    # The optimizing compiler would take a core for longer than this program runs.
+    java = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{jars}/*", HERE / "Rebalance.java"]
+    arguments = [cluster.bootstrap, cluster.create_topic(GROUP_PARTITIONS), *map(str, (GROUP_PARTITIONS, MEMBERS, JOINS))]
+    return join_figures([float(line) for line in subprocess.check_output(java + arguments, timeout=TIMEOUT_S).split()])
+
+
+def follower_reads(cluster, _seconds, partitions=200):
+    """The pages that a broker which leads nothing reads from its disk, for one append to each log after a flush."""
+    topic, producer = cluster.create_topic(partitions, replicas=[1, 2, 3]), new_producer(cluster.config)
+    # An append of more than 64 KiB bypasses the journal, and so flushes its log. This one ends in the middle of a page.
+    write_to_each(producer, topic, range(partitions), bytes(70_000))
+    before = machine.bytes_read(cluster.nodes[3].process.pid)
     write_to_each(producer, topic, range(partitions))
-    figures = {"create_and_write_s": time.monotonic() - began}
-    figures["write_again_s"] = sorted(write_to_each(producer, topic, range(partitions)) for _ in range(3))[1]
-    if not isinstance(cluster, LocalCluster):
-        return figures
-    figures["disk_mb_per_broker"] = cluster.disk_bytes(1) / 1e6
-    time.sleep(seconds)
-    with used_by(cluster) as idle:
-        time.sleep(seconds)
-    figures |= ratios(idle, idle_cores_per_node=("cpu_s", 3 * idle["seconds"]))
+    after = machine.bytes_read(cluster.nodes[3].process.pid)
+    total, on_runtime = ((now - then) / mmap.PAGESIZE / partitions for now, then in zip(after, before))
+    return {"pages read for an append": total, "of these, on runtime threads": on_runtime}
+
+
+def idle_cores(cluster):
+    """Measures until the work in the background is over: until a measurement is not a fifth lower than the one before."""
+    before, now = float("inf"), cluster.cores_during(IDLE_S)
+    while now < 0.8 * before:
+        before, now = now, cluster.cores_during(IDLE_S)
+    return min(before, now)
+
+
+def many_partitions(cluster, _seconds, partitions):
+    """The time to write one record to each partition: from the creation of the topic on, and later. Local nodes also idle, crash and stop."""
+    with cluster.counting("fsyncs") as counts, used_by(cluster) as used:
+        topic, producer = cluster.create_topic(partitions), new_producer(cluster.config, **{"linger.ms": 5})
+        write_to_each(producer, topic, range(partitions))
+    figures = {
+        "create and write to each, s": used["seconds"],
+        "meanwhile: fsyncs for a replica": ratio(counts, "fsyncs", 3 * partitions),
+        "meanwhile: servers, CPU-s": used.get("server_cpu_s"),
+        "meanwhile: client, CPU-s": used["client_cpu_s"],
+    }
+    if cluster.nodes:
+        figures["an idle node, % of a core"] = 100 * idle_cores(cluster) / len(cluster.nodes)
+        figures["disk space of a broker, MB"] = disk_usage(cluster.nodes[1].directory / "broker")[0] / 1e6
+    figures["write to each again, s"] = write_to_each(producer, topic, range(partitions))
+    return figures | (crash_and_stop(cluster, producer, topic, partitions) if cluster.nodes else {})
+
+
+def crash_and_stop(cluster, producer, topic, partitions):
+    """Kills and restarts one node, and stops another. Neither is the active controller, so that no run includes an election."""
 
     def states():
         with contextlib.suppress(KafkaException):
             return list(cluster.admin.list_topics(topic, 5).topics[topic].partitions.values())
         return []
 
-    led = [state.id for state in states() if state.leader == 1]
-    cluster.nodes[1].kill()
-    figures["failover_s"] = write_to_each(producer, topic, led)
+    killed, stopped, _ = sorted(cluster.nodes, key=lambda number: cluster.nodes[number].metric("highwater_controller_active"))
+    led = [state.id for state in until("the leaders", states) if state.leader == killed]
+    cluster.nodes[killed].kill()
+    figures = {"writable after `kill -9` of a node, s": write_to_each(producer, topic, led)}
     began = time.monotonic()
-    cluster.start(1)
-    until("all replicas in sync", lambda: time.sleep(0.5) or sum(len(state.isrs) for state in states()) == 3 * partitions)
-    figures["in_sync_after_kill_s"] = time.monotonic() - began
+    cluster.nodes[killed].start()
+    until("all replicas in sync", lambda: sum(len(state.isrs) for state in states()) == 3 * partitions, pause_s=0.5)
+    figures["in sync after its restart, s"] = time.monotonic() - began
     write_to_each(producer, topic, range(partitions))
     began = time.monotonic()
-    cluster.nodes[2].stop(TIMEOUT_S)
-    return figures | {"stop_s": time.monotonic() - began}
+    cluster.nodes[stopped].stop(TIMEOUT_S)
+    return figures | {"shutdown, s": time.monotonic() - began}

@@ -1,37 +1,58 @@
-"""Measures clusters with librdkafka, in interleaved runs. Prints a table, and writes results.json and three charts.
+"""Measures clusters in interleaved runs. Prints a table in Markdown, and writes it, results.json and three charts.
 
 docs/reference/benchmarks.md describes the loads.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import platform
 import re
+import statistics
+import subprocess
 import sys
+import time
+import traceback
 from functools import partial
 from pathlib import Path
 
 import confluent_kafka
 
-import charts
 import loads
+import machine
+from clients import Thin
 from clusters import Cluster, LocalCluster
 
-BY_RATE = {rate: f"{rate}/s to 6" for rate in (500, 2_000, 5_000, 20_000)}
-BY_PARTITIONS = {partitions: f"2000/s to {partitions}" for partitions in (6, 200, 2_000)}
-SLOW_DISK = "2000/s to 200, slow disk"
-LOADS = {
-    **{name: partial(loads.latency, rate=rate, partitions=6) for rate, name in BY_RATE.items()},
-    **{name: partial(loads.latency, rate=2_000, partitions=partitions) for partitions, name in BY_PARTITIONS.items()},
-    "20000/s to 2000": partial(loads.latency, rate=20_000, partitions=2_000),
-    SLOW_DISK: partial(loads.latency, rate=2_000, partitions=200),
-    "throughput": loads.throughput,
+
+def by_rate(rate, partitions, load=loads.latency, **options):
+    return partial(load, rate=rate, partitions=partitions, **options)
+
+
+# These loads share one warmed cluster in each run. Those that leave the most to delete come last.
+SHARING_LOADS = {
+    "500/s to 6": by_rate(500, 6),
+    "500/s to 6, counted": by_rate(500, 6, events=("context_switches", "system_calls")),
+    "500/s to 6, Rust client": by_rate(500, 6, loads.rust_latency),
+    "500/s to 6, thin client": by_rate(500, 6, client_type=Thin),
+    **{f"{rate}/s to 6": by_rate(rate, 6) for rate in (2_000, 5_000, 20_000)},
+    "2000/s to 200": by_rate(2_000, 200),
     "transaction": loads.transaction,
+    "queue, Rust client": loads.queue,
+    "follower after a flush": loads.follower_reads,
+    "bulk": loads.bulk,
+    "bulk, Rust client": loads.rust_bulk,
+    "bulk, thin client": partial(loads.bulk, client_type=Thin),
     "rebalance": loads.rebalance,
-    **{f"{count} partitions": partial(loads.many_partitions, partitions=count) for count in (1_000, 10_000, 50_000)},
+    "rebalance, Java client": loads.java_rebalance,
+    **{f"{rate}/s to 2000": by_rate(rate, 2_000) for rate in (2_000, 20_000)},
 }
+SLOW_DISK = "2000/s to 200, slow disk"
+# These loads measure a new cluster, so it is not warmed.
+COLD_LOADS = {f"{count} partitions": partial(loads.many_partitions, partitions=count) for count in (1_000, 10_000, 50_000)}
+LOADS = SHARING_LOADS | {SLOW_DISK: by_rate(2_000, 200)} | COLD_LOADS
 DEFAULT_LOADS = "^(?!50000 )"
+NEEDS_LOCAL_CLUSTER = "counted|Rust client|thin client|follower|slow disk"
 
 
 def parse_arguments():
@@ -40,6 +61,7 @@ def parse_arguments():
     parser.add_argument("--only", default=DEFAULT_LOADS, metavar="REGEX", help="the loads to run (default: all but 50000 partitions)")
     parser.add_argument("--runs", type=int, default=3, help="runs of each load on each cluster (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=10, help="measured time of a run (default: %(default)s)")
+    parser.add_argument("--used-file-system", action="store_true", help="keep the data in TMPDIR itself, not on a new file system")
     parser.add_argument("--output", type=Path, default=Path("target/bench"), metavar="DIR", help="default: %(default)s")
     arguments = parser.parse_args()
     arguments.clusters = dict(one.split("=", 1) if "=" in one else (one, one) for one in arguments.clusters)
@@ -52,49 +74,89 @@ def parse_arguments():
     return arguments
 
 
-def run(load, where, seconds):
-    """Returns the figures of one run. `None` if the load needs a local cluster."""
-    is_local = Path(where).is_file()
-    if load == SLOW_DISK and not is_local:
-        return None
-    with LocalCluster(Path(where).resolve(), has_slow_disk=load == SLOW_DISK) if is_local else Cluster(where) as cluster:
-        return LOADS[load](cluster, seconds)
+def batches(names):
+    """Splits the loads into lists that each run on one cluster."""
+    sharing = [name for name in names if name in SHARING_LOADS]
+    return ([sharing] if sharing else []) + [[name] for name in names if name not in sharing]
+
+
+@contextlib.contextmanager
+def open_cluster(where, batch, file_system):
+    with contextlib.ExitStack() as stack:
+        if Path(where).is_file():
+            cluster = stack.enter_context(LocalCluster(Path(where).resolve(), stack.enter_context(file_system()), SLOW_DISK in batch))
+        else:
+            cluster = stack.enter_context(Cluster(where))
+        if batch[0] not in COLD_LOADS:
+            cluster.warm_up()
+        yield cluster
+
+
+def run_batch(where, batch, file_system, seconds):
+    """Yields the name, the figures and the duration of each load. A duration includes the preparation of the cluster."""
+    batch = [load for load in batch if Path(where).is_file() or not re.search(NEEDS_LOCAL_CLUSTER, load)]
+    if not batch:
+        return
+    began = time.monotonic()
+    with open_cluster(where, batch, file_system) as cluster:
+        for load in batch:
+            cluster.clean_up()
+            yield load, LOADS[load](cluster, seconds), time.monotonic() - began
+            began = time.monotonic()
 
 
 def as_text(value):
-    return f"{value:,.0f}" if value >= 100 else f"{value:.2g}" if value < 1 else f"{value:.1f}"
+    return "–" if value is None else f"{value:,.0f}" if value >= 100 else f"{value:.2g}" if value < 1 else f"{value:.1f}"
 
 
 def table(results, names):
-    """Returns a table in Markdown, with the range of each figure."""
-    rows = [["load", "figure", *results], ["---"] * (2 + len(results))]
+    """Returns a table in Markdown: the median and the range of each figure, and the ratio of the first cluster's median to each other's."""
+    first, *others = results
+    rows = [["load", "figure", *results, *(f"{first} / {other}" for other in others)]]
+    rows.append(["---"] * len(rows[0]))
     for load in names:
         for figure in dict.fromkeys(figure for runs in results.values() for one in runs.get(load, []) for figure in one):
-            values = [sorted(one[figure] for one in runs.get(load, []) if figure in one) for runs in results.values()]
-            rows.append([load, figure, *(" to ".join(dict.fromkeys(map(as_text, one[:1] + one[-1:]))) for one in values)])
+            values = [[one[figure] for one in runs.get(load, []) if one.get(figure) is not None] for runs in results.values()]
+            medians = [statistics.median(one) if one else None for one in values]
+            ranges = [f" ({as_text(min(one))} to {as_text(max(one))})" if len(set(map(as_text, one))) > 1 else "" for one in values]
+            ratios = [f"{medians[0] / other:.2f}" if other and medians[0] is not None else "–" for other in medians[1:]]
+            rows.append([load, figure, *(as_text(median) + spread for median, spread in zip(medians, ranges)), *ratios])
     return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 
 def main():
     arguments = parse_arguments()
     arguments.output.mkdir(parents=True, exist_ok=True)
-    results = {name: {} for name in arguments.clusters}
+    is_new = not arguments.used_file_system and machine.can_create_file_systems()
+    file_system = machine.new_file_system if is_new else machine.used_file_system
     conditions = {"cores": os.cpu_count(), "kernel": platform.release(), "librdkafka": confluent_kafka.libversion()[0], "seconds": arguments.seconds}
-    for load in arguments.loads:
-        for _ in range(arguments.runs):
-            for name, where in arguments.clusters.items():
-                if figures := run(load, where, arguments.seconds):
-                    print(f"{load}: {name}:", ", ".join(f"{figure} {as_text(value)}" for figure, value in figures.items()), file=sys.stderr)
+    conditions["file system"] = "new for each cluster" if is_new else "shared by all runs"
+    results, failures = {name: {} for name in arguments.clusters}, 0
+
+    def save():
+        (arguments.output / "results.json").write_text(json.dumps({"conditions": conditions, "results": results}, indent=1))
+        (arguments.output / "results.md").write_text(table(results, arguments.loads) + "\n")
+
+    # Each run covers all loads, so that an interrupted benchmark still has figures for all of them.
+    for batch in batches(arguments.loads) * arguments.runs:
+        for name, where in arguments.clusters.items():
+            try:
+                for load, figures, took in run_batch(where, batch, file_system, arguments.seconds):
+                    print(f"{load}: {name} ({took:.0f} s):", "; ".join(f"{label} {as_text(value)}" for label, value in figures.items()), file=sys.stderr)
                     results[name].setdefault(load, []).append(figures)
-                    (arguments.output / "results.json").write_text(json.dumps({"conditions": conditions, "results": results}, indent=1))
-    charts.draw(results, BY_RATE, BY_PARTITIONS, arguments.output)
-    print(table(results, arguments.loads))
+                    save()
+            except Exception:
+                # The cluster is given up with its remaining loads. The other runs are still worth their time.
+                failures += 1
+                traceback.print_exc()
+    save()
+    print(", ".join(f"{name}: {value}" for name, value in conditions.items()), table(results, arguments.loads), sep="\n\n", flush=True)
+    subprocess.run([sys.executable, Path(__file__).with_name("charts.py"), arguments.output / "results.json"], check=True)
+    return f"error: {failures} runs have failed" if failures else 0
 
 
 if __name__ == "__main__":
     try:
-        main()
+        sys.exit(main())
     except KeyboardInterrupt:
         sys.exit(130)
-    except (confluent_kafka.KafkaException, AssertionError, RuntimeError, TimeoutError) as error:
-        sys.exit(f"error: {error}")
