@@ -1,9 +1,9 @@
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Collection;
 import java.util.IntSummaryStatistics;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.CopyOnWriteArrayList;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.TopicPartition;
@@ -15,43 +15,51 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
  * <p>Arguments: bootstrap servers, topic, its partitions, the members at the beginning, and the members that join.
  */
 public class Rebalance {
-    /** A consumer runs its rebalance callbacks only between two waits for records, so a longer timeout would be measured. */
-    static final Duration POLL_TIMEOUT = Duration.ofMillis(50);
-    static final List<Member> GROUP = new CopyOnWriteArrayList<>();
+    static final List<Member> GROUP = new ArrayList<>();
 
     public static void main(String[] arguments) throws InterruptedException {
         String bootstrap = arguments[0], topic = arguments[1];
         int partitions = Integer.parseInt(arguments[2]), members = Integer.parseInt(arguments[3]), joins = Integer.parseInt(arguments[4]);
         for (int i = 0; i < members; i++) {
-            GROUP.add(new Member(bootstrap, topic));
+            Member member = new Member(bootstrap, topic);
+            GROUP.add(member);
+            member.subscribe();
+            // Members that all join at once can starve a small machine until their sessions time out.
+            while (member.consumer.groupMetadata().generationId() <= 0) {
+                pollAll();
+            }
         }
-        GROUP.forEach(Thread::start);
         waitUntilBalanced(partitions);
         for (int i = 0; i < joins; i++) {
             Member member = new Member(bootstrap, topic);
             GROUP.add(member);
             long began = System.nanoTime();
-            member.start();
+            member.subscribe();
             waitUntilBalanced(partitions);
             System.out.println((System.nanoTime() - began) / 1e9);
         }
         System.exit(0);
     }
 
+    static void pollAll() throws InterruptedException {
+        GROUP.forEach(member -> member.consumer.poll(Duration.ZERO));
+        Thread.sleep(5);
+    }
+
     static void waitUntilBalanced(int partitions) throws InterruptedException {
         while (true) {
+            pollAll();
             IntSummaryStatistics shares = GROUP.stream().mapToInt(member -> member.share).summaryStatistics();
             if (shares.getSum() == partitions && shares.getMax() - shares.getMin() <= 1) {
                 return;
             }
-            Thread.sleep(2);
         }
     }
 
-    static class Member extends Thread implements ConsumerRebalanceListener {
+    static class Member implements ConsumerRebalanceListener {
         final KafkaConsumer<byte[], byte[]> consumer;
         final String topic;
-        volatile int share;
+        int share;
 
         Member(String bootstrap, String topic) {
             Map<String, Object> config =
@@ -60,12 +68,8 @@ public class Rebalance {
             this.topic = topic;
         }
 
-        @Override
-        public void run() {
+        void subscribe() {
             consumer.subscribe(List.of(topic), this);
-            while (true) {
-                consumer.poll(POLL_TIMEOUT);
-            }
         }
 
         @Override

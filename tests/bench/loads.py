@@ -221,7 +221,7 @@ def java_rebalance(cluster, _seconds):
         return {"p50, ms": None}
     jars = machine.call(HERE / "../install.sh", "jars")
     # The optimizing compiler would take a core for longer than this program runs.
-    java = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{jars}/*", HERE / "Rebalance.java"]
+    java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{jars}/*", HERE / "Rebalance.java"]
     arguments = [cluster.bootstrap, cluster.create_topic(GROUP_PARTITIONS), *map(str, (GROUP_PARTITIONS, MEMBERS, JOINS))]
     return join_figures([float(line) for line in subprocess.check_output(java + arguments, timeout=TIMEOUT_S).split()])
 
