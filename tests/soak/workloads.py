@@ -48,6 +48,9 @@ class Clients:
     def create_topic(self, name, configs):
         self.admin.create_topics([NewTopic(name, PARTITIONS, 3, config=configs)])[name].result(SOON_S)
 
+    def delete_topic(self, name):
+        self.admin.delete_topics([name])[name].result(SOON_S)
+
     @contextlib.contextmanager
     def new_topic(self):
         """Yields the name of a topic that is deleted after the block.
@@ -58,7 +61,7 @@ class Clients:
         try:
             yield name
         finally:
-            self.admin.delete_topics([name])[name].result(SOON_S)
+            self.delete_topic(name)
 
     def transactional_producer(self, name, timeout_ms=SOON_S * 1000):
         producer = Producer(self.config({"transactional.id": name, "transaction.timeout.ms": timeout_ms}))
@@ -151,7 +154,7 @@ def new_groups(clients):
 
 
 def new_queues(clients):
-    """Queues never expire, so each is deleted."""
+    """Queues never expire, so each is deleted. So is its dead-letter topic, which `queue delete` keeps."""
     while True:
         name = new_name("queue")
         clients.command("queue", "create", name, "--topic", "by-time")
@@ -161,6 +164,7 @@ def new_queues(clients):
             worker.commit_sync(SOON_S)
         delete = [clients.binary, "queue", "delete", name, "--yes", "--bootstrap", clients.bootstrap]
         until("the queue's deletion", lambda: subprocess.run(delete, capture_output=True).returncode == 0, pause_s=1)
+        clients.delete_topic(f"dlq.{name}")
         yield
 
 
