@@ -67,7 +67,7 @@ fn a_released_data_dir_can_be_opened_by_another_owner() {
 fn a_data_dir_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged() {
     for (meta, advice) in [
         (r#"{"version":1,"broker_id":1,"cluster_id":"c","has_runs":true}"#, "start with an empty data directory"),
-        (r#"{"format_version":3,"broker_id":"in a later format"}"#, "start this node with the newer release"),
+        (r#"{"format_version":4,"broker_id":"in a later format"}"#, "start this node with the newer release"),
     ] {
         let hardware = SimDisk::new(1);
         open(&hardware).unwrap().0.write_clean_marker(BrokerEpoch::FIRST).unwrap();
