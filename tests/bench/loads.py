@@ -240,6 +240,8 @@ def follower_reads(cluster, _seconds, partitions=200):
 
 def idle_cores(cluster):
     """Measures until the work in the background is over: until a measurement is not a fifth lower than the one before."""
+    # A large topic gets its files some seconds after its creation, and until then the nodes only seem to be idle.
+    until("the files of all logs", lambda: not any(cluster.directory.glob("*/broker/*.new-*")), pause_s=1)
     before, now = float("inf"), cluster.cores_during(IDLE_S)
     while now < 0.8 * before:
         before, now = now, cluster.cores_during(IDLE_S)
