@@ -19,12 +19,14 @@ def cluster(binary, tmp_path):
     with Cluster(binary, tmp_path, brokers=1, settings=SETTINGS) as running:
         running.brokers[1].configure("node", metrics_listen=f"127.0.0.1:{running.brokers[1].port + 3}")
         running.start()
-        running.command("topic", "create", "one", "-p", 1, "-r", 1)
         yield running
 
 
-def join(cluster):
-    """Returns a member that has acknowledged its first assignment. Unless it is alone, that heartbeat is held."""
+def join(cluster, own_topic):
+    """Returns a member that has acknowledged its first assignment. Unless it is alone, that heartbeat is held.
+
+    librdkafka does not acknowledge an empty assignment, so each member also subscribes to a topic of its own."""
+    cluster.command("topic", "create", own_topic, "-p", 1, "-r", 1)
 
     def heartbeats():
         return cluster.brokers[1].metric("highwater_kafka_requests_total", api="ConsumerGroupHeartbeat")
@@ -32,25 +34,25 @@ def join(cluster):
     member = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"})
     # The member waits in its callback, so the acknowledgement is the next heartbeat after this count.
     before = []
-    member.subscribe(["one"], on_assign=lambda *_: before.append(heartbeats()))
+    member.subscribe(sorted({"one", own_topic}), on_assign=lambda *_: before.append(heartbeats()))
     until("an acknowledgement", lambda: member.poll(0) is None and before and heartbeats() > before[0])
     return member
 
 
 def test_a_held_heartbeat_ends_with_news_a_commit_a_close_or_a_shutdown(cluster):
-    owner, standby = join(cluster), join(cluster)
-    assert (len(owner.assignment()), standby.assignment()) == (1, [])
+    owner, standby = join(cluster, "one"), join(cluster, "two")
+    assert (len(owner.assignment()), len(standby.assignment())) == (1, 1)
     owner.close()
-    until("the partition to move", lambda: standby.poll(0) is None and standby.assignment())
+    until("the partition to move", lambda: standby.poll(0) is None and len(standby.assignment()) == 2)
 
     cluster.command("topic", "create", "other", "-p", 1, "-r", 1)
-    committer = join(cluster)
+    committer = join(cluster, "three")
     committer.commit(offsets=[confluent_kafka.TopicPartition("other", 0, 7)], asynchronous=False)
     assert committer.committed([confluent_kafka.TopicPartition("other", 0)], timeout=SOON_S)[0].offset == 7
-    for member in (committer, join(cluster)):
+    for member in (committer, join(cluster, "four")):
         member.close()
 
-    held = join(cluster)
+    held = join(cluster, "five")
     cluster.brokers[1].stop()
     cluster.brokers[1].start()
     for member in (held, standby):

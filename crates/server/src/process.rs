@@ -62,11 +62,11 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
 
 /// Chooses the settings whose defaults depend on the machine. The simulation does not come here, so it runs alike on all.
 ///
-/// One CPU is left to the threads that fsync and read files. On two CPUs, that leaves one worker: a second one would be
-/// woken for microseconds of work whenever a task wakes two others, which costs half as many context switches again.
+/// Two CPUs get two workers, although one would need a third fewer context switches. With a single worker, the requests of
+/// clients can delay the broker's heartbeats until it is fenced.
 fn fit_to_cpus(config: &mut Config, cpus: usize) {
     if config.node.worker_threads == 0 {
-        config.node.worker_threads = cpus.saturating_sub(1).max(1);
+        config.node.worker_threads = cpus;
     }
     if config.broker.replica_fetchers == 0 {
         config.broker.replica_fetchers = config.node.worker_threads.div_ceil(4).min(4) as u32;
@@ -285,9 +285,9 @@ mod tests {
         };
         assert_eq!(
             [1, 2, 4, 8, 16, 64].map(|cpus| fitted(cpus, 0, 0)),
-            [(1, 1), (1, 1), (3, 1), (7, 2), (15, 4), (63, 4)]
+            [(1, 1), (2, 1), (4, 1), (8, 2), (16, 4), (64, 4)]
         );
-        assert_eq!([fitted(64, 2, 0), fitted(2, 0, 8)], [(2, 1), (1, 8)]);
+        assert_eq!([fitted(64, 2, 0), fitted(2, 0, 8)], [(2, 1), (2, 8)]);
     }
 
     #[tokio::test(start_paused = true)]
