@@ -45,7 +45,7 @@ pub struct FetchRequest {
     pub max_bytes: usize,
     /// The location of the consumer. `None`: only the leaders of the partitions serve it.
     pub reader: Option<Reader>,
-    /// Also return the positions (high watermark, log start) of partitions that have no new records, unless they are idle.
+    /// The response also has the high watermark and log start of partitions without new records, unless they are idle.
     pub with_empty: bool,
     /// See [`ReadBounds::to_log_end`].
     pub to_log_end: bool,

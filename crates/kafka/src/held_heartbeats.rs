@@ -1,4 +1,4 @@
-//! What a connection knows about holding its KIP-848 heartbeats. The coordinator decides which ones are held.
+//! The state of a connection's held KIP-848 heartbeats. The coordinator decides which ones are held.
 
 use std::time::Duration;
 

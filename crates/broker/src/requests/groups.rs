@@ -150,7 +150,7 @@ impl CoordinatorRequests {
             return Ok(reply);
         }
         let await_news = Request::AwaitNews { group: after_hold.group.clone(), member: after_hold.member.clone() };
-        // Without news, the reply is sent as it is. So the end of a hold never waits for the coordinator.
+        // The reply is sent unchanged if there is no news. So the end of a hold never waits for the coordinator.
         let has_news = tokio::select! {
             biased;
             () = interrupt => false,

@@ -99,7 +99,7 @@ impl GroupConfig {
     }
 }
 
-/// How far a member is with its assignment.
+/// The progress of a member in confirming its assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Progress {
     /// The member has confirmed that it owns its assignment.
@@ -118,11 +118,11 @@ struct HeldMember {
     waiting: Option<RequestId>,
 }
 
-/// What a shard knows about held heartbeats. It is only in memory.
+/// The state of a shard's held heartbeats. It is kept only in memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Holds {
     groups: BTreeMap<GroupId, BTreeMap<MemberId, HeldMember>>,
-    /// Those of `groups` whose members or targets have changed since they were searched for news.
+    /// The groups whose members or targets have changed since they were searched for news.
     changed: BTreeSet<GroupId>,
 }
 

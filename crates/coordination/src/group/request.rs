@@ -194,7 +194,7 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
     Heartbeat(HeartbeatReply),
-    /// Whether there is news for the member. `false`: a later request for the same member waits instead.
+    /// The end of a wait for news. `true`: the member has news. `false`: a later request for it waits instead.
     News(bool),
     Joined(JoinReply),
     /// The classic member has to join again with this id (KIP-394).

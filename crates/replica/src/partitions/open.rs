@@ -42,7 +42,7 @@ impl Partitions {
             return unusable(UNDECIDED);
         }
         let log_config = self.log_config.clone().with_topic(config);
-        // Until the controllers know of a loss, only the origin of the new log tells the next start of it.
+        // The new log's origin must be durable: it is the only evidence of a loss until the controllers know of it.
         let is_lost = self.copies.lock().lost.contains(&tp);
         let claimed = if is_lost { dir.data_dir.claim_durably(tp, leader_epoch).await } else { Ok(()) };
         let opened = match claimed {

@@ -23,7 +23,7 @@ use crate::segment::{ActiveSegment, Indexer, Segment};
 /// The most bytes of batches that a log without files holds. 10,000 such logs take at most 160 MiB.
 const IN_MEMORY_BYTES_MAX: u64 = 16 << 10;
 
-/// How much of the log's directory a crash would leave.
+/// The durability of the log's directory.
 pub(super) enum DirectoryState {
     /// The log has no directory yet.
     Absent {
