@@ -52,6 +52,16 @@ def test_a_held_heartbeat_ends_with_news_a_commit_a_close_or_a_shutdown(cluster)
     for member in (committer, join(cluster, "four")):
         member.close()
 
+    # The second member has to wait for its partition, and would not send another heartbeat for half an hour.
+    cluster.command("topic", "create", "shared", "-p", 2, "-r", 1)
+    pair = []
+    for _ in range(2):
+        pair.append(confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"}))
+        pair[-1].subscribe(["shared"])
+        until("a share for each", lambda: all([it.poll(0) is None and len(it.assignment()) == 2 // len(pair) for it in pair]))
+    for member in pair:
+        member.close()
+
     held = join(cluster, "five")
     cluster.brokers[1].stop()
     cluster.brokers[1].start()

@@ -115,7 +115,7 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
         let switch = switch.clone();
         let name = name.clone();
         async move {
-            let controller = Some(ControllerSetup { config, store: Some(store) });
+            let controller = Some(ControllerSetup { config, store: Some(store), runtime: None });
             let setup = NodeSetup { env: world.env(&name), controller, broker: None };
             switch.record_end(run_node(setup, &world, &name, &switch).await);
             Ok(())

@@ -272,7 +272,7 @@ fn controller() -> ControllerSetup {
     config.settings.id = ControllerId::new(CONTROLLER);
     config.settings.listen = controller_address();
     config.settings.voters = Voters([(config.settings.id, controller_address())].into());
-    ControllerSetup { config, store: Some(Arc::new(MemStore::new(Duration::from_micros(500)))) }
+    ControllerSetup { config, store: Some(Arc::new(MemStore::new(Duration::from_micros(500)))), runtime: None }
 }
 
 fn broker(id: u32, bucket: &SimulatedBucket) -> BrokerSetup {

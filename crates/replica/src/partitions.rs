@@ -24,14 +24,15 @@ mod reopen;
 mod space;
 mod unknown;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use crossbeam_utils::sync::ShardedLock;
 use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd};
 use highwater_metrics::Histogram;
 use highwater_replication::AliveBrokers;
@@ -74,7 +75,8 @@ pub struct Partitions {
     dirs: Vec<DirWithFlusher>,
     log_config: LogConfig,
     open_parallel_max: usize,
-    map: RwLock<Arc<PartitionMap>>,
+    /// Every produce request reads this. With a sharded lock, the threads that do so write to different cache lines.
+    map: ShardedLock<Arc<PartitionMap>>,
     /// The newest metadata image that all open partitions have applied.
     image: watch::Sender<Arc<ClusterImage>>,
     /// The logs that were on the disks at the start. `None` once they were compared with the first metadata image.
@@ -162,7 +164,7 @@ impl Partitions {
             dirs,
             log_config,
             open_parallel_max: settings.recovery_parallel_max.max(1),
-            map: RwLock::default(),
+            map: ShardedLock::default(),
             image: watch::Sender::default(),
             found_at_start: Mutex::new(Some(FoundAtStart { second_directories, ..FoundAtStart::default() })),
             copies: Mutex::default(),
@@ -189,12 +191,12 @@ impl Partitions {
 
     /// Copies the map only if somebody holds the result of [`all`](Self::all).
     fn change_map(&self, change: impl FnOnce(&mut PartitionMap)) {
-        change(Arc::make_mut(&mut self.map.write()));
+        change(Arc::make_mut(&mut self.map.write().unwrap_or_else(PoisonError::into_inner)));
     }
 
     /// Returns all partitions, as they are now.
     pub fn all(&self) -> Arc<PartitionMap> {
-        Arc::clone(&*self.map.read())
+        Arc::clone(&*self.map.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Calls `work` for each partition, and lets other tasks run in between.
@@ -259,7 +261,7 @@ impl Partitions {
 
     /// Returns this broker's replica of the partition. If there is none, the error says which broker leads.
     pub fn find(&self, tp: TopicPartition) -> Result<Arc<Partition>, PartitionError> {
-        if let Some(partition) = self.map.read().get(&tp) {
+        if let Some(partition) = self.map.read().unwrap_or_else(PoisonError::into_inner).get(&tp) {
             return Ok(Arc::clone(partition));
         }
         let image = self.image();

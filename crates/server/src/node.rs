@@ -16,6 +16,7 @@ use highwater_settings::{BrokerSettings, Config, ControllerSettings, Limits};
 use highwater_storage::{Disk, RealDisk};
 use highwater_tier::Bucket;
 use highwater_types::HostPort;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -39,6 +40,8 @@ pub struct ControllerSetup {
     pub config: ControllerConfig,
     /// `None`: the store is in the controller's data dir.
     pub store: Option<Arc<dyn MetaStore>>,
+    /// The runtime of the controller's tasks and connections. `None`: the one that starts the node.
+    pub runtime: Option<Handle>,
 }
 
 pub struct BrokerSetup {
@@ -75,8 +78,10 @@ impl NodeSetup {
         tokens: Option<Arc<dyn TokenVerifier>>,
         bucket: Option<Arc<dyn Bucket>>,
         console_port: Option<u16>,
+        controller_runtime: Option<Handle>,
     ) -> Self {
-        let controller = || ControllerSetup { config: controller_config(config), store: None };
+        let controller =
+            || ControllerSetup { config: controller_config(config), store: None, runtime: controller_runtime };
         let broker = || BrokerSetup { config: broker_config(config, shares, bucket, console_port), disk: None, tokens };
         let roles = &config.node.roles;
         Self { env, controller: roles.controller().then(controller), broker: roles.broker().then(broker) }
@@ -96,6 +101,18 @@ impl BrokerSetup {
 }
 
 impl ControllerSetup {
+    /// Runs a step of the start in the controller's runtime, so that the sockets and tasks that it creates belong to it.
+    async fn run<T: Send + 'static>(
+        &self,
+        step: BoxFuture<'static, Result<T, highwater_controller::StartError>>,
+    ) -> Result<T, ServerError> {
+        let outcome = match &self.runtime {
+            Some(runtime) => runtime.spawn(step).await.map_err(|error| ServerError::Failed(error.to_string()))?,
+            None => step.await,
+        };
+        outcome.map_err(|error| self.failure(error))
+    }
+
     fn failure(&self, error: highwater_controller::StartError) -> ServerError {
         ServerError::Failed(format!("controller {} can't start: {error}", self.config.settings.id))
     }
@@ -111,7 +128,7 @@ impl Node {
         // All ports come before any file is written. Otherwise a server whose broker can't listen would have
         // bootstrapped a cluster.
         let listener = match &controller {
-            Some(setup) => Some(Controller::bind(&setup.config, &env).await.map_err(|error| setup.failure(error))?),
+            Some(setup) => Some(setup.run(Controller::bind(&setup.config, &env)).await?),
             None => None,
         };
         if let Some(setup) = &broker {
@@ -121,8 +138,8 @@ impl Node {
         if let Some((setup, listener)) = controller.zip(listener) {
             let store = setup.store.clone().map_or_else(|| Controller::open_store(&setup.config), Ok);
             let store = store.map_err(|error| setup.failure(error))?;
-            let started = Controller::start_on(listener, setup.config.clone(), node.env.clone(), store).await;
-            node.controller = Some(started.map_err(|error| setup.failure(error))?);
+            let start = Controller::start_on(listener, setup.config.clone(), node.env.clone(), store);
+            node.controller = Some(setup.run(start).await?);
         }
         if let Some(setup) = &mut node.broker_setup {
             for own in setup.config.settings.controllers.iter_mut().filter(|at| at.port == 0) {

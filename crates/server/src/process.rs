@@ -2,6 +2,9 @@
 //!
 //! **Invariant**: the main thread runs no code of the node. It has a small runtime of its own for the signals, the
 //! deadline of the shutdown and the watchdog. So these work even if the node's runtime is stuck.
+//!
+//! A controller has a runtime of its own, too. So the requests of clients can't delay Raft's heartbeats, and a large
+//! change of the metadata can't delay records.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,7 +14,7 @@ use highwater_controller::ControllerHandle;
 use highwater_env::{Env, Listener, ListenerRole};
 use highwater_settings::Config;
 use highwater_types::{BrokerId, HostPort};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -30,13 +33,15 @@ use crate::node::{Node, NodeFailure, NodeSetup};
 use crate::readiness::Readiness;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
-use crate::watchdog::{RuntimeHealth, watch_runtime};
+use crate::watchdog::{RuntimeHealth, watch_runtimes};
 use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 /// The stack of the thread that starts and stops the node, which is as large as that of a main thread.
 const NODE_STACK_BYTES: usize = 8 << 20;
+/// The threads of a controller. One keeps Raft going while the other makes a long decision or builds a snapshot.
+const CONTROLLER_THREADS: usize = 2;
 
 /// Runs a server until a signal ends it, or until it fails. `file` is where `config` was read from.
 pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Result<(), ServerError> {
@@ -45,28 +50,37 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     log_configuration_file(file);
     let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(config.node.worker_threads)
-        .thread_name("highwater")
-        .enable_all()
-        .build()
-        .map_err(cant_start)?;
-    Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
+    let runtime = new_runtime("highwater", config.node.worker_threads)?;
+    let controller =
+        config.node.roles.controller().then(|| new_runtime("controller", CONTROLLER_THREADS)).transpose()?;
+    let outcome = Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
         let mut end = EndSignal::new()?;
         let health = RuntimeHealth::default();
-        tokio::spawn(watch_runtime(runtime.metrics(), health.clone()));
-        supervise(runtime, async || end.wait().await, move |stop| serve(config, dev, log_level, shares, health, stop))
-            .await
-    })
+        tokio::spawn(watch_runtimes(
+            controller.iter().chain([&runtime]).map(Runtime::metrics).collect(),
+            health.clone(),
+        ));
+        let controller = controller.as_ref().map(|runtime| runtime.handle().clone());
+        let node = move |stop| serve(config, dev, log_level, shares, health, controller, stop);
+        supervise(runtime, async || end.wait().await, node).await
+    });
+    if let Some(controller) = controller {
+        controller.shutdown_background();
+    }
+    outcome
+}
+
+fn new_runtime(name: &str, threads: usize) -> Result<Runtime, ServerError> {
+    Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build().map_err(cant_start)
 }
 
 /// Chooses the settings whose defaults depend on the machine. The simulation does not come here, so it runs alike on all.
 ///
-/// Two CPUs get two workers, although one would need a third fewer context switches. With a single worker, the requests of
-/// clients can delay the broker's heartbeats until it is fenced.
+/// Two CPUs get one worker. A second one would be woken for microseconds of work whenever a task wakes two others, and
+/// would compete with the threads that fsync and read files.
 fn fit_to_cpus(config: &mut Config, cpus: usize) {
     if config.node.worker_threads == 0 {
-        config.node.worker_threads = cpus;
+        config.node.worker_threads = if cpus > 2 { cpus } else { 1 };
     }
     if config.broker.replica_fetchers == 0 {
         config.broker.replica_fetchers = config.node.worker_threads.div_ceil(4).min(4) as u32;
@@ -129,6 +143,7 @@ async fn serve(
     log_level: LogLevel,
     shares: DescriptorShares,
     runtime: RuntimeHealth,
+    controller_runtime: Option<Handle>,
     stop: CancellationToken,
 ) -> Result<(), ServerError> {
     let started = Instant::now();
@@ -160,7 +175,8 @@ async fn serve(
     };
     let console = BoundConsole::bind(&config, &env).await?;
     let console_port = console.as_ref().map(BoundConsole::port);
-    let mut node = Node::start(NodeSetup::new(&config, env, shares, tokens, bucket, console_port)).await?;
+    let setup = NodeSetup::new(&config, env, shares, tokens, bucket, console_port, controller_runtime);
+    let mut node = Node::start(setup).await?;
     if let Some(starting) = starting_bucket {
         tokio::spawn(starting.remember_use());
     }
@@ -285,9 +301,9 @@ mod tests {
         };
         assert_eq!(
             [1, 2, 4, 8, 16, 64].map(|cpus| fitted(cpus, 0, 0)),
-            [(1, 1), (2, 1), (4, 1), (8, 2), (16, 4), (64, 4)]
+            [(1, 1), (1, 1), (4, 1), (8, 2), (16, 4), (64, 4)]
         );
-        assert_eq!([fitted(64, 2, 0), fitted(2, 0, 8)], [(2, 1), (2, 8)]);
+        assert_eq!([fitted(64, 2, 0), fitted(2, 0, 8)], [(2, 1), (1, 8)]);
     }
 
     #[tokio::test(start_paused = true)]

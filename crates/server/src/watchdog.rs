@@ -1,4 +1,4 @@
-//! Notices that a worker thread of the node's runtime is stuck, in a task that loops or blocks without yielding.
+//! Notices that a worker thread of the node's runtimes is stuck, in a task that loops or blocks without yielding.
 //!
 //! Each worker is watched by itself. A heartbeat task would miss a stuck worker for as long as another one runs it.
 
@@ -59,15 +59,18 @@ impl WorkerProgress {
     }
 }
 
-/// Keeps `health` up to date, forever. Must run outside of the runtime that it watches.
-pub async fn watch_runtime(runtime: RuntimeMetrics, health: RuntimeHealth) {
-    let mut workers = vec![WorkerProgress::default(); runtime.num_workers()];
+/// Keeps `health` up to date, forever. Must run outside of the runtimes that it watches.
+pub async fn watch_runtimes(runtimes: Vec<RuntimeMetrics>, health: RuntimeHealth) {
+    let mut workers: Vec<_> = runtimes
+        .iter()
+        .flat_map(|runtime| (0..runtime.num_workers()).map(move |index| (runtime, index, WorkerProgress::default())))
+        .collect();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let mut stuck = 0;
-        for (index, worker) in workers.iter_mut().enumerate() {
+        for (runtime, index, worker) in &mut workers {
             let is_stuck =
-                worker.check(runtime.worker_park_unpark_count(index), runtime.worker_total_busy_duration(index));
+                worker.check(runtime.worker_park_unpark_count(*index), runtime.worker_total_busy_duration(*index));
             stuck += usize::from(is_stuck);
         }
         health.report(stuck);
@@ -99,7 +102,7 @@ mod tests {
         });
         blocked.recv().unwrap();
         let health = RuntimeHealth::default();
-        tokio::spawn(watch_runtime(watched.metrics(), health.clone()));
+        tokio::spawn(watch_runtimes(vec![watched.metrics()], health.clone()));
         let until_stuck = async |workers: usize| {
             let deadline = Instant::now() + Duration::from_secs(30);
             while health.0.load(Ordering::Relaxed) != workers {

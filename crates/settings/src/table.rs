@@ -39,7 +39,7 @@ settings! {
         /// controller, broker or both. Small clusters run both in each process; large ones keep controllers apart.
         roles: Roles = Roles([Role::Controller, Role::Broker].into());
 
-        /// Threads that run the server's tasks; 0: one per CPU.
+        /// Threads that run the broker's tasks; 0: one per CPU, but only one on two CPUs.
         worker_threads: usize = 0, allowed ..=1024;
 
         /// The address for Prometheus (GET /metrics) and for health checks (GET /healthz). An address that other

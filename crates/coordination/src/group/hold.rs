@@ -13,6 +13,8 @@
 //!   and the Java client spins.
 //! - No client sends an acknowledgement or a changed subscription while its heartbeat is in flight. So a member that owes
 //!   an acknowledgement is never held, and holds are short. The interval is shortened to match them.
+//! - librdkafka does not acknowledge an empty first assignment, and would ask again only after an interval. So the join
+//!   itself is held if the member has to wait for its partitions.
 //!
 //! **Invariant**: a reply that is held does not change the member's partitions. So it can be replaced, or sent late.
 
@@ -48,7 +50,8 @@ pub enum Hold {
 }
 
 impl Heartbeat {
-    /// Returns the heartbeat that fetches the news if this one is held. It states nothing new about the member.
+    /// Returns the heartbeat that fetches the news if this one is held. It states nothing new about the member. If this one
+    /// is a join, the caller sets the epoch to that of the held reply.
     #[must_use]
     pub fn after_hold(&self) -> Self {
         Self {
@@ -180,8 +183,13 @@ impl GroupShard {
             next.previous_epoch = request.epoch;
         }
         let progress = &mut self.holds.member(&request.group, &request.member).progress;
-        let has_confirmed = request.epoch != MemberEpoch::FIRST
-            && request.owned.as_ref().map_or(*progress != Progress::Unconfirmed, |owned| *owned == known.assignment());
+        let has_confirmed = if request.epoch == MemberEpoch::FIRST {
+            // A member that joins without partitions, and has to wait for some, has nothing to confirm.
+            *progress = Progress::Confirmed;
+            known.assigned.is_empty() && next.assignment() != group.target_of(&request.member)
+        } else {
+            request.owned.as_ref().map_or(*progress != Progress::Unconfirmed, |owned| *owned == known.assignment())
+        };
         let can_wait =
             has_confirmed && request.epoch == known.epoch && next.revoking.is_empty() && !pace.hold.is_zero();
         let is_changed = next.assigned != known.assigned;

@@ -22,7 +22,7 @@ struct Client {
 impl Client {
     fn join(world: &mut World, number: usize) -> Self {
         let mut client = Self { number, epoch: 0, assignment: BTreeSet::new() };
-        assert_eq!(client.send(world, Heartbeat { hold: NEAR, ..joining(number) }).hold, Duration::ZERO);
+        client.send(world, Heartbeat { hold: NEAR, ..joining(number) });
         client
     }
 
@@ -115,6 +115,27 @@ fn a_join_releases_those_that_revoke_and_then_the_new_member() {
     }
     three.send(&mut world, three.heartbeat().after_hold());
     assert_eq!(three.assignment.len(), 2);
+}
+
+#[test]
+fn a_join_is_held_only_if_the_member_waits_for_partitions() {
+    let (mut world, mut one, mut two) = stable_pair();
+    let mut three = Client { number: 3, epoch: 0, assignment: BTreeSet::new() };
+    let held = three.send(&mut world, Heartbeat { hold: NEAR, ..joining(3) });
+    assert_eq!((held.hold, held.assignment), (HELD, Some(BTreeSet::new())));
+    assert_eq!(three.await_news(&mut world, 103), []);
+    for member in [&mut one, &mut two] {
+        member.beat(&mut world);
+        member.confirm(&mut world);
+    }
+    assert_eq!(announced(&mut world), [news(103, true)]);
+    three.send(&mut world, three.heartbeat().after_hold());
+    assert_eq!(three.assignment.len(), 2);
+
+    let again = world.beat(Heartbeat { hold: NEAR, ..joining(3) }).unwrap();
+    assert_eq!((again.hold, again.assignment), (Duration::ZERO, Some(three.assignment)));
+    let subscription = SubscriptionChange { topics: Some(["missing".to_owned()].into()), pattern: None };
+    assert_eq!(world.beat(Heartbeat { hold: NEAR, subscription, ..joining(4) }).unwrap().hold, Duration::ZERO);
 }
 
 #[test]
