@@ -17,6 +17,8 @@ import machine
 TIMEOUT_S = 300
 # Nodes that use fewer cores than this together have finished their work in the background.
 QUIET_CORES = 0.2
+# The brokers' checkpoint interval, and the disk writes within it that a cluster without work stays below.
+CHECKPOINT_S, QUIET_WRITES = 5, 50
 until = functools.partial(cluster.until, within_s=TIMEOUT_S, pause_s=0.02)
 # Local clusters run one after another, so they share their ports.
 first_port = functools.cache(functools.partial(cluster.reserve_ports, 10))
@@ -56,6 +58,10 @@ class Cluster:
         topic = self.create_topic(1)
         with contextlib.closing(Consumer(self.config | {"group.id": topic})) as consumer:
             consumer.committed([TopicPartition(topic, 0)], TIMEOUT_S)
+
+    def wait_for_files(self):
+        """Waits until the logs of a large new topic have their files, which Highwater creates in the background some seconds later."""
+        until("the files of all logs", lambda: not any(any(node.directory.glob("broker/*.new-*")) for node in self.nodes.values()), pause_s=0.5)
 
     def clean_up(self):
         """Removes what the previous load has left."""
@@ -122,6 +128,15 @@ class LocalCluster(Cluster):
         super().clean_up()
         until("quiet nodes", lambda: self.cores_during(0.25) < QUIET_CORES)
         machine.call("sync", "--file-system", self.directory)
+
+    def wait_for_checkpoints(self):
+        """Waits until the logs have fsynced their checkpoints, which they do in the minutes after a write."""
+        def is_quiet():
+            before = self.usage().get("disk_writes", 0)
+            time.sleep(CHECKPOINT_S)
+            return self.usage().get("disk_writes", 0) - before < QUIET_WRITES
+
+        until("a quiet disk", is_quiet)
 
     def cores_during(self, seconds):
         before = self.usage()["server_cpu_s"]

@@ -18,7 +18,7 @@ from confluent_kafka import Consumer, KafkaException
 import machine
 from clients import PADDING, RECORD_BYTES, Librdkafka, new_producer, write_to_each
 from cluster import disk_usage, run_command
-from clusters import TIMEOUT_S, until
+from clusters import CHECKPOINT_S, TIMEOUT_S, until
 
 # The time before a measurement, as a share of the measured time.
 WARM_UP = 1 / 3
@@ -26,8 +26,6 @@ WARM_UP = 1 / 3
 LATE_S = 10
 # Bulk loads write for at most this time, so that the page cache and the disk hold their records.
 BULK_S_MAX = 3
-# The brokers' checkpoint interval, so that each measurement of idle nodes covers one checkpoint.
-IDLE_S = 5
 MEMBERS, JOINS, GROUP_PARTITIONS = 100, 5, 1000
 PROCESSES = multiprocessing.get_context("spawn")
 HERE = Path(__file__).parent
@@ -90,6 +88,7 @@ def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=(
             send(struct.pack("d", due) + PADDING[8:], dice.randrange(partitions))
 
     with client.sender() as send:
+        cluster.wait_for_files()
         reader.start()
         other_end.close()
         pipe.recv()
@@ -239,19 +238,18 @@ def follower_reads(cluster, _seconds, partitions=200):
 
 
 def idle_cores(cluster):
-    """Measures until the work in the background is over: until a measurement is not a fifth lower than the one before."""
-    # A large topic gets its files some seconds after its creation, and until then the nodes only seem to be idle.
-    until("the files of all logs", lambda: not any(cluster.directory.glob("*/broker/*.new-*")), pause_s=1)
-    before, now = float("inf"), cluster.cores_during(IDLE_S)
-    while now < 0.8 * before:
-        before, now = now, cluster.cores_during(IDLE_S)
-    return min(before, now)
+    cluster.wait_for_files()
+    cluster.wait_for_checkpoints()
+    return cluster.cores_during(2 * CHECKPOINT_S)
 
 
 def many_partitions(cluster, _seconds, partitions):
-    """The time to write one record to each partition: from the creation of the topic on, and later. Local nodes also idle, crash and stop."""
+    """The time to write one record to each partition: from the creation of the topic on, and later. Local nodes also idle, crash and stop.
+
+    The producer is not idempotent, which is librdkafka's default. An idempotent one has five requests in flight, each for one
+    partition, and visits all its partitions for each response. Its time is mostly its own CPU time, and is reported apart."""
     with cluster.counting("fsyncs") as counts, used_by(cluster) as used:
-        topic, producer = cluster.create_topic(partitions), new_producer(cluster.config, **{"linger.ms": 5})
+        topic, producer = cluster.create_topic(partitions), new_producer(cluster.config, **{"linger.ms": 5, "enable.idempotence": False})
         write_to_each(producer, topic, range(partitions))
     figures = {
         "create and write to each, s": used["seconds"],
@@ -263,6 +261,7 @@ def many_partitions(cluster, _seconds, partitions):
         figures["an idle node, % of a core"] = 100 * idle_cores(cluster) / len(cluster.nodes)
         figures["disk space of a broker, MB"] = disk_usage(cluster.nodes[1].directory / "broker")[0] / 1e6
     figures["write to each again, s"] = write_to_each(producer, topic, range(partitions))
+    figures["the same with an idempotent producer, s"] = write_to_each(new_producer(cluster.config), topic, range(partitions))
     return figures | (crash_and_stop(cluster, producer, topic, partitions) if cluster.nodes else {})
 
 

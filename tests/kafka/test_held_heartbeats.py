@@ -1,7 +1,10 @@
 """Held heartbeats of KIP-848. A hold lasts half an hour here, so a test ends only if the broker releases it."""
 
+import struct
+
 import confluent_kafka
 import pytest
+from confluent_kafka.admin import AdminClient
 
 from cluster import SOON_S, Cluster, until
 
@@ -22,11 +25,21 @@ def cluster(binary, tmp_path):
         yield running
 
 
-def join(cluster, own_topic):
+def members(cluster):
+    admin = AdminClient({"bootstrap.servers": cluster.kafka})
+    return len(admin.describe_consumer_groups(["g"])["g"].result(SOON_S).members)
+
+
+def has_joined(member):
+    """The serialized group metadata has the member's epoch behind its magic. It is not positive before the response to the join."""
+    return struct.unpack_from("i", member.consumer_group_metadata(), len("CGMDv2:"))[0] > 0
+
+
+def join(cluster, own_topic, partitions=1):
     """Returns a member that has acknowledged its first assignment. Unless it is alone, that heartbeat is held.
 
     librdkafka does not acknowledge an empty assignment, so each member also subscribes to a topic of its own."""
-    cluster.command("topic", "create", own_topic, "-p", 1, "-r", 1)
+    cluster.command("topic", "create", own_topic, "-p", partitions, "-r", 1)
 
     def heartbeats():
         return cluster.brokers[1].metric("highwater_kafka_requests_total", api="ConsumerGroupHeartbeat")
@@ -52,15 +65,14 @@ def test_a_held_heartbeat_ends_with_news_a_commit_a_close_or_a_shutdown(cluster)
     for member in (committer, join(cluster, "four")):
         member.close()
 
-    # The second member has to wait for its partition, and would not send another heartbeat for half an hour.
-    cluster.command("topic", "create", "shared", "-p", 2, "-r", 1)
-    pair = []
-    for _ in range(2):
-        pair.append(confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"}))
-        pair[-1].subscribe(["shared"])
-        until("a share for each", lambda: all([it.poll(0) is None and len(it.assignment()) == 2 // len(pair) for it in pair]))
-    for member in pair:
-        member.close()
+    # The owner does not poll, so a new member has to wait for its partition. It must leave the group all the same.
+    owner = join(cluster, "shared", partitions=2)
+    waiting = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"})
+    waiting.subscribe(["shared"])
+    until("the response to the join", lambda: waiting.poll(0) is None and has_joined(waiting) and members(cluster) == 3)
+    waiting.close()
+    until("the member to leave", lambda: members(cluster) == 2)
+    owner.close()
 
     held = join(cluster, "five")
     cluster.brokers[1].stop()

@@ -301,12 +301,15 @@ impl Partitions {
         let mut to_open = Vec::new();
         let mut to_drop = Vec::new();
         let mut outdated = Vec::new();
+        // A new role writes to a file. Thousands of them in one turn would hold up the broker's heartbeats.
+        let mut turn = Turn::default();
         for &id in &topics {
             let topic = image.topic(id);
             if let Some(topic) = topic {
                 let config = Arc::new(topic.config());
                 let mine = topic.iter().filter(|(_, state)| state.replicas.contains(&self.context.me));
                 for (tp, state) in mine {
+                    turn.count_partition().await;
                     let assignment = assignment(image, topic, (tp, state), Arc::clone(&config), Arc::clone(&alive));
                     match map.get(&tp) {
                         Some(partition) if self.must_begin_empty(tp, image) => {
@@ -411,11 +414,25 @@ impl Partitions {
     }
 }
 
-async fn visit<'a>(partitions: impl Iterator<Item = &'a Arc<Partition>>, mut work: impl FnMut(&Partition)) {
-    for (count, partition) in partitions.enumerate() {
-        if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1 {
+/// Lets other tasks run after every [`PARTITIONS_PER_TURN`] partitions.
+#[derive(Default)]
+pub(crate) struct Turn {
+    partitions: usize,
+}
+
+impl Turn {
+    pub(crate) async fn count_partition(&mut self) {
+        self.partitions += 1;
+        if self.partitions.is_multiple_of(PARTITIONS_PER_TURN) {
             tokio::task::yield_now().await;
         }
+    }
+}
+
+async fn visit<'a>(partitions: impl Iterator<Item = &'a Arc<Partition>>, mut work: impl FnMut(&Partition)) {
+    let mut turn = Turn::default();
+    for partition in partitions {
+        turn.count_partition().await;
         work(partition);
     }
 }

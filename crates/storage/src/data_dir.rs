@@ -299,7 +299,7 @@ impl DataDir {
     /// Looks up how much space is free. Call this about once a second, so that appends are accepted again once there is
     /// space (T46).
     pub fn refresh_space(&self) -> io::Result<()> {
-        let DiskSpace { available, total } = self.disk.space(&self.path)?;
+        let DiskSpace { available, total, .. } = self.disk.space(&self.path)?;
         let headroom = i64::try_from(available).unwrap_or(i64::MAX) - i64::try_from(self.reserve_bytes).unwrap_or(0);
         self.status.set_headroom(headroom.min(i64::MAX - 1));
         self.status.set_space(available, total);

@@ -134,11 +134,22 @@ fn without_file_descriptors_a_new_log_keeps_its_records_and_rejects_large_append
     let (_dir, mut log) = one_new_log(&disk);
     disk.set_open_files_max(disk.open_files() + 1);
     assert!(matches!(append(&mut log, 100_000), Err(AppendError::OutOfDescriptors)));
-    assert!(log.lacks_descriptors() && !log.is_failed());
+    assert!(log.lacks_for_files() == Some("file descriptors") && !log.is_failed());
     disk.set_open_files_max(usize::MAX);
     append(&mut log, 100_000).unwrap();
     sync(&mut log);
     assert_eq!(recover(&disk, Crash::PowerLosingAll), [(2, None)]);
+}
+
+#[test]
+fn logs_are_not_created_in_bulk_if_their_files_would_not_fit() {
+    let disk = SimDisk::new(1);
+    let dir = start(&disk);
+    disk.set_capacity(4 << 20);
+    create(&dir, 100, &LogConfig::default());
+    let new = |index| NewLog { partition: partition(index), leader_epoch: EPOCH, config: LogConfig::default() };
+    assert!(block_on(dir.create_logs((100..200).map(new).collect())).is_none());
+    assert!(!dir.has_partition(partition(100)));
 }
 
 #[test]

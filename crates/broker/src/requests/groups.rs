@@ -144,7 +144,7 @@ impl CoordinatorRequests {
         arrived: Instant,
         interrupt: impl Future<Output = ()>,
     ) -> Result<HeartbeatReply, RequestError> {
-        let mut after_hold = heartbeat.after_hold();
+        let after_hold = heartbeat.after_hold();
         let reply = self.group_heartbeat(caller, heartbeat).await?;
         if reply.hold.is_zero() {
             return Ok(reply);
@@ -157,14 +157,7 @@ impl CoordinatorRequests {
             () = tokio::time::sleep_until(arrived + reply.hold) => false,
             news = self.ask_group(&after_hold.group, await_news) => matches!(news, Ok(Response::News(true))),
         };
-        if !has_news {
-            return Ok(reply);
-        }
-        if after_hold.epoch == MemberEpoch::FIRST {
-            after_hold.epoch = reply.epoch;
-        }
-        let news = self.group_heartbeat(caller, after_hold).await?;
-        Ok(HeartbeatReply { assignment: news.assignment.or(reply.assignment), ..news })
+        if has_news { self.group_heartbeat(caller, after_hold).await } else { Ok(reply) }
     }
 
     /// Checks that the caller may be a member of the group, and may see the topics that it names.

@@ -97,7 +97,18 @@ impl Dump {
         match counts {
             DumpCounts { segments: 0, .. } => {
                 let path = self.what.display();
-                Err(Failure::usage(format!("there is no log in {path}; name a .log file or a partition's directory")))
+                let journal = self.what.join(JOURNAL_FILE);
+                let hint = if journal.is_file() {
+                    format!(
+                        ". The logs of a large new topic have no files yet; their records are in {}",
+                        journal.display()
+                    )
+                } else {
+                    String::new()
+                };
+                Err(Failure::usage(format!(
+                    "there is no log in {path}; name a .log file or a partition's directory{hint}"
+                )))
             }
             DumpCounts { corrupt: 0, .. } => Ok(()),
             DumpCounts { corrupt, .. } => Err(Failure::verification(format!(

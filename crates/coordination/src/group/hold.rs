@@ -13,8 +13,9 @@
 //!   and the Java client spins.
 //! - No client sends an acknowledgement or a changed subscription while its heartbeat is in flight. So a member that owes
 //!   an acknowledgement is never held, and holds are short. The interval is shortened to match them.
-//! - librdkafka does not acknowledge an empty first assignment, and would ask again only after an interval. So the join
-//!   itself is held if the member has to wait for its partitions.
+//! - librdkafka does not acknowledge an empty first assignment, so it would wait an interval for its partitions. Its join
+//!   can't be held instead, because it does not leave the group if it is closed before the response. So a new member that
+//!   waits for partitions is told to ask again soon, a few times, unless it acknowledges. Other clients do that at once.
 //!
 //! **Invariant**: a reply that is held does not change the member's partitions. So it can be replaced, or sent late.
 
@@ -31,6 +32,9 @@ use crate::RequestId;
 
 /// A held response reaches its member at least this long before the interval ends.
 const MARGIN: Duration = Duration::from_millis(50);
+/// The number of short intervals of a new member that waits for partitions. Other members need longer to revoke only if
+/// their applications are busy.
+const SHORT_INTERVALS_MAX: u8 = 5;
 /// The sizes of groups whose heartbeats are held. The others keep the configured interval: nobody waits for a member that
 /// is alone, and the cost of a heartbeat grows with its group.
 const HELD_GROUP_SIZES: RangeInclusive<usize> = 2..=300;
@@ -50,8 +54,7 @@ pub enum Hold {
 }
 
 impl Heartbeat {
-    /// Returns the heartbeat that fetches the news if this one is held. It states nothing new about the member. If this one
-    /// is a join, the caller sets the epoch to that of the held reply.
+    /// Returns the heartbeat that fetches the news if this one is held. It states nothing new about the member.
     #[must_use]
     pub fn after_hold(&self) -> Self {
         Self {
@@ -117,6 +120,8 @@ enum Progress {
 #[derive(Debug, Clone, Default)]
 struct HeldMember {
     progress: Progress,
+    /// The number of short intervals that a new member may still be told. `None`: the last one that it was told is not short.
+    short_intervals: Option<u8>,
     /// The member's last request for news. Its sender may have stopped waiting.
     waiting: Option<RequestId>,
 }
@@ -182,16 +187,16 @@ impl GroupShard {
             // The member never got the held reply. If this one is lost, too, it states the same epoch again.
             next.previous_epoch = request.epoch;
         }
-        let progress = &mut self.holds.member(&request.group, &request.member).progress;
-        let has_confirmed = if request.epoch == MemberEpoch::FIRST {
-            // A member that joins without partitions, and has to wait for some, has nothing to confirm.
-            *progress = Progress::Confirmed;
-            known.assigned.is_empty() && next.assignment() != group.target_of(&request.member)
-        } else {
-            request.owned.as_ref().map_or(*progress != Progress::Unconfirmed, |owned| *owned == known.assignment())
-        };
-        let can_wait =
-            has_confirmed && request.epoch == known.epoch && next.revoking.is_empty() && !pace.hold.is_zero();
+        let HeldMember { progress, short_intervals, .. } = self.holds.member(&request.group, &request.member);
+        short_intervals.take_if(|_| request.owned.is_some());
+        let had_short_interval = short_intervals.is_some();
+        let left = if request.epoch == MemberEpoch::FIRST { Some(SHORT_INTERVALS_MAX) } else { *short_intervals };
+        let is_waiting = next.assigned.is_empty() && !group.target_of(&request.member).is_empty();
+        *short_intervals = left.filter(|_| is_waiting && !pace.hold.is_zero()).and_then(|left| left.checked_sub(1));
+        let has_confirmed = request.epoch != MemberEpoch::FIRST
+            && request.owned.as_ref().map_or(*progress != Progress::Unconfirmed, |owned| *owned == known.assignment());
+        let has_time = !pace.hold.is_zero() && !had_short_interval;
+        let can_wait = has_confirmed && request.epoch == known.epoch && next.revoking.is_empty() && has_time;
         let is_changed = next.assigned != known.assigned;
         let defers = can_wait
             && is_changed
@@ -203,7 +208,12 @@ impl GroupShard {
             return pace;
         }
         *progress = if has_confirmed && !is_changed { Progress::Confirmed } else { Progress::Unconfirmed };
-        if can_wait && !is_changed { pace } else { Pace { hold: Duration::ZERO, ..pace } }
+        if can_wait && !is_changed {
+            return pace;
+        }
+        // A short interval is what is left without the hold: the margin and a round trip.
+        let interval = if short_intervals.is_some() { pace.interval.saturating_sub(pace.hold) } else { pace.interval };
+        Pace { interval, hold: Duration::ZERO }
     }
 
     /// Lets a request wait until there is news for the member. Ends the member's earlier request.

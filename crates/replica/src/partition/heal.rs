@@ -98,7 +98,7 @@ impl Partition {
         let incomplete = || log.lost_files().cloned();
         let steps_back = || state.step_back_reason(self).map(Arc::from);
         let uncreated =
-            || log.lacks_descriptors().then(|| highwater_storage::AppendError::OutOfDescriptors.to_string().into());
+            || log.lacks_for_files().map(|what| format!("the log's files can't be created: no free {what}").into());
         offline.or_else(incomplete).or_else(|| log.failure()).or_else(corrupt).or_else(uncreated).or_else(steps_back)
     }
 

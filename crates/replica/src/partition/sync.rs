@@ -107,13 +107,15 @@ impl Partition {
 
     /// Creates the files of a log that has a placeholder, and has them fsynced. Returns a receiver that resolves at the end
     /// of a sync, or `None` if there is nothing to wait for. Blocks, so run it with [`highwater_storage::run_on`].
-    pub(crate) fn flush_new_log(&self) -> Option<oneshot::Receiver<()>> {
+    pub(crate) fn flush_new_log(&self) -> Result<Option<oneshot::Receiver<()>>, LogError> {
         self.with_state(|state, wakeups| {
-            let log = state.log.open_mut().filter(|log| log.has_placeholder() && !log.is_failed())?;
-            log.create_files().ok()?;
+            let Some(log) = state.log.open_mut().filter(|log| log.has_placeholder() && !log.is_failed()) else {
+                return Ok(None);
+            };
+            log.create_files()?;
             log.request_flush();
             wakeups.request_flush();
-            Some(state.log.end_of_next_sync())
+            Ok(Some(state.log.end_of_next_sync()))
         })
     }
 

@@ -18,7 +18,7 @@ use highwater_storage::NewLog;
 use highwater_types::{TopicId, TopicPartition};
 
 use super::dir_choice::dir_for_new_log;
-use super::{DirWithFlusher, Partitions};
+use super::{DirWithFlusher, Partitions, Turn};
 use crate::partition::{Assignment, Partition};
 
 /// The number of logs that are opened before a newer image gets its turn. So a stream of images can't stop the creation.
@@ -99,7 +99,9 @@ impl Partitions {
             }
             opened.extend(stream::iter(opens).buffer_unordered(self.open_parallel_max).collect::<Vec<_>>().await);
         }
+        let mut turn = Turn::default();
         for (partition, assignment) in &opened {
+            turn.count_partition().await;
             partition.assign(assignment);
         }
         let now = self.context.clock.now();
@@ -144,11 +146,13 @@ mod tests {
     use std::sync::Arc;
 
     use highwater_metadata::{PartitionState, Record, TopicState};
+    use highwater_storage::JOURNAL_FILE;
     use highwater_types::TimestampMs;
 
     use super::*;
     use crate::partition::{Acks, PartitionError};
-    use crate::testing::{ME, TestReplicas, batch, broker, partition_of};
+    use crate::partitions::PARTITIONS_PER_TURN;
+    use crate::testing::{ME, TestReplicas, batch, broker, eventually, partition_of};
 
     const LARGE: TopicId = TopicId::from_u128(1);
     const LOGS: usize = 2 * LOGS_PER_TURN + 10;
@@ -184,6 +188,45 @@ mod tests {
         apply_in_a_hurry(&test).await;
         assert_eq!(test.partitions.logs_being_created(), 0);
         test.append(last, Acks::All, None, batch(&["a"])).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_many_partitions_change_their_roles() {
+        let mut test = TestReplicas::start().await;
+        let topic = test.create_topic(LOGS as u32, &[2, ME], &[]).await;
+        let all: Vec<_> = (0..LOGS as u32).map(|index| partition_of(topic, index)).collect();
+        for &partition in &all {
+            let mut state = test.image.partition(partition).unwrap().clone();
+            (state.leader, state.leader_epoch) = (Some(broker(ME)), state.leader_epoch.next());
+            state.partition_epoch = state.partition_epoch.next();
+            test.replay(Record::PartitionChanged { partition, state });
+        }
+        let (mut applied, mut led) = (std::pin::pin!(test.apply()), 0);
+        loop {
+            let is_done = futures::poll!(applied.as_mut()).is_ready();
+            let before = std::mem::replace(&mut led, all.iter().filter(|tp| test.partition(**tp).is_leader()).count());
+            assert!(led - before <= PARTITIONS_PER_TURN, "{} roles in one turn", led - before);
+            if is_done {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(led, LOGS);
+    }
+
+    #[tokio::test]
+    async fn new_logs_get_their_files_before_a_data_dir_without_its_journal_goes_offline() {
+        let mut test = TestReplicas::start().await;
+        begin_large_topic(&mut test).await;
+        let first = partition_of(LARGE, 0);
+        test.append(first, Acks::All, None, batch(&["a"])).await.unwrap();
+        let dir = test.partition(first).dir();
+        assert!(!dir.disk().exists(&dir.partition_path(first)));
+        test.disk.remove_files(|file| file.ends_with(JOURNAL_FILE));
+        eventually(|| dir.status().offline_reason().is_some()).await;
+        let log = dir.partition_path(first).join("00000000000000000000.log");
+        let stored = highwater_storage::read_small_file(&**dir.disk(), &log, 1 << 20).unwrap();
+        assert_eq!(stored.map(|bytes| bytes.len()), Some(batch(&["a"]).len()));
     }
 
     #[tokio::test]

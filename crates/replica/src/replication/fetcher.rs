@@ -27,6 +27,7 @@ use super::fetchers::{CutOffFetchers, StreamId};
 use super::following::FollowedPartitions;
 use super::wire;
 use crate::partition::{Partition, PartitionError};
+use crate::partitions::Turn;
 
 /// The path of the gRPC method. It is called without tonic's generated client, which copies every payload that it
 /// receives.
@@ -218,7 +219,7 @@ impl Fetcher {
                 response = responses.message() => match response {
                     Ok(Some(response)) => {
                         self.reconnect.reset();
-                        if let Err(why) = self.on_response(response) {
+                        if let Err(why) = self.on_response(response).await {
                             return StreamEnd::Broken(why);
                         }
                     }
@@ -278,11 +279,13 @@ impl Fetcher {
     }
 
     /// Processes a response. Returns an error if the stream can't go on.
-    fn on_response(&mut self, response: ReplicaFetchResponse) -> Result<(), String> {
+    async fn on_response(&mut self, response: ReplicaFetchResponse) -> Result<(), String> {
         if let Some(error) = response.error {
             return Err(error.message);
         }
+        let mut turn = Turn::default();
         for result in response.partitions {
+            turn.count_partition().await;
             self.on_partition_result(result)?;
         }
         Ok(())

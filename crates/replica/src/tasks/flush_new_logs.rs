@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use highwater_env::LogLimiter;
 use highwater_storage::run_on;
 use highwater_types::TopicPartition;
 
@@ -21,17 +22,26 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(partitions: Arc<Partitions>) {
     let mut interval = every(LOOK_PERIOD);
+    let warnings = LogLimiter::every(Duration::from_secs(60));
     loop {
         interval.tick().await;
-        let due = stream::iter(partitions.logs_with_placeholders(DELAY));
-        due.for_each_concurrent(FLUSHED_AT_ONCE_MAX, |tp| flush(&partitions, tp)).await;
+        // On a full disk the files use the reserve, before something else does.
+        let is_full = partitions.data_dirs().any(|dir| dir.status().is_full());
+        let due = stream::iter(partitions.logs_with_placeholders(if is_full { Duration::ZERO } else { DELAY }));
+        due.for_each_concurrent(FLUSHED_AT_ONCE_MAX, |tp| flush(&partitions, tp, &warnings)).await;
     }
 }
 
-async fn flush(partitions: &Partitions, tp: TopicPartition) {
+async fn flush(partitions: &Partitions, tp: TopicPartition, warnings: &LogLimiter) {
     let Ok(partition) = partitions.find(tp) else { return };
     let dir = partition.dir();
-    if let Ok(Some(sync_ended)) = run_on(&**dir.disk(), move || partition.flush_new_log()).await {
-        let _ = tokio::time::timeout(FLUSH_TIMEOUT, sync_ended).await;
+    match run_on(&**dir.disk(), move || partition.flush_new_log()).await {
+        Ok(Ok(Some(sync_ended))) => _ = tokio::time::timeout(FLUSH_TIMEOUT, sync_ended).await,
+        Ok(Err(error)) if warnings.admit().is_some() => tracing::warn!(
+            partition = %tp, path = %dir.path().display(), %error,
+            "can't create the files of a new log, so it takes only a few more records; check the free space, the free \
+             inodes and the limit of open files"
+        ),
+        Ok(_) | Err(_) => {}
     }
 }

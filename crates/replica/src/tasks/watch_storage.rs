@@ -84,12 +84,17 @@ async fn wait_until_offline(dir: Arc<DataDir>) -> Arc<DataDir> {
 }
 
 /// Updates the free space of a data dir, maintains its journal, and restores log files that are missing there.
-async fn check_data_dir(partitions: &Partitions, dir: &Arc<DataDir>, journal_bytes: u64, number: usize) {
+async fn check_data_dir(partitions: &Arc<Partitions>, dir: &Arc<DataDir>, journal_bytes: u64, number: usize) {
     let was_full = dir.status().is_full();
-    let target = Arc::clone(dir);
+    let (target, all) = (Arc::clone(dir), Arc::clone(partitions));
     let files = partitions.files_to_check(dir, number);
     let looked = run_on(&**dir.disk(), move || {
         let refreshed = target.refresh_space().and_then(|()| target.check_place());
+        if target.is_journal_removed().unwrap_or(false) {
+            // The data dir goes offline next, and the records of new logs are now only in memory.
+            let new_logs = all.logs_with_placeholders(Duration::ZERO).into_iter().filter_map(|tp| all.find(tp).ok());
+            new_logs.for_each(|partition| drop(partition.flush_new_log()));
+        }
         target.maintain_journal(journal_bytes);
         let is_incomplete = |files: &FilesToCheck| match files {
             FilesToCheck::Lost => true,

@@ -47,11 +47,18 @@ impl DataDir {
         }
     }
 
+    /// Returns whether the file of the running journal was removed or replaced. [`DataDir::maintain_journal`] then takes
+    /// the data dir offline. Blocks.
+    pub fn is_journal_removed(&self) -> io::Result<bool> {
+        let Some(file) = self.journal.file() else { return Ok(false) };
+        Ok(self.disk.file_id(&self.path.join(JOURNAL_FILE))? != Some(file.file_id()?))
+    }
+
     fn start_or_check_journal(&self, bytes: u64) -> Result<(), DataDirError> {
         let path = self.path.join(JOURNAL_FILE);
         let io = |source| DataDirError::Io { path: path.clone(), source };
-        if let Some(file) = self.journal.file() {
-            if self.disk.file_id(&path).map_err(io)? != Some(file.file_id().map_err(io)?) {
+        if self.journal.file().is_some() {
+            if self.is_journal_removed().map_err(io)? {
                 return Err(io(io::Error::other("the journal was removed")));
             }
             return self.journal.check_length().map_err(io);

@@ -12,6 +12,10 @@ use crate::log::{Log, remove_files};
 use crate::log_directory::LogOrigin;
 use crate::placeholder::{self, Placeholder};
 
+/// The most that a log needs when it gets its files: a directory, four files and the placeholder, with its first records.
+const INODES_OF_LOG: u64 = 6;
+const BYTES_OF_LOG: u64 = 32 << 10;
+
 /// A log for [`DataDir::create_logs`].
 pub struct NewLog {
     pub partition: TopicPartition,
@@ -25,7 +29,7 @@ impl DataDir {
     /// files yet. Flush each of them soon ([`Log::request_flush`]), because it holds its records in memory until then.
     ///
     /// Returns `None`, and creates nothing, if the journal is not running, before [`DataDir::begin_run`], or if the
-    /// disk fails or is short of space or file descriptors. Use [`DataDir::open_log_in_epoch`] then.
+    /// disk fails, is short of file descriptors, or would have no room for the files. Use [`DataDir::open_log_in_epoch`] then.
     pub async fn create_logs(self: &Arc<Self>, logs: Vec<NewLog>) -> Option<Vec<Log>> {
         let (run, journal) = (*self.current_run.get()?, self.journal.id()?);
         if self.check_online().is_err() || self.status.is_full() {
@@ -33,6 +37,9 @@ impl DataDir {
         }
         let this = Arc::clone(self);
         let create = move || {
+            if !this.has_room_for_logs(logs.len()) {
+                return None;
+            }
             let placeholder_of = |log: &NewLog| Placeholder {
                 partition: log.partition,
                 origin: LogOrigin { run, leader_epoch: log.leader_epoch },
@@ -53,6 +60,15 @@ impl DataDir {
             Some(logs.into_iter().zip(placeholders).map(in_memory).collect())
         };
         disk::run_on(&*self.disk, create).await.ok()?
+    }
+
+    /// Returns whether the disk has room for the files of `count` more logs. The logs that were created in bulk before
+    /// count as having no files yet. Blocks.
+    fn has_room_for_logs(&self, count: usize) -> bool {
+        let logs = (self.placeholders.lock().len() + count) as u64;
+        self.disk.space(&self.path).is_ok_and(|space| {
+            space.free_inodes >= logs * INODES_OF_LOG && space.available >= self.reserve_bytes + logs * BYTES_OF_LOG
+        })
     }
 
     /// Creates all of the placeholders, or none.

@@ -150,6 +150,8 @@ pub struct DiskSpace {
     pub available: u64,
     /// The sum of the used and the available bytes. Excludes space that the file system reserves for other users.
     pub total: u64,
+    /// The number of files and directories that can still be created. `u64::MAX`: the file system has no such limit.
+    pub free_inodes: u64,
 }
 
 /// Returns whether the error means that there is no disk space left.

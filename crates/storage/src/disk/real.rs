@@ -93,7 +93,9 @@ fn space_of(path: &Path) -> io::Result<DiskSpace> {
 fn usable_space(stat: &StatVfs) -> DiskSpace {
     let used_blocks = stat.f_blocks.saturating_sub(stat.f_bfree);
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    DiskSpace { available: bytes(stat.f_bavail), total: bytes(used_blocks.saturating_add(stat.f_bavail)) }
+    // A file system without a fixed number of inodes, such as Btrfs, reports none.
+    let free_inodes = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
+    DiskSpace { available: bytes(stat.f_bavail), total: bytes(used_blocks.saturating_add(stat.f_bavail)), free_inodes }
 }
 
 fn sync_dir(path: &Path) -> io::Result<()> {
@@ -357,8 +359,10 @@ mod tests {
     #[test]
     fn reserved_blocks_do_not_make_a_disk_look_full() {
         let any = rustix::fs::statvfs(".").unwrap();
-        let stat = StatVfs { f_frsize: 4096, f_blocks: 100, f_bfree: 98, f_bavail: 10, ..any };
-        assert_eq!(usable_space(&stat), DiskSpace { available: 10 * 4096, total: 12 * 4096 });
+        let stat =
+            StatVfs { f_frsize: 4096, f_blocks: 100, f_bfree: 98, f_bavail: 10, f_files: 20, f_favail: 3, ..any };
+        assert_eq!(usable_space(&stat), DiskSpace { available: 10 * 4096, total: 12 * 4096, free_inodes: 3 });
+        assert_eq!(usable_space(&StatVfs { f_files: 0, f_favail: 0, ..stat }).free_inodes, u64::MAX);
     }
 
     #[test]

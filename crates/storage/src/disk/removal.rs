@@ -138,7 +138,7 @@ mod tests {
 
     /// Returns a disk that frees files in steps, however full the machine's file system is.
     fn disk_with_space() -> RealDisk {
-        RealDisk::with_remover(FileRemover::new(|_| Ok(DiskSpace { available: 1, total: 1 })))
+        RealDisk::with_remover(FileRemover::new(|_| Ok(DiskSpace { available: 1, total: 1, free_inodes: 1 })))
     }
 
     fn create(path: &Path) -> File {
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_nearly_full_file_system_gets_the_space_back_without_a_wait() {
-        let remover = FileRemover::new(|_| Ok(DiskSpace { available: 4, total: 100 }));
+        let remover = FileRemover::new(|_| Ok(DiskSpace { available: 4, total: 100, free_inodes: 1 }));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a");
         create(&path);

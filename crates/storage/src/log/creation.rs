@@ -28,8 +28,8 @@ pub(super) enum DirectoryState {
     /// The log has no directory yet.
     Absent {
         placeholder: PathBuf,
-        /// The last attempt to create the files has run out of file descriptors.
-        lacks_descriptors: bool,
+        /// See [`Log::lacks_for_files`].
+        lacks: Option<&'static str>,
     },
     /// The directory or its files may be lost in a power loss. The next sync makes them durable, and then removes the
     /// placeholder, if the log has one.
@@ -67,7 +67,7 @@ impl Log {
         };
         config.journal.add_user(placeholder.partition);
         let owner = DirectoryOwner { partition: placeholder.partition, origin: Some(placeholder.origin) };
-        let directory = DirectoryState::Absent { placeholder: placeholder.path_in(data_dir), lacks_descriptors: false };
+        let directory = DirectoryState::Absent { placeholder: placeholder.path_in(data_dir), lacks: None };
         Self::assemble(disk, dir, owner, config, empty, directory)
     }
 
@@ -81,9 +81,10 @@ impl Log {
         self.directory.placeholder().is_some()
     }
 
-    /// Returns whether the log takes hardly any more records, because no file descriptor was free for its files.
-    pub fn lacks_descriptors(&self) -> bool {
-        matches!(self.directory, DirectoryState::Absent { lacks_descriptors: true, .. })
+    /// Returns what the last attempt to create the log's files has run out of, so that the log takes hardly any more
+    /// records. A full disk does not count, because the whole data dir rejects appends then, and still serves reads.
+    pub fn lacks_for_files(&self) -> Option<&'static str> {
+        if let DirectoryState::Absent { lacks, .. } = self.directory { lacks } else { None }
     }
 
     /// Creates the files of a log that has none yet, without an fsync. If disk space or file descriptors run out, this
@@ -114,14 +115,24 @@ impl Log {
         let placeholder = placeholder.clone();
         if let Err(error) = self.copy_memory_to_files() {
             reach::mark(Mark::NewLogStaysInMemory);
-            let lacks_descriptors = disk::is_out_of_descriptors(&error);
-            self.directory = DirectoryState::Absent { placeholder, lacks_descriptors };
+            let lacks = if disk::is_out_of_descriptors(&error) {
+                Some("file descriptors")
+            } else {
+                let has_no_inodes = disk::is_disk_full(&error) && self.lacks_inodes();
+                has_no_inodes.then_some("inodes")
+            };
+            self.directory = DirectoryState::Absent { placeholder, lacks };
             return Err(error);
         }
         self.directory = DirectoryState::Unsynced { placeholder: Some(placeholder) };
         self.unsynced.add_directory();
         self.unsynced.closed_files.push(self.dir.join(TOPIC_ID_FILE));
         Ok(())
+    }
+
+    fn lacks_inodes(&self) -> bool {
+        let data_dir = self.dir.parent().unwrap_or(&self.dir);
+        self.disk.space(data_dir).is_ok_and(|space| space.free_inodes == 0)
     }
 
     /// The checkpoint comes last, so a directory that has one in the page cache has all records there.

@@ -93,7 +93,7 @@ impl Log {
 
     /// Returns whether anything is left undone for want of disk space or a file descriptor, even if a sync is running.
     pub fn has_deferred_work(&self) -> bool {
-        self.unsynced.is_deferred || self.lacks_descriptors()
+        self.unsynced.is_deferred || self.lacks_for_files().is_some()
     }
 
     /// Returns whether a sync job is running.

@@ -22,7 +22,7 @@ struct Client {
 impl Client {
     fn join(world: &mut World, number: usize) -> Self {
         let mut client = Self { number, epoch: 0, assignment: BTreeSet::new() };
-        client.send(world, Heartbeat { hold: NEAR, ..joining(number) });
+        assert_eq!(client.send(world, Heartbeat { hold: NEAR, ..joining(number) }).hold, Duration::ZERO);
         client
     }
 
@@ -118,24 +118,22 @@ fn a_join_releases_those_that_revoke_and_then_the_new_member() {
 }
 
 #[test]
-fn a_join_is_held_only_if_the_member_waits_for_partitions() {
-    let (mut world, mut one, mut two) = stable_pair();
-    let mut three = Client { number: 3, epoch: 0, assignment: BTreeSet::new() };
-    let held = three.send(&mut world, Heartbeat { hold: NEAR, ..joining(3) });
-    assert_eq!((held.hold, held.assignment), (HELD, Some(BTreeSet::new())));
-    assert_eq!(three.await_news(&mut world, 103), []);
-    for member in [&mut one, &mut two] {
-        member.beat(&mut world);
-        member.confirm(&mut world);
+fn a_new_member_asks_again_soon_until_it_has_partitions_but_only_a_few_times() {
+    let pace = |reply: HeartbeatReply| (reply.heartbeat_interval.as_millis(), reply.hold.as_millis());
+    for revokes in [true, false] {
+        let (mut world, mut one, _) = stable_pair();
+        let mut three = Client { number: 3, epoch: 0, assignment: BTreeSet::new() };
+        assert_eq!(pace(three.send(&mut world, Heartbeat { hold: NEAR, ..joining(3) })), (60, 0));
+        assert_eq!(pace(three.send(&mut world, three.heartbeat())), (60, 0), "a hold would outlast the interval");
+        if revokes {
+            one.beat(&mut world);
+            one.confirm(&mut world);
+            assert_eq!((pace(three.send(&mut world, three.heartbeat())), three.assignment.len()), ((300, 0), 1));
+        } else {
+            let paces = [(); 5].map(|()| pace(three.send(&mut world, three.heartbeat())));
+            assert_eq!(paces, [(60, 0), (60, 0), (60, 0), (300, 0), (300, 240)]);
+        }
     }
-    assert_eq!(announced(&mut world), [news(103, true)]);
-    three.send(&mut world, three.heartbeat().after_hold());
-    assert_eq!(three.assignment.len(), 2);
-
-    let again = world.beat(Heartbeat { hold: NEAR, ..joining(3) }).unwrap();
-    assert_eq!((again.hold, again.assignment), (Duration::ZERO, Some(three.assignment)));
-    let subscription = SubscriptionChange { topics: Some(["missing".to_owned()].into()), pattern: None };
-    assert_eq!(world.beat(Heartbeat { hold: NEAR, subscription, ..joining(4) }).unwrap().hold, Duration::ZERO);
 }
 
 #[test]

@@ -105,7 +105,7 @@ impl Disk for Mount {
     fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
         self.with_state(|state| {
             let available = state.capacity.saturating_sub(state.tree.used_bytes());
-            Ok(DiskSpace { available, total: state.capacity })
+            Ok(DiskSpace { available, total: state.capacity, free_inodes: u64::MAX })
         })
     }
 
