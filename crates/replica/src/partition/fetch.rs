@@ -208,8 +208,12 @@ impl LockedState {
             && let Some(epochs) = &epochs
             && let Some(diverging) = divergence_of_reader(epochs, end, from.last_fetched_epoch, asked)
         {
-            reach::mark(Mark::ConsumerDiverged);
             let asked_epoch = from.last_fetched_epoch;
+            // A reader of a later epoch shows that this broker's metadata is old, and not that records were lost.
+            if asked_epoch > leader_epoch {
+                return Err(PartitionError::UnknownLeaderEpoch { asked: asked_epoch, current: leader_epoch });
+            }
+            reach::mark(Mark::ConsumerDiverged);
             return Err(PartitionError::LogTruncated { asked, asked_epoch, diverging, start, end: high_watermark });
         }
         if asked < start {

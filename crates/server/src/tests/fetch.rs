@@ -295,6 +295,20 @@ async fn a_consumer_of_truncated_records_is_told_where_the_logs_diverge() {
 }
 
 #[tokio::test]
+async fn a_leader_that_was_replaced_without_knowing_it_reports_no_truncation() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
+    test.produce_to(tp, Acks::Leader, batch(&["a", "b"])).await;
+    let mut consumer = test.consumer().await;
+    // The consumer's group has committed offset 9 at the leader of epoch 1.
+    let mut asked = fetch_request(1, LONG, &[(tp, 9)]);
+    asked.partitions[0].last_fetched_epoch = 1;
+    consumer.send(asked).await;
+    let result = consumer.next_response().await.partitions.remove(0);
+    assert_eq!(error_code(&result.error), ErrorCode::UnknownLeaderEpoch);
+}
+
+#[tokio::test]
 async fn malformed_requests_are_rejected_and_the_stream_continues() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);

@@ -119,11 +119,15 @@ async fn a_follower_distinguishes_offsets_that_it_may_still_get_from_offsets_out
 
 #[tokio::test]
 async fn a_follower_tells_a_consumer_that_its_records_were_truncated() {
-    let (test, tp) = start_follower(&["a", "b"], 2).await;
+    let (mut test, tp) = start_follower(&["a", "b"], 2).await;
     let mut asked = fetch_from_rack_b(Duration::ZERO, tp, 2);
     asked.partitions[0].last_fetched_epoch = 0;
     assert_eq!(fetch_one(&test, asked.clone()).await, None);
-    asked.partitions[0].last_fetched_epoch = 4;
+    asked.partitions[0].last_fetched_epoch = 1;
+    let result = fetch_one(&test, asked.clone()).await.unwrap();
+    assert_eq!(error_code(&result.error), ErrorCode::UnknownLeaderEpoch, "the follower does not know epoch 1 yet");
+    test.change(tp, |state| state.leader = Some(broker(3))).await;
+    replicate(&test, tp, 2, &["c"], 3);
     let result = fetch_one(&test, asked).await.unwrap();
     assert_eq!(error_code(&result.error), ErrorCode::LogTruncated);
 }
