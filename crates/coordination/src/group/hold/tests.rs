@@ -124,7 +124,9 @@ fn a_new_member_asks_again_soon_until_it_has_partitions_but_only_a_few_times() {
         let (mut world, mut one, _) = stable_pair();
         let mut three = Client { number: 3, epoch: 0, assignment: BTreeSet::new() };
         assert_eq!(pace(three.send(&mut world, Heartbeat { hold: NEAR, ..joining(3) })), (60, 0));
-        assert_eq!(pace(three.send(&mut world, three.heartbeat())), (60, 0), "a hold would outlast the interval");
+        let subscription = joining(3).subscription;
+        let full = Heartbeat { owned: Some(BTreeSet::new()), subscription, ..three.heartbeat() };
+        assert_eq!(pace(three.send(&mut world, full)), (60, 0), "a hold would outlast the interval");
         if revokes {
             one.beat(&mut world);
             one.confirm(&mut world);
