@@ -35,8 +35,8 @@ SHARING_LOADS = {
     "500/s to 6, counted": by_rate(500, 6, events=("context_switches", "system_calls")),
     "500/s to 6, Rust client": by_rate(500, 6, loads.rust_latency),
     "500/s to 6, thin client": by_rate(500, 6, client_type=Thin),
-    **{f"{rate}/s to 6": by_rate(rate, 6) for rate in (2_000, 5_000, 20_000)},
-    **{f"{rate}/s to 200": by_rate(rate, 200) for rate in (500, 2_000)},
+    **{f"{rate}/s to 6": by_rate(rate, 6) for rate in (1_000, 2_000, 5_000, 20_000)},
+    **{f"{rate}/s to 200": by_rate(rate, 200) for rate in (1_000, 2_000)},
     "transaction": loads.transaction,
     "queue, Rust client": loads.queue,
     "follower after a flush": loads.follower_reads,
@@ -45,7 +45,7 @@ SHARING_LOADS = {
     "bulk, thin client": partial(loads.bulk, client_type=Thin),
     "rebalance": loads.rebalance,
     "rebalance, Java client": loads.java_rebalance,
-    **{f"{rate}/s to 2000": by_rate(rate, 2_000) for rate in (500, 1_000, 2_000, 20_000)},
+    **{f"{rate}/s to 2000": by_rate(rate, 2_000) for rate in (1_000, 2_000, 20_000)},
 }
 SLOW_DISK = "2000/s to 200, slow disk"
 # These loads measure a new cluster, so it is not warmed.

@@ -419,6 +419,9 @@ impl Connection {
         if self.client.login.principal().is_none() && !belongs_to_login {
             return Err(CloseConnection::NotLoggedIn { api: api.key });
         }
+        if api.key != ApiKey::ApiVersions {
+            self.client.heartbeats.on_request(Instant::now);
+        }
         match api.key {
             ApiKey::AddOffsetsToTxn => self.is_adding_offsets = frame.version == LIBRDKAFKA_ADD_OFFSETS_VERSION,
             ApiKey::EndTxn => self.is_adding_offsets = false,

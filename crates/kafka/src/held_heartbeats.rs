@@ -1,5 +1,6 @@
 //! The state of a connection's held KIP-848 heartbeats. The coordinator decides which ones are held.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use highwater_coordination::group::Hold;
@@ -13,15 +14,16 @@ pub(crate) const HELD_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct HeldHeartbeats {
     /// `None`: the heartbeats of this connection are not held.
     round_trip: Mutex<Option<RoundTrip>>,
+    first_request: Once,
     /// Notified when a request arrives behind the one in progress.
     pub next_request: Notify,
 }
 
 /// An upper bound of the time that a response and the next request spend in the network.
 ///
-/// A client sends a heartbeat only after the response to the one before it, and its first one only after ApiVersions. So
-/// each such pause is at least a round trip, also through a proxy. Acknowledgements follow at once, and bring the bound
-/// close to the truth.
+/// A client sends its first request only after the response to ApiVersions, and a heartbeat only after the response to the one
+/// before it. So each such pause is at least a round trip, also through a proxy. The first one is usually close to the truth.
+/// The others can be long: an application may subscribe long after it has connected, and acknowledges only when it polls.
 struct RoundTrip {
     pause_began: Instant,
     shortest_pause: Duration,
@@ -30,12 +32,17 @@ struct RoundTrip {
 impl HeldHeartbeats {
     pub(crate) fn new(connected: Instant) -> Self {
         let round_trip = RoundTrip { pause_began: connected, shortest_pause: Duration::MAX };
-        Self { round_trip: Mutex::new(Some(round_trip)), next_request: Notify::new() }
+        Self { round_trip: Mutex::new(Some(round_trip)), first_request: Once::new(), next_request: Notify::new() }
     }
 
     /// Holds no further heartbeat of this connection.
     pub(crate) fn disable(&self) {
         *self.round_trip.lock() = None;
+    }
+
+    /// Notes a request other than ApiVersions.
+    pub(crate) fn on_request(&self, now: impl FnOnce() -> Instant) {
+        self.first_request.call_once(|| _ = self.on_heartbeat(now()));
     }
 
     /// Notes a heartbeat, and returns whether it can be held.
@@ -59,6 +66,19 @@ impl HeldHeartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_that_subscribes_late_does_not_count_as_far_away() {
+        let connected = Instant::now();
+        let at = |ms| connected + Duration::from_millis(ms);
+        let held = HeldHeartbeats::new(connected);
+        held.on_request(|| at(2));
+        assert_eq!(held.on_heartbeat(at(900)), Hold::Allowed { round_trip: Duration::from_millis(2) });
+        held.on_response(at(901));
+        // Other requests do not wait for a response.
+        held.on_request(|| at(901));
+        assert_eq!(held.on_heartbeat(at(1900)), Hold::Allowed { round_trip: Duration::from_millis(2) });
+    }
 
     #[test]
     fn the_round_trip_is_the_shortest_pause_before_a_heartbeat() {

@@ -17,6 +17,7 @@ use highwater_replica::partition::{
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::load::{LoadError, replay_log, to_end_marker};
@@ -25,6 +26,8 @@ use super::{CallError, CoordinatorAction, MarkerRejected};
 
 /// The pause before the next attempt to load a shard, or to run timers whose records could not be appended.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Time of work on calls after which other tasks get a turn. One join of a large group can take as long.
+const TURN: Duration = Duration::from_millis(5);
 
 /// Tells callers whether a shard takes requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -271,6 +274,7 @@ impl<S: Shard> LoadedShard<S> {
         if step.is_ok() {
             self.phase.send_replace(ShardPhase::Serving);
         }
+        let mut worked = Duration::ZERO;
         while step.and_then(|()| self.release_committed()).is_ok() {
             let timer = self.next_timer();
             let changes = Arc::clone(&self.changes);
@@ -286,10 +290,19 @@ impl<S: Shard> LoadedShard<S> {
                     Err(_) => Err(MustDiscard),
                 },
                 call = calls.recv() => match call {
-                    Some(call) => self.handle(call),
+                    Some(call) => {
+                        let began = Instant::now();
+                        let handled = self.handle(call);
+                        worked += began.elapsed();
+                        handled
+                    }
                     None => Err(MustDiscard),
                 },
             };
+            if worked >= TURN {
+                worked = Duration::ZERO;
+                tokio::task::yield_now().await;
+            }
         }
         self.discard(calls);
     }
