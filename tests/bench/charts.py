@@ -56,7 +56,7 @@ def measured_loads(results, pattern):
 
 def draw(results, directory):
     """`results` has the runs of each load for each cluster."""
-    by_rate, by_partitions = measured_loads(results, r"(\d+)/s to 6"), measured_loads(results, r"2000/s to (\d+)")
+    by_rate, by_partitions = measured_loads(results, r"(\d+)/s to 6"), measured_loads(results, r"1000/s to (\d+)")
 
     def lines(loads, figure, x_label, title):
         return lambda axes: draw_lines(axes, results, loads, figure, x_label, title)
@@ -75,7 +75,7 @@ def draw(results, directory):
     )
     save(
         directory / "cost-by-partitions.svg",
-        "2,000 records/s, three replicas",
+        "1,000 records/s, three replicas",
         lines(by_partitions, "p50, ms", "partitions", "p50 latency, ms"),
         lines(by_partitions, "servers, cores", "partitions", "cores of all servers"),
         lines(by_partitions, "disk writes for a record", "partitions", "disk writes per record"),

@@ -159,6 +159,8 @@ impl Operator {
             }
             Fault::RemoveController { id } => {
                 match admin.remove_controller(ControllerId::new(*id)).await {
+                    // Overlapping changes have left only this controller, which has to stay.
+                    Err(error) if error.to_string().contains("is the last one") => {}
                     // An earlier attempt has removed the controller, and its response was lost.
                     Err(error) if error.code != ErrorCode::UnknownController => return Err(error),
                     _ => self.removed.borrow_mut().push(*id),

@@ -77,8 +77,12 @@ impl DiskWatch {
     pub(super) fn check_tiers(&mut self, change: &MetadataChange) {
         for (partition, _) in change.after.partitions() {
             let Some(state) = change.after.tier(partition) else { continue };
+            let watched = self.partitions.entry(partition).or_default();
+            // A backup may have uploads in its Raft log that are applied only after the restore.
+            let is_of_backup = watched.restored_after.is_some() && state.end() < watched.tier.offsets.end;
             if change.before.tier(partition) != Some(state)
-                && let Err(why) = self.partitions.entry(partition).or_default().tier.advance(state, &self.bucket)
+                && !is_of_backup
+                && let Err(why) = watched.tier.advance(state, &self.bucket)
             {
                 self.report(DiskFinding::IncompleteTier, partition, &why);
             }
