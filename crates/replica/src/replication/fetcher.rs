@@ -15,7 +15,7 @@ use highwater_protocol::internal::{
 use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, topic_id_bytes};
 use highwater_record::split;
 use highwater_replication::{FetchPosition, FollowerReaction};
-use highwater_storage::{LogError, is_out_of_descriptors};
+use highwater_storage::{AppendError, LogError, is_out_of_descriptors};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, RequestError, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -403,6 +403,8 @@ impl Fetcher {
             _ if matches!(error, PartitionError::Log(LogError::Io(source)) if is_out_of_descriptors(source)) => {
                 self.retry_later(tp);
             }
+            // A new log that could not get its files stays open, so nothing else would resume its replication.
+            _ if matches!(error, PartitionError::Append(AppendError::OutOfDescriptors)) => self.retry_later(tp),
             // The controllers know of the failed storage. The replica is followed again once its log was reopened.
             ErrorCode::StorageOffline => {
                 tracing::warn!(
