@@ -188,7 +188,7 @@ impl GroupShard {
             next.previous_epoch = request.epoch;
         }
         let HeldMember { progress, short_intervals, .. } = self.holds.member(&request.group, &request.member);
-        // Until librdkafka has partitions, it states all fields in each heartbeat, which is no acknowledgement.
+        // A heartbeat with a subscription is not an acknowledgement: librdkafka sends all fields until it has partitions.
         short_intervals.take_if(|_| request.owned.is_some() && request.subscription == SubscriptionChange::default());
         let had_short_interval = short_intervals.is_some();
         let left = if request.epoch == MemberEpoch::FIRST { Some(SHORT_INTERVALS_MAX) } else { *short_intervals };
