@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use highwater_client::NewTopic;
 use highwater_testkit::oracle::Expectations;
 
-use crate::common::{Scene, broker};
+use crate::common::{Scene, broker, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarting_every_broker_in_turn_loses_nothing_and_each_exits_with_0() {
@@ -50,4 +51,26 @@ async fn a_cluster_that_was_shut_down_whole_comes_back_with_everything() {
     scene.wait_acknowledged(200).await;
     writers.stop().await;
     scene.check(&Expectations::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_is_stopped_while_it_creates_many_logs_completes_and_closes_them() {
+    const LOGS: usize = 1000;
+    let mut scene = Scene::new().await;
+    let stopped = broker(scene.cluster.broker_ids()[0]);
+    let data_dir = scene.cluster.node(stopped).unwrap().data_dir();
+    let names = || -> Vec<String> {
+        let entries = std::fs::read_dir(&data_dir).unwrap();
+        entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect()
+    };
+    let is_placeholder = |name: &String| name.contains(".new-");
+    let admin = scene.client.admin();
+    let creation = tokio::spawn(async move { admin.create_topic(NewTopic::new("large", LOGS as u32, 3)).await });
+    wait_until("the first placeholder", || names().iter().any(is_placeholder)).await;
+    let status = scene.cluster.stop(stopped, Duration::from_secs(120)).await.expect("it ends cleanly");
+    creation.abort();
+    assert_eq!(status.code(), Some(0));
+    let names = names();
+    assert_eq!(names.iter().find(|name| is_placeholder(name) || *name == "journal"), None);
+    assert!(names.len() > LOGS, "{} files", names.len());
 }

@@ -208,7 +208,15 @@ impl BrokerParts {
         let Replicas { partitions, clock, throttles, tasks, .. } = &self.replicas;
         self.access.follow(link.subscribe(), partitions.images());
         let (quotas, fatal) = (self.quotas.clone(), self.fatal.clone());
-        tasks.spawn(follow_metadata::run(partitions.clone(), throttles.clone(), quotas, fatal, link.clone()));
+        let stopping = tasks.stopping.clone();
+        tasks.tracker.spawn(follow_metadata::run(
+            partitions.clone(),
+            throttles.clone(),
+            quotas,
+            fatal,
+            link.clone(),
+            stopping,
+        ));
         tasks.spawn(follow_access::run(self.access.clone()));
         tasks.spawn(carry_proposals::run(partitions.clone(), link.clone(), events.proposals));
         tasks.spawn(commit_tiers::run(partitions.clone(), link.clone(), events.tier_proposals));

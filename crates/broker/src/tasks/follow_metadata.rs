@@ -7,6 +7,8 @@
 //!   were reported. The controller may let this broker lead from then on.
 //! - The broker is never unfenced unless each of its data dirs says that it is in use in this run. At the next start,
 //!   a data dir that does not say so would count as an older backup, and its logs as lost.
+//! - A stop does not interrupt an image. So the shutdown closes every log that was opened, and the next start misses none
+//!   of the logs that this run had begun to create.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use highwater_replica::{Partitions, ReplicaFaults, Throttles, every};
 use highwater_storage::run_on;
+use tokio_util::sync::CancellationToken;
 
 use crate::controller_link::ClusterLink;
 use crate::error::{Fatal, FatalSignal};
@@ -28,8 +31,9 @@ pub(crate) async fn run(
     quotas: Arc<QuotaMeter>,
     fatal: FatalSignal,
     link: ClusterLink,
+    stopping: CancellationToken,
 ) {
-    let Some((broker_epoch, cluster_id)) = link.registered().await else { return };
+    let Some(Some((broker_epoch, cluster_id))) = stopping.run_until_cancelled(link.registered()).await else { return };
     if !bind_data_dirs(&partitions, &fatal, cluster_id).await {
         return;
     }
@@ -40,8 +44,9 @@ pub(crate) async fn run(
     loop {
         tokio::select! {
             biased;
+            () = stopping.cancelled() => break,
             step = images.next() => {
-                let Some(step) = step else { return };
+                let Some(step) = step else { break };
                 let me = step.image.broker(link.broker());
                 if !has_begun && me.is_none_or(|me| me.broker_epoch != broker_epoch) {
                     continue;
@@ -74,6 +79,9 @@ pub(crate) async fn run(
                 report_partitions(&partitions, &faults, &link);
             }
         }
+    }
+    if partitions.logs_being_created() > 0 {
+        partitions.apply(&partitions.image(), || false).await;
     }
 }
 
