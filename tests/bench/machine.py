@@ -14,7 +14,8 @@ IMAGE_BYTES = 16 << 30
 EVENTS = {
     "context_switches": ["context-switches"],
     "system_calls": ["raw_syscalls:sys_enter"],
-    "fsyncs": [f"syscalls:sys_enter_{call}" for call in ("fsync", "fdatasync", "syncfs")],
+    # ext4's own event also counts writes with O_DSYNC.
+    "fsyncs": ["ext4:ext4_sync_file_enter", "syscalls:sys_enter_syncfs"],
 }
 
 
@@ -68,7 +69,7 @@ def can_count_events():
     events = ",".join(sum(EVENTS.values(), []))
     works = shutil.which("perf") and subprocess.run(["perf", "stat", "--event", events, "true"], capture_output=True).returncode == 0
     if not works:
-        print("note: counts of context switches, system calls and fsyncs are not available: they need root, and perf", file=sys.stderr)
+        print("note: counts of context switches, system calls and fsyncs are not available: they need root, perf and ext4", file=sys.stderr)
     return works
 
 

@@ -1,7 +1,8 @@
-// Makes the disk of a process as slow as a cloud volume: each fsync takes 1 ms longer, and at most 3,000 begin in a second.
+// Makes the disk of a process as slow as a cloud volume: each fsync or synchronous write takes 1 ms longer, and at most 3,000 begin in a second.
 // Load it with LD_PRELOAD. A real volume counts each write that an fsync causes, so it is slower still.
 #define _GNU_SOURCE
 #include <errno.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <stdint.h>
 #include <sys/syscall.h>
@@ -32,4 +33,9 @@ int fsync(int file) {
 int fdatasync(int file) {
     wait_for_device();
     return syscall(SYS_fdatasync, file);
+}
+
+ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t offset) {
+    if (fcntl(file, F_GETFL) & O_DSYNC) wait_for_device();
+    return syscall(SYS_pwrite64, file, bytes, length, offset);
 }

@@ -14,7 +14,7 @@
 //! The main types:
 //! - [`Log`]: appends, reads, truncates, applies retention, heals corruption. Its owner keeps it in a mutex.
 //! - [`Flusher`]: group commit for the logs of a data dir. No fsync runs under a log's lock (T24).
-//! - [`Journal`]: makes small appends to many logs durable with one fdatasync.
+//! - [`Journal`]: makes small appends to many logs durable with one synchronous write.
 //! - [`DataDir`]: a configured directory with its lock, its identity, its clean-shutdown marker and its health
 //!   ([`DirStatus`]).
 //! - [`sim::SimDisk`]: a simulated disk that loses data, tears writes, flips bits, fills up, fails, and lies about

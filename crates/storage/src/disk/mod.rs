@@ -126,6 +126,13 @@ pub trait DiskFile: Send + Sync {
     /// Makes durable what was written before the call: data and length, but not the name.
     fn sync_blocking(&self) -> io::Result<()>;
     fn sync(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>>;
+    /// Writes all of `bytes` from `offset` on, and makes them durable. Earlier writes to the file may stay unsynced.
+    fn write_durably(self: Arc<Self>, offset: u64, bytes: Vec<u8>) -> BoxFuture<'static, io::Result<()>> {
+        match self.write_at(offset, &[IoSlice::new(&bytes)]) {
+            Ok(()) => self.sync(),
+            failed => Box::pin(std::future::ready(failed)),
+        }
+    }
     /// Syncs the file, and then lets the operating system drop its pages from the page cache. A last page that is not
     /// full stays, because the next append would have to read it from the device.
     fn sync_and_evict(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>> {

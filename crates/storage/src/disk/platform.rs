@@ -23,6 +23,11 @@ pub(super) trait Platform: Send + Sync {
         None
     }
 
+    /// Opens `file` once more, for writes that are durable when they return.
+    fn open_synchronous(&self, _file: &File) -> Option<File> {
+        None
+    }
+
     /// Returns an id of this boot of this machine, if its kernel knows all holders of a lock on `file`.
     fn lock_scope(&self, _file: &File) -> Option<String> {
         None
@@ -54,6 +59,12 @@ mod linux {
 
     pub struct Linux;
 
+    /// Does not use the file's own name, which may belong to another file by now.
+    fn reopen(file: &File, flags: OFlags) -> Option<File> {
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty()).ok().map(File::from)
+    }
+
     impl super::Platform for Linux {
         // Reserves space with KEEP_SIZE, so that the length of a file stays the length of its data. Measured on ext4
         // (virtual disk, 2 cores, pwrite and fdatasync in turn, two runs, steps of 64 MiB):
@@ -84,11 +95,12 @@ mod linux {
             if preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], probe, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN) {
                 return None;
             }
-            // The file's own name may belong to another file by now.
-            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-            rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())
-                .ok()
-                .map(File::from)
+            reopen(file, OFlags::RDONLY | OFlags::DIRECT)
+        }
+
+        fn open_synchronous(&self, file: &File) -> Option<File> {
+            // Rustix's `OFlags::DSYNC` is `O_SYNC` on Linux, which would also write the inode for each new timestamp.
+            reopen(file, OFlags::WRONLY | OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned()))
         }
 
         fn lock_scope(&self, file: &File) -> Option<String> {

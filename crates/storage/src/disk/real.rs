@@ -4,9 +4,9 @@
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -113,8 +113,9 @@ impl Disk for RealDisk {
         }
         let file = options.open(path)?;
         let id = id_of(&file.metadata()?);
-        self.threads.remover.note_opened(id);
-        let file = RealFile { file, id, threads: self.threads.clone(), platform: self.platform };
+        let threads = self.threads.clone();
+        threads.remover.note_opened(id);
+        let file = RealFile { file, synchronous: OnceLock::new(), id, threads, platform: self.platform };
         // A removal that did not know of this handle yet may have emptied the file.
         match file.file.metadata()?.nlink() {
             0 => Err(io::ErrorKind::NotFound.into()),
@@ -218,6 +219,8 @@ impl DiskLock for RealLock {
 
 struct RealFile {
     file: File,
+    /// The result of [`Platform::open_synchronous`], from the first durable write on.
+    synchronous: OnceLock<Option<File>>,
     id: FileId,
     threads: Arc<ThreadPools>,
     platform: &'static dyn Platform,
@@ -337,6 +340,18 @@ impl DiskFile for RealFile {
     fn sync(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>> {
         let threads = self.threads.clone();
         run_on_threads(&threads.sync, move || self.sync_blocking())
+    }
+
+    fn write_durably(self: Arc<Self>, offset: u64, bytes: Vec<u8>) -> BoxFuture<'static, io::Result<()>> {
+        let threads = self.threads.clone();
+        run_on_threads(&threads.sync, move || {
+            let written = match self.synchronous.get_or_init(|| self.platform.open_synchronous(&self.file)) {
+                Some(synchronous) => synchronous.write_all_at(&bytes, offset),
+                None => self.file.write_all_at(&bytes, offset).and_then(|()| self.sync_blocking()),
+            };
+            self.threads.read_ahead.forget_from(self.id, offset);
+            written
+        })
     }
 
     fn sync_and_evict(self: Arc<Self>) -> BoxFuture<'static, io::Result<()>> {

@@ -1,7 +1,7 @@
-//! The journal of a data dir: small appends to any number of logs become durable by one write and one fdatasync.
+//! The journal of a data dir: small appends to any number of logs become durable by one synchronous write.
 //!
 //! An append goes to its segment's page cache. To make it durable, the log copies it into the journal as an *entry*, and
-//! leaves the segment unsynced. The entries that gather during one fdatasync are written together, as a *group*. A log
+//! leaves the segment unsynced. The entries that gather during one such write are written together, as a *group*. A log
 //! is *flushed* later, by an fsync of its segment, and *pins* the journal from its oldest unflushed entry until then. The
 //! journal is read only at a start after a crash, when recovery puts back what the segments lack.
 //!
@@ -99,7 +99,7 @@ pub(crate) struct Leftover {
 /// Counts what a journal has written since the process started.
 #[derive(Default)]
 pub struct JournalCounters {
-    /// Each group costs one fdatasync.
+    /// Each group costs one flush of the device.
     pub groups: Counter,
     pub entries: Counter,
     /// The bytes of all groups, with their padding.
@@ -249,27 +249,31 @@ impl Journal {
             (Arc::clone(file), sealed)
         };
         let in_journal = |error: io::Error| io::Error::other(format!("in the journal: {error}"));
-        self.write(&*file, &sealed).and_then(|()| self.extend(&*file)).map_err(in_journal)?;
-        if !mutation::is_on(Mutation::JournalAckedBeforeSync) {
-            file.sync().await.map_err(in_journal)?;
-        }
+        self.write(file, &sealed).await.map_err(in_journal)?;
         if self.with_ring(Ring::on_synced) == Some(true) {
             self.filling.notify_one();
         }
         Ok(())
     }
 
-    fn write(&self, file: &dyn DiskFile, group: &SealedGroup) -> io::Result<()> {
+    /// Writes a group durably, and extends the file if that is due.
+    async fn write(&self, file: Arc<dyn DiskFile>, group: &SealedGroup) -> io::Result<()> {
         let pages = format::encode_group(group.header, &group.entries);
+        self.counters.groups.inc();
+        self.counters.bytes.add(pages.len() as u64);
+        let is_synced = !mutation::is_on(Mutation::JournalAckedBeforeSync);
+        let must_grow = self.with_ring(|ring| ring.pages_to_allocate()).flatten().is_some();
+        if is_synced && !must_grow && pages.len() <= group.bytes_to_end {
+            return file.write_durably(group.position, pages).await;
+        }
         let (before_end, wrapped) = pages.split_at(pages.len().min(group.bytes_to_end));
         file.write_at(group.position, &[IoSlice::new(before_end)])?;
         if !wrapped.is_empty() {
             reach::mark(Mark::JournalGroupWraps);
             file.write_at(0, &[IoSlice::new(wrapped)])?;
         }
-        self.counters.groups.inc();
-        self.counters.bytes.add(pages.len() as u64);
-        Ok(())
+        self.extend(&*file)?;
+        if is_synced { file.sync().await } else { Ok(()) }
     }
 
     /// Fails if somebody has shortened the file, and extends it if that is due: after a full disk no group does that. Does
@@ -283,7 +287,7 @@ impl Journal {
     }
 
     /// Writes zeroes ahead of the groups, until the file has its full size. So a group never fails for want of space,
-    /// and its fdatasync does not wait for the file system's own journal.
+    /// and it does not wait for the file system's own journal.
     fn extend(&self, file: &dyn DiskFile) -> io::Result<()> {
         let Some(pages) = self.with_ring(|ring| ring.pages_to_allocate()).flatten() else { return Ok(()) };
         let bytes = (pages.end - pages.start) * PAGE_BYTES as u64;

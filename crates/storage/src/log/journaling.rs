@@ -75,7 +75,7 @@ impl UnsyncedAppends {
 impl Log {
     /// Does the same as [`Log::begin_sync`] if an entry in the journal is all that it takes. Otherwise returns `None`.
     ///
-    /// All such jobs that are begun before one of them is run share one fdatasync.
+    /// All such jobs that are begun before one of them is run share one synchronous write.
     pub fn begin_journal_sync(&mut self) -> Option<SyncJob> {
         self.checked(|log| {
             if !log.needs_sync() || !log.unsynced.are_only_appends() || log.epoch_file.is_waiting() {
