@@ -381,9 +381,14 @@ impl DataDir {
         options: LogOpenOptions,
         now: TimestampMs,
     ) -> Result<(Log, RecoveryReport), OpenError> {
+        let config = self.complete_config(config);
+        if let Some(log) = self.open_in_memory(partition, &config) {
+            let report = RecoveryReport { origin: log.origin(), ..RecoveryReport::default() };
+            return Ok((log, report));
+        }
         let path = self.partition_path(partition);
         self.replace_placeholder(partition).map_err(|source| OpenError::Io { path: path.clone(), source })?;
-        Log::open(self.disk.clone(), &path, partition, self.complete_config(config), options, now)
+        Log::open(self.disk.clone(), &path, partition, config, options, now)
     }
 
     fn complete_config(&self, config: LogConfig) -> LogConfig {

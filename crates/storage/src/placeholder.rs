@@ -11,6 +11,7 @@
 //!
 //! After a crash before step 3, the next start completes `P` as an empty log that names journal 7. Recovery then puts
 //! back offsets 0 to 9. If journal 7 is gone, the log is in doubt. If the placeholder is gone, the log is missing.
+//! If the disk has no room for the directory, the start reads the offsets into memory instead, and step 2 follows later.
 //!
 //! **Invariants**
 //! - While a log has a placeholder, all its durable records are in the journal, and belong to the segment with base
@@ -24,12 +25,12 @@ use std::path::{Path, PathBuf};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TopicPartition};
 
-use crate::checkpoint::{Checkpoint, CheckpointFile};
+use crate::checkpoint::{self, Checkpoint, CheckpointFile};
 use crate::disk::{Disk, OpenMode};
 use crate::journal::JournalId;
 use crate::log::remove_files;
-use crate::log_directory::{self, DirectoryOwner, LogOrigin};
-use crate::{index, segment};
+use crate::log_directory::{self, DirectoryOwner, LogOrigin, TOPIC_ID_FILE};
+use crate::{epoch_file, index, segment};
 
 const INFIX: &str = ".new-";
 
@@ -70,6 +71,19 @@ impl Placeholder {
         Checkpoint { journal: Some(self.journal), ..Checkpoint::default() }
     }
 
+    /// Returns whether the log has never had all of its first files, so that the journal has all its records. Blocks.
+    pub(crate) fn has_no_files(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+        let dir = data_dir.join(self.partition.to_string());
+        if disk.file_id(&dir)?.is_none() {
+            return Ok(true);
+        }
+        let segment = index::path(&dir, Offset::ZERO, segment::EXTENSION);
+        let others = [TOPIC_ID_FILE, epoch_file::FILE_NAME, checkpoint::FILE_NAME];
+        let is_first_file = |name: &str| others.contains(&name) || dir.join(name) == segment;
+        let has_only_first_files = disk.read_dir(&dir)?.iter().all(|entry| is_first_file(&entry.name));
+        Ok(has_only_first_files && CheckpointFile::load(disk, &dir)?.is_none())
+    }
+
     /// Durably replaces the placeholder of a log that is not open by a directory from which the log can be recovered.
     /// Keeps what an interrupted attempt has written there. `running` is the journal of this run. Blocks.
     pub(crate) fn replace_by_directory(
@@ -84,10 +98,13 @@ impl Placeholder {
         let owner = DirectoryOwner { partition: self.partition, origin: Some(self.origin) };
         log_directory::write_owner(disk, &dir, owner)?.sync_blocking()?;
         disk.open(&index::path(&dir, Offset::ZERO, segment::EXTENSION), OpenMode::Create)?;
-        if let (mut file, None) = CheckpointFile::open(disk, &dir)? {
-            // A running journal is not read. So the records that the log had in memory in this run are lost.
-            let doubt = (running == Some(self.journal)).then_some(Offset::ZERO);
-            file.write_durably(disk, Checkpoint { doubt, ..self.checkpoint() })?;
+        let (mut file, found) = CheckpointFile::open(disk, &dir)?;
+        // A running journal is not read. So the records that the log had in memory in this run are lost.
+        let empty =
+            Checkpoint { doubt: (running == Some(self.journal)).then_some(Offset::ZERO), ..Checkpoint::default() };
+        let checkpoint = Checkpoint { journal: Some(self.journal), ..found.unwrap_or(empty) };
+        if found != Some(checkpoint) {
+            file.write_durably(disk, checkpoint)?;
         }
         disk.sync_dir_blocking(&dir)?;
         disk.sync_dir_blocking(data_dir)?;

@@ -1,6 +1,6 @@
 //! Three logs share a journal of 64 KiB, which wraps and is often full. They are compared with a model under random
 //! operations, and the process ends at any call to the disk, also while it recovers. Some logs begin with a placeholder,
-//! and get their files on the way.
+//! and get their files on the way. Some starts find the disk full, so that these logs stay in memory.
 //!
 //! After every crash this must hold:
 //! - Everything that counted as durable is there, byte for byte.
@@ -27,6 +27,7 @@ use proptest::prelude::*;
 
 const LOGS: usize = 3;
 const JOURNAL_BYTES: u64 = 64 << 10;
+const RESERVE_BYTES: u64 = 1 << 30;
 const NOW: TimestampMs = TimestampMs::new(0);
 
 /// An error means that the process has ended.
@@ -108,11 +109,15 @@ fn config() -> LogConfig {
     LogConfig { segment_bytes: 20_000, index_interval_bytes: 500, ..LogConfig::default() }
 }
 
-fn open(hardware: &SimDisk) -> Step<(Arc<DataDir>, Vec<Replica>)> {
-    let (dir, _) = DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), 0)?;
+/// With `is_full`, the disk has only its reserve until the logs are open.
+fn open(hardware: &SimDisk, is_full: bool) -> Step<(Arc<DataDir>, Vec<Replica>)> {
+    hardware.set_capacity(if is_full { RESERVE_BYTES } else { u64::MAX });
+    let (dir, _) = DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), RESERVE_BYTES)?;
     dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(1), data_dirs: 1 }, BrokerEpoch::NONE)?;
     let open_log = |index| Ok(Replica { log: block_on(dir.open_log(partition(index), config(), NOW))?.0, job: None });
     let replicas = (0..LOGS).map(open_log).collect::<Step<_>>()?;
+    hardware.set_capacity(u64::MAX);
+    dir.refresh_space()?;
     dir.maintain_journal(JOURNAL_BYTES);
     Ok((dir, replicas))
 }
@@ -134,7 +139,7 @@ fn part_of(from: Offset, to: Offset, part: u8) -> Offset {
 impl World {
     fn new(seed: u64) -> Self {
         let hardware = SimDisk::new(seed);
-        let (dir, replicas) = open(&hardware).unwrap();
+        let (dir, replicas) = open(&hardware, false).unwrap();
         Self { hardware, dir, replicas, models: Default::default(), written: 0 }
     }
 
@@ -190,6 +195,10 @@ impl World {
 
     fn recreate(&mut self, index: usize) -> Step {
         self.finish_sync(index)?;
+        self.dir.maintain_journal(JOURNAL_BYTES);
+        if self.dir.journal().pinned_bytes().is_none() {
+            return Ok(());
+        }
         // A crash can leave the old log whole, or none.
         self.note_truncation(index, Offset::ZERO);
         block_on(self.dir.delete_partition(partition(index)))?;
@@ -248,9 +257,9 @@ impl World {
     fn crash(&mut self, crash: Crash, calls: u64) {
         self.hardware.crash(crash);
         self.hardware.end_run_after(calls);
-        drop(open(&self.hardware));
+        drop(open(&self.hardware, calls.is_multiple_of(2)));
         self.hardware.crash(crash);
-        (self.dir, self.replicas) = open(&self.hardware).unwrap();
+        (self.dir, self.replicas) = open(&self.hardware, calls % 4 > 1).unwrap();
     }
 
     /// Compares the logs with their models after a crash. With `may_lack`, a log in doubt may lack durable records.

@@ -153,6 +153,29 @@ fn logs_are_not_created_in_bulk_if_their_files_would_not_fit() {
 }
 
 #[test]
+fn a_new_log_is_readable_after_a_restart_on_a_completely_full_disk_and_gets_its_files_later() {
+    let disk = SimDisk::new(1);
+    let _running = one_new_log(&disk);
+    disk.crash(Crash::PowerLosingAll);
+    disk.set_capacity(disk.used_bytes());
+    let (dir, _) = open(&disk);
+    let (mut log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    let read = block_on(log.read(Offset::ZERO, Offset::MAX, 1 << 20, true).unwrap().read()).unwrap();
+    assert_eq!((split(read.concat().into()).unwrap().len(), log.durable_offset()), (1, Offset::new(1)));
+    assert!(log.create_files().is_err() && !log.is_failed());
+
+    disk.set_capacity(u64::MAX);
+    dir.refresh_space().unwrap();
+    dir.maintain_journal(1 << 20);
+    assert_eq!(dir.journal().pinned_bytes(), None, "the log needs the old journal");
+    append(&mut log, 10).unwrap();
+    sync(&mut log);
+    dir.maintain_journal(1 << 20);
+    assert_eq!(dir.journal().pinned_bytes(), Some(0));
+    assert_eq!(recover(&disk, Crash::PowerLosingAll), [(2, None)]);
+}
+
+#[test]
 fn a_clean_shutdown_leaves_directories_that_older_versions_can_open() {
     let disk = SimDisk::new(1);
     let (dir, mut log) = one_new_log(&disk);

@@ -104,11 +104,16 @@ impl Partitions {
             turn.count_partition().await;
             partition.assign(assignment);
         }
-        let now = self.context.clock.now();
-        let with_placeholder = opened.iter().filter(|(partition, _)| partition.may_have_placeholder());
-        let with_placeholder: Vec<_> = with_placeholder.map(|(partition, _)| (partition.tp(), now)).collect();
         self.creation.lock().logs -= opened.len();
-        self.change_map(|map| map.extend(opened.into_iter().map(|(partition, _)| (partition.tp(), partition))));
+        self.add_partitions(opened.into_iter().map(|(partition, _)| partition).collect());
+    }
+
+    /// Makes partitions visible whose logs were just opened, and notes those whose files are yet to be created.
+    pub(super) fn add_partitions(&self, opened: Vec<Arc<Partition>>) {
+        let now = self.context.clock.now();
+        let with_placeholder = opened.iter().filter(|partition| partition.may_have_placeholder());
+        let with_placeholder: Vec<_> = with_placeholder.map(|partition| (partition.tp(), now)).collect();
+        self.change_map(|map| map.extend(opened.into_iter().map(|partition| (partition.tp(), partition))));
         self.creation.lock().with_placeholder.extend(with_placeholder);
     }
 

@@ -165,7 +165,7 @@ impl Partitions {
             set_aside(&open.dir(), tp).await;
             found(&mut |found| _ = found.logs.remove(&tp));
             let chosen = self.open_log(tp, dir, &TopicConfig::default(), LeaderEpoch::NONE).await;
-            self.change_map(|map| _ = map.insert(tp, chosen));
+            self.add_partitions(vec![chosen]);
         }
     }
 

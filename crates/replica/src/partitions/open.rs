@@ -19,7 +19,7 @@ impl Partitions {
         let config = TopicConfig::default();
         let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config, LeaderEpoch::NONE));
         let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
-        self.change_map(|map| map.extend(opened.into_iter().map(|partition| (partition.tp(), partition))));
+        self.add_partitions(opened);
         if count > 0 {
             tracing::info!(partitions = count, "all logs on this broker's disks are open");
         }

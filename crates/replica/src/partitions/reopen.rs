@@ -58,7 +58,7 @@ impl Partitions {
                 partition = %tp, usable = partition.unusable_because().is_none(),
                 "tried again to open the log of this partition"
             );
-            self.change_map(|map| _ = map.insert(tp, partition));
+            self.add_partitions(vec![partition]);
         }
     }
 }

@@ -92,6 +92,15 @@ impl DataDir {
         (!matches!(self.disk.file_id(&known.path_in(&self.path)), Ok(None))).then_some(known)
     }
 
+    /// Opens a log of an earlier run without files, if it has none and the disk has no room for them. Blocks.
+    pub(super) fn open_in_memory(&self, partition: TopicPartition, config: &LogConfig) -> Option<Log> {
+        let placeholder = self.placeholder(partition).filter(|_| !self.has_room_for_logs(0))?;
+        if !placeholder.has_no_files(&*self.disk, &self.path).ok()? {
+            return None;
+        }
+        Log::in_memory_again(self.disk.clone(), &self.path, placeholder, config.clone())
+    }
+
     /// Gives a log that is not open a directory, if it has a placeholder. Blocks.
     pub(super) fn replace_placeholder(&self, partition: TopicPartition) -> io::Result<()> {
         if let Some(placeholder) = self.placeholder(partition) {

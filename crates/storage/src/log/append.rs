@@ -185,7 +185,7 @@ impl Log {
     }
 
     /// Writes at least one of the leader's batches into one segment: a new one if the active one `is_too_old`.
-    fn write_copied(&mut self, batches: &[Batch], is_too_old: bool) -> Result<Appended, AppendError> {
+    pub(super) fn write_copied(&mut self, batches: &[Batch], is_too_old: bool) -> Result<Appended, AppendError> {
         let total: usize = batches.iter().map(|batch| batch.bytes().len()).sum();
         let headers: Vec<BatchHeader> = batches.iter().map(|batch| *batch.header()).collect();
         let pieces = if total / batches.len() < COPY_BELOW_BYTES {

@@ -10,6 +10,7 @@ use highwater_record::EpochHistory;
 use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
+use super::journaling::UnsyncedAppends;
 use super::{Log, RecoveredLog};
 use crate::checkpoint::CheckpointFile;
 use crate::config::LogConfig;
@@ -71,6 +72,39 @@ impl Log {
         Self::assemble(disk, dir, owner, config, empty, directory)
     }
 
+    /// Returns a log without files that has the records of `placeholder` in the journal of the previous run. `None` if
+    /// that journal may lack some of them. The journal stays until the log is flushed.
+    pub(crate) fn in_memory_again(
+        disk: Arc<dyn Disk>,
+        data_dir: &Path,
+        placeholder: Placeholder,
+        config: LogConfig,
+    ) -> Option<Self> {
+        let leftover = config.journal.leftover(placeholder.partition, Some(placeholder.journal));
+        if leftover.may_be_incomplete {
+            return None;
+        }
+        let mut log = Self::in_memory(disk, data_dir, placeholder, config);
+        for run in leftover.runs.iter().filter(|run| run.header.origin == placeholder.origin) {
+            let bytes: u64 = run.batches.iter().map(|batch| batch.bytes().len() as u64).sum();
+            if run.start() != log.end_offset() || !log.may_keep_in_memory(bytes) {
+                return None;
+            }
+            log.write_copied(&run.batches, false).ok()?;
+        }
+        reach::mark(Mark::RecoveryOnFullDisk);
+        (log.durable, log.unsynced.appends) = (log.end_offset(), UnsyncedAppends::None);
+        // No journal runs before the placeholder is gone.
+        log.journal_use.id = None;
+        log.check_invariants();
+        Some(log)
+    }
+
+    /// Records that are acknowledged without an fsync must be in the page cache, so that they outlive the process.
+    fn may_keep_in_memory(&self, more_bytes: u64) -> bool {
+        self.config.fsyncs_appends && self.active.len + more_bytes <= IN_MEMORY_BYTES_MAX
+    }
+
     pub(super) fn is_in_memory(&self) -> bool {
         matches!(self.directory, DirectoryState::Absent { .. })
     }
@@ -96,10 +130,9 @@ impl Log {
         })
     }
 
-    /// Creates the files, unless the log may keep `bytes` more in memory. Records that are acknowledged without an fsync
-    /// must be in the page cache, so that they outlive the process.
+    /// Creates the files, unless the log may keep `bytes` more in memory.
     pub(super) fn create_files_for_append(&mut self, bytes: u64) -> Result<(), AppendError> {
-        if self.config.fsyncs_appends && self.active.len + bytes <= IN_MEMORY_BYTES_MAX {
+        if self.may_keep_in_memory(bytes) {
             return Ok(());
         }
         match self.write_first_files() {

@@ -202,6 +202,9 @@ impl Log {
             log.flushed = log.durable;
             log.journal_use.unflushed_bytes = 0;
             log.config.journal.unpin(log.partition);
+            if sync.placeholder.is_some() && log.journal_use.id.is_none() {
+                log.config.journal.remove_user(log.partition);
+            }
             if sync.covers_names {
                 log.directory = DirectoryState::Durable;
             }
