@@ -31,7 +31,7 @@ use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, Other
 use crate::scrape::BrokerScrape;
 use crate::share::{NodeCalls, ShareRequests};
 use crate::tasks::{
-    carry_proposals, commit_tiers, confirm_moves, follow_access, follow_metadata, measure, ping_brokers, purge_tiers,
+    carry_proposals, commit_tiers, confirm_copies, follow_access, follow_metadata, measure, ping_brokers, purge_tiers,
     report_disks, report_traffic,
 };
 use crate::transaction::complete;
@@ -144,7 +144,7 @@ impl BrokerParts {
         let Self { config, access, observer, .. } = self;
         let Replicas { partitions, clock, tasks, .. } = &self.replicas;
         let verifier = self.connect_replicas(link, events, env);
-        tasks.spawn(confirm_moves::run(partitions.clone(), others.clone()));
+        tasks.spawn(confirm_copies::run(partitions.clone(), others.clone()));
         tasks.spawn(ping_brokers::run(observer.clone(), link.clone()));
         let coordinators = self.start_coordinators(link, env);
         let own_report: Arc<dyn SelfReport> =

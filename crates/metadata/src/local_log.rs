@@ -5,16 +5,20 @@
 //!   removes tombstones and abort markers once all replicas have them. An outdated log may have the records and lack
 //!   the tombstones, and no leader can send these any more.
 //! - No log is deleted while its partition has no leader, not even an outdated one. It may be the last.
-//! - The metadata may name a leader that has just died with its disk. So a log is deleted only after the leader has
-//!   responded.
+//! - The metadata may name a leader that has just died with its disk. So a log with records is deleted only after the
+//!   leader has confirmed that all in-sync replicas have fsynced them, and only while none of these is unusable.
 //! - A log with records that an unclean election gave up without truncating them is never deleted, only renamed.
+//!
+//! [`RetiredLog::fate`] decides this for every log that a broker no longer uses.
 //!
 //! **Example**: a backup of broker 3 has the key `a`. Later `a` is deleted, and all replicas remove the tombstone. Then
 //! the backup is put back. If broker 1 leads, broker 3 deletes its log and fetches the partition again. If nobody
 //! leads, broker 3 keeps the log, and an unclean election may choose it.
 
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 
+use crate::image::ClusterImage;
 use crate::partition_state::{PartitionState, UncleanReport};
 
 /// The extent of a broker's log of a partition.
@@ -26,6 +30,88 @@ pub struct LogExtent {
     pub last_record_epoch: LeaderEpoch,
     /// The log end offset; `None` if the log can't be opened.
     pub end: Option<Offset>,
+}
+
+/// A log that is on a broker's disk, and that the broker does not use any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetiredLog {
+    pub partition: TopicPartition,
+    pub extent: LogExtent,
+    /// The log has fsynced all records below this offset. [`Offset::MAX`] if it can't be opened.
+    pub durable: Offset,
+    pub cause: Retirement,
+}
+
+/// Why a broker does not use a log any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retirement {
+    /// The partition was moved to other brokers.
+    MovedAway,
+    /// The broker is a replica, and has begun a new log.
+    Outdated,
+    /// The metadata does not name the broker as a replica, but may be older than the log.
+    Unassigned,
+}
+
+/// What becomes of a [`RetiredLog`] for now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// The log may be the last one with its records.
+    Keep,
+    /// The metadata says that other replicas have the records. The log stays until their leader confirms that.
+    AskLeader,
+    /// The log has records that an unclean election may have given up. Only an operator deletes it.
+    SetAside,
+    Delete,
+}
+
+/// A leader's report on the in-sync replicas of its partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaderConfirmation {
+    pub leader_epoch: LeaderEpoch,
+    pub high_watermark: Offset,
+    /// All in-sync replicas have fsynced the records below this offset.
+    pub durable: Offset,
+}
+
+impl RetiredLog {
+    /// Decides what becomes of the log. `confirmation` must have been requested after the log was retired.
+    pub fn fate(&self, image: &ClusterImage, confirmation: Option<LeaderConfirmation>) -> Fate {
+        match image.partition(self.partition) {
+            Some(state) => self.fate_in(state, confirmation),
+            None if image.was_deleted(self.partition.topic) => Fate::Delete,
+            None => Fate::Keep,
+        }
+    }
+
+    fn fate_in(&self, state: &PartitionState, confirmation: Option<LeaderConfirmation>) -> Fate {
+        let is_metadata_newer = match self.cause {
+            // Each replica that leaves begins a new leader epoch.
+            Retirement::MovedAway => self.extent.latest_epoch < state.leader_epoch,
+            Retirement::Outdated => true,
+            Retirement::Unassigned => false,
+        };
+        let skips = |bug| mutation::is_on(bug) && is_metadata_newer && self.cause == Retirement::MovedAway;
+        let confirms = |leader: LeaderConfirmation| {
+            leader.leader_epoch == state.leader_epoch
+                && leader.durable >= self.durable.min(leader.high_watermark)
+                && !state.isr.iter().any(|replica| state.is_unusable(*replica))
+        };
+        if skips(Mutation::MovedLogDeletedUnconfirmed) {
+            Fate::Delete
+        } else if !is_metadata_newer || state.leader.is_none() {
+            Fate::Keep
+        } else if state.may_have_given_up(self.extent) {
+            Fate::SetAside
+        } else if self.extent.end == Some(Offset::ZERO)
+            || confirmation.is_some_and(confirms)
+            || skips(Mutation::MoveEndsBeforeFsync)
+        {
+            Fate::Delete
+        } else {
+            Fate::AskLeader
+        }
+    }
 }
 
 impl PartitionState {
@@ -44,16 +130,11 @@ impl PartitionState {
         !is_copy && self.lost_storage(broker).is_some_and(|lost| created_in < lost.found_in)
     }
 
-    /// Returns whether the metadata names a leader with every committed record of `log`.
-    pub fn leader_supersedes(&self, log: LogExtent) -> bool {
-        self.leader.is_some() && !self.may_have_given_up(log)
-    }
-
     /// Returns whether an unclean election may have given up records of `log`.
     ///
     /// Only the last election is known. It gave up nothing if it chose a log that continues `log` in the same leader
     /// epoch. A log of a later epoch proves nothing, because an earlier unclean election may have begun that epoch.
-    pub fn may_have_given_up(&self, log: LogExtent) -> bool {
+    fn may_have_given_up(&self, log: LogExtent) -> bool {
         let Some(UncleanReport { leader_epoch, chosen, .. }) = &self.unclean else { return false };
         let is_prefix = log.end.is_some_and(|end| {
             log.last_record_epoch == LeaderEpoch::NONE
@@ -65,8 +146,52 @@ impl PartitionState {
 
 #[cfg(test)]
 mod tests {
+    use highwater_types::{PartitionId, TopicId};
+
     use super::*;
     use crate::partition_state::ReplicaLogEnd;
+    use crate::replica_condition::Availability;
+
+    /// The conditions of [`RetiredLog::fate_in`]. Each is one bit of a state.
+    const CONDITIONS: u32 = 9;
+
+    #[test]
+    fn in_every_state_records_are_deleted_exactly_if_intact_replicas_have_fsynced_them() {
+        let (epoch, offset, broker) = (LeaderEpoch::new, Offset::new, BrokerId::new(2));
+        let causes = [Retirement::MovedAway, Retirement::Outdated, Retirement::Unassigned];
+        for (cause, bits) in causes.into_iter().flat_map(|cause| (0..1 << CONDITIONS).map(move |bits| (cause, bits))) {
+            let conditions: [bool; CONDITIONS as usize] = std::array::from_fn(|bit| bits >> bit & 1 == 1);
+            let [has_leader, is_newer, is_intact, gave_up, is_open, has_responded, is_current, has_fsynced, is_empty] =
+                conditions;
+            let (is_empty, gave_up) = (is_empty && is_open, gave_up && is_newer);
+            let end = offset(if is_empty { 0 } else { 100 });
+            let last_record_epoch = if is_empty || !is_open { LeaderEpoch::NONE } else { epoch(4) };
+            let extent = LogExtent { latest_epoch: epoch(4), last_record_epoch, end: is_open.then_some(end) };
+            let partition = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
+            let log = RetiredLog { partition, extent, durable: extent.end.unwrap_or(Offset::MAX), cause };
+
+            let mut state = PartitionState::new(vec![broker], if has_leader { vec![broker] } else { Vec::new() });
+            state.leader_epoch = epoch(if is_newer { 5 } else { 4 });
+            let availability = if is_intact { Availability::Online } else { Availability::Unusable };
+            state.update_condition(broker, |condition| condition.availability = availability);
+            let chosen = ReplicaLogEnd { broker, last_epoch: epoch(4), log_end_offset: offset(99) };
+            let report = UncleanReport { leader_epoch: epoch(5), chosen, others: Vec::new(), not_heard: Vec::new() };
+            state.unclean = gave_up.then_some(report);
+            let confirmation = has_responded.then_some(LeaderConfirmation {
+                leader_epoch: if is_current { state.leader_epoch } else { epoch(3) },
+                high_watermark: offset(100),
+                durable: offset(if has_fsynced { 100 } else { 99 }),
+            });
+
+            let is_succeeded =
+                has_leader && (cause == Retirement::Outdated || (cause == Retirement::MovedAway && is_newer));
+            let has_copies = !gave_up && has_responded && is_current && has_fsynced && is_intact;
+            let fate = log.fate_in(&state, confirmation);
+            assert_eq!(fate == Fate::Delete, is_succeeded && (is_empty || has_copies), "{cause:?} {conditions:?}");
+            assert_eq!(fate == Fate::SetAside, is_succeeded && gave_up && !is_empty, "{cause:?} {conditions:?}");
+            assert_eq!(fate == Fate::Keep, !is_succeeded, "{cause:?} {conditions:?}");
+        }
+    }
 
     #[test]
     fn only_a_log_that_the_chosen_one_continues_has_lost_nothing_in_unclean_elections() {

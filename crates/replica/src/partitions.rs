@@ -51,7 +51,6 @@ use crate::tiering::Tiering;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
-pub use unknown::LeaderConfirmation;
 
 use assigned::LogCreation;
 use assignment::assignment;
@@ -313,7 +312,7 @@ impl Partitions {
                     let assignment = assignment(image, topic, (tp, state), Arc::clone(&config), Arc::clone(&alive));
                     match map.get(&tp) {
                         Some(partition) if self.must_begin_empty(tp, image) => {
-                            outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, state)));
+                            outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, image)));
                             to_open.push((tp, assignment));
                         }
                         Some(partition) if self.must_revert(partition, state) => {

@@ -3,7 +3,7 @@
 
 pub(crate) mod carry_proposals;
 pub(crate) mod commit_tiers;
-pub(crate) mod confirm_moves;
+pub(crate) mod confirm_copies;
 pub(crate) mod follow_access;
 pub(crate) mod follow_metadata;
 pub(crate) mod measure;

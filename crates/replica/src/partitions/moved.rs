@@ -1,12 +1,11 @@
 //! Removes logs that are not needed any more: those of partitions that were moved to other brokers (KIP-455), and
-//! outdated ones, which a replica must not continue. The rules are those of [`PartitionState::leader_supersedes`] and
-//! the functions beside it.
+//! outdated ones, which a replica must not continue. [`RetiredLog::fate`] has the rules.
 //!
 //! **Invariants**
 //! - A log is removed only while another broker leads its partition. Until then it may be the last one.
 //! - An outdated log never fetches. A new log takes its place, and only after the old directory is gone.
 //! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
-//!   deleted once the new log has received records or is in sync. If the broker stops before that, it stays renamed.
+//!   deleted once the leader has confirmed that it has the records. If the broker stops before that, it stays renamed.
 //!   If the leader is lost before that, a log from an older disk is put back, so that an unclean election counts it.
 //!
 //! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
@@ -16,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, LogExtent, PartitionState};
+use highwater_metadata::{ClusterImage, Fate, PartitionState, RetiredLog, Retirement};
 use highwater_storage::{DataDir, DataDirError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
@@ -36,23 +35,22 @@ pub(super) enum Disposal {
     Delete,
     /// The directory is renamed, because it may have records that the leader lacks.
     SetAside,
-    /// The directory is renamed, and deleted once the leader has proved to be alive. The log has this extent.
-    Replace(LogExtent),
+    /// The directory is renamed, and deleted once the leader has confirmed that it has the records.
+    Replace(RetiredLog),
     /// The log is empty. It is deleted, and the log that it has replaced is put back.
     Revert,
 }
 
-/// The renamed directory of an outdated log, until the log that replaces it has heard from the leader.
+/// The renamed directory of an outdated log, until the leader has confirmed that it has the records.
 pub(super) struct ReplacedLog {
-    tp: TopicPartition,
-    extent: LogExtent,
+    pub(super) log: RetiredLog,
     dir: Arc<DataDir>,
     path: PathBuf,
 }
 
 impl ReplacedLog {
     async fn put_back(self) {
-        let (partition, path) = (self.tp, self.path.display());
+        let (partition, path) = (self.log.partition, self.path.display());
         match self.dir.put_back(partition, self.path.clone()).await {
             Ok(()) => {
                 tracing::info!(%partition, %path, "the leader is gone, so the log that was set aside is put back")
@@ -63,10 +61,24 @@ impl ReplacedLog {
 }
 
 impl Disposal {
-    pub(super) fn of_outdated(partition: &Partition, state: &PartitionState) -> Self {
-        let extent = partition.extent();
-        if state.leader_supersedes(extent) { Self::Replace(extent) } else { Self::SetAside }
+    /// Returns `None` if the log stays for now.
+    pub(super) fn of(fate: Fate) -> Option<Self> {
+        match fate {
+            Fate::Keep | Fate::AskLeader => None,
+            Fate::SetAside => Some(Self::SetAside),
+            Fate::Delete => Some(Self::Delete),
+        }
     }
+
+    pub(super) fn of_outdated(partition: &Partition, image: &ClusterImage) -> Self {
+        let log = retired_log(partition, Retirement::Outdated);
+        Self::of(log.fate(image, None)).unwrap_or(Self::Replace(log))
+    }
+}
+
+pub(super) fn retired_log(partition: &Partition, cause: Retirement) -> RetiredLog {
+    let durable = partition.positions().map_or(Offset::MAX, |(offsets, _)| offsets.durable);
+    RetiredLog { partition: partition.tp(), extent: partition.extent(), durable, cause }
 }
 
 impl Partitions {
@@ -82,7 +94,8 @@ impl Partitions {
     /// Returns whether the partition has lost its leader before the log that replaces one from an older disk got a record.
     pub(super) fn must_revert(&self, partition: &Partition, state: &PartitionState) -> bool {
         let me = self.context.me;
-        let is_replaced = |log: &ReplacedLog| log.tp == partition.tp() && Arc::ptr_eq(&log.dir, &partition.dir());
+        let is_replaced =
+            |old: &ReplacedLog| old.log.partition == partition.tp() && Arc::ptr_eq(&old.dir, &partition.dir());
         state.leader.is_none()
             && state.lost_storage(me).is_some()
             && !state.elr.contains(&me)
@@ -120,31 +133,21 @@ impl Partitions {
         self.being_deleted.lock().contains(&tp)
     }
 
-    /// Deletes the outdated logs whose replacements have heard from the leader, and those of deleted topics. Call it
-    /// regularly.
-    pub fn delete_replaced_logs(&self) {
-        let pending = std::mem::take(&mut *self.replaced.lock());
-        for log in pending {
-            if self.may_be_needed(&log) {
-                self.replaced.lock().push(log);
-                continue;
-            }
+    /// Deletes the outdated logs that need no confirmation any more: those of deleted topics. Call it regularly.
+    pub(crate) fn delete_replaced_logs(&self) {
+        let image = self.image();
+        self.delete_replaced_logs_where(|log| log.fate(&image, None) == Fate::Delete);
+    }
+
+    pub(super) fn delete_replaced_logs_where(&self, is_unneeded: impl Fn(&RetiredLog) -> bool) {
+        for ReplacedLog { log, dir, path } in self.replaced.lock().extract_if(.., |old| is_unneeded(&old.log)) {
             self.directory_work.spawn(async move {
-                let ReplacedLog { tp, dir, path, .. } = log;
                 if let Err(error) = dir.delete_set_aside(path.clone()).await {
-                    let path = path.display();
-                    tracing::warn!(partition = %tp, %path, %error, "can't delete an outdated log; remove it by hand");
+                    let (partition, path) = (log.partition, path.display());
+                    tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it by hand");
                 }
             });
         }
-    }
-
-    fn may_be_needed(&self, log: &ReplacedLog) -> bool {
-        let image = self.image();
-        let Some(state) = image.partition(log.tp) else { return false };
-        let new_log = self.all().get(&log.tp).and_then(|partition| partition.positions().ok());
-        let has_fetched = new_log.is_some_and(|(offsets, _)| offsets.end > offsets.start);
-        !(state.leader_supersedes(log.extent) && (has_fetched || state.isr.contains(&self.context.me)))
     }
 
     /// Ends these partitions, and removes their directories in the background.
@@ -175,8 +178,10 @@ impl Partitions {
                 }
                 if let Some(renamed) = remove_directory(&partition, disposal).await {
                     replaced.lock().extend(renamed);
-                    let reverted =
-                        replaced.lock().extract_if(.., |log| disposal == Disposal::Revert && log.tp == tp).next();
+                    let reverted = replaced
+                        .lock()
+                        .extract_if(.., |old| disposal == Disposal::Revert && old.log.partition == tp)
+                        .next();
                     if let Some(log) = reverted {
                         log.put_back().await;
                     }
@@ -208,7 +213,7 @@ async fn remove_directory(partition: &Partition, disposal: Disposal) -> Option<O
 
 async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
     let (tp, dir) = (partition.tp(), partition.dir());
-    if let Disposal::Replace(extent) = disposal
+    if let Disposal::Replace(log) = disposal
         && dir.has_partition(tp)
     {
         let path = dir.set_aside(tp).await?;
@@ -217,7 +222,7 @@ async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Resu
             "an outdated log was set aside until the leader responds; this replica begins with an empty log"
         );
         reach::mark(Mark::OutdatedLogReplaced);
-        return Ok(Some(ReplacedLog { tp, extent, dir, path }));
+        return Ok(Some(ReplacedLog { log, dir, path }));
     }
     if disposal == Disposal::SetAside && dir.has_partition(tp) {
         reach::mark(Mark::LogSetAside);

@@ -11,68 +11,24 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use highwater_metadata::{ClusterImage, LogExtent, PartitionLogEnd, PartitionState};
+use highwater_metadata::{
+    ClusterImage, Fate, LeaderConfirmation, PartitionLogEnd, PartitionState, RetiredLog, Retirement,
+};
 use highwater_storage::DataDir;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{LeaderEpoch, TopicPartition};
 
 use super::Partitions;
 use super::closing::close_in_order;
-use super::moved::Disposal;
+use super::moved::{Disposal, retired_log};
 use crate::partition::Partition;
 
 /// A log of a partition of which this broker is not a replica.
 pub(super) struct KeptLog {
     partition: Arc<Partition>,
-    extent: LogExtent,
-    /// Everything below this offset is on the disk. [`Offset::MAX`] if the log can't be opened.
-    durable: Offset,
+    log: RetiredLog,
     /// `None` if the log can't be opened.
     end: Option<PartitionLogEnd>,
-    /// The partition was moved away. False if the metadata may be older than the log instead.
-    was_moved: bool,
-}
-
-/// A leader's report on the in-sync replicas of its partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaderConfirmation {
-    pub leader_epoch: LeaderEpoch,
-    pub high_watermark: Offset,
-    /// All in-sync replicas have fsynced the records below this offset.
-    pub durable: Offset,
-}
-
-impl KeptLog {
-    /// Returns the state of the partition, if it certainly was moved away from this log.
-    fn state_after_move<'a>(&self, image: &'a ClusterImage) -> Option<&'a PartitionState> {
-        // Each replica that leaves begins a new leader epoch. With any other epoch the metadata is older than the log.
-        let state = image.partition(self.partition.tp())?;
-        (self.was_moved && self.extent.latest_epoch < state.leader_epoch).then_some(state)
-    }
-
-    /// Returns whether the partition was moved to other brokers, and the metadata says that these have the records.
-    fn is_superseded(&self, image: &ClusterImage) -> bool {
-        self.state_after_move(image).is_some_and(|state| state.leader_supersedes(self.extent))
-    }
-
-    /// Returns how to remove the log by the metadata alone. `None`: it stays.
-    fn disposal(&self, image: &ClusterImage) -> Option<Disposal> {
-        let topic = self.partition.tp().topic;
-        if image.topic(topic).is_none() && image.was_deleted(topic) {
-            return Some(Disposal::Delete);
-        }
-        if mutation::is_on(Mutation::MovedLogDeletedUnconfirmed) {
-            return self.state_after_move(image).map(|_| Disposal::Delete);
-        }
-        let state = self.state_after_move(image).filter(|state| state.leader.is_some())?;
-        if state.may_have_given_up(self.extent) {
-            Some(Disposal::SetAside)
-        } else {
-            (self.extent.end == Some(Offset::ZERO) || mutation::is_on(Mutation::MoveEndsBeforeFsync))
-                .then_some(Disposal::Delete)
-        }
-    }
 }
 
 impl Partitions {
@@ -91,20 +47,19 @@ impl Partitions {
             }
             let was_replica =
                 before.partition(partition.tp()).is_some_and(|state| state.replicas.contains(&self.context.me));
-            let log = KeptLog {
-                extent: partition.extent(),
-                durable: partition.positions().map_or(Offset::MAX, |(offsets, _)| offsets.durable),
-                end: partition.log_end_to_report(),
-                was_moved: was_replica || image.restored_at.is_empty(),
-                partition,
+            let cause = if was_replica || image.restored_at.is_empty() {
+                Retirement::MovedAway
+            } else {
+                Retirement::Unassigned
             };
-            match log.disposal(image) {
-                Some(disposal) => removed.push((log.partition, disposal)),
-                None => kept.push(log),
+            let log = retired_log(&partition, cause);
+            match Disposal::of(log.fate(image, None)) {
+                Some(disposal) => removed.push((partition, disposal)),
+                None => kept.push(KeptLog { end: partition.log_end_to_report(), partition, log }),
             }
         }
         self.remove_logs(removed);
-        warn_of_kept_logs(&kept.iter().filter(|log| !log.is_superseded(image)).collect::<Vec<_>>());
+        warn_of_kept_logs(&kept.iter().filter(|kept| kept.log.fate(image, None) == Fate::Keep).collect::<Vec<_>>());
         for log in kept {
             let partition = Arc::clone(&log.partition);
             self.kept.lock().insert(partition.tp(), log);
@@ -112,33 +67,33 @@ impl Partitions {
         }
     }
 
-    /// Returns the partitions whose kept logs wait only for [`confirm_move`](Self::confirm_move).
-    pub fn unconfirmed_moves(&self, image: &ClusterImage) -> Vec<TopicPartition> {
-        self.kept.lock().iter().filter(|(_, log)| log.is_superseded(image)).map(|(tp, _)| *tp).collect()
+    /// Returns the partitions whose retired logs wait for [`confirm_copies`](Self::confirm_copies).
+    pub fn awaited_confirmations(&self, image: &ClusterImage) -> BTreeSet<TopicPartition> {
+        let mut logs: Vec<RetiredLog> = self.kept.lock().values().map(|kept| kept.log).collect();
+        logs.extend(self.replaced.lock().iter().map(|replaced| replaced.log));
+        logs.into_iter().filter(|log| log.fate(image, None) == Fate::AskLeader).map(|log| log.partition).collect()
     }
 
-    /// Deletes the kept log of a partition if all in-sync replicas have fsynced the committed records that it has on
-    /// its disk.
-    pub fn confirm_move(&self, tp: TopicPartition, leader: LeaderConfirmation) {
+    /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
+    pub fn confirm_copies(&self, tp: TopicPartition, leader: LeaderConfirmation) {
         let image = self.image();
+        let is_confirmed = |log: &RetiredLog| {
+            let is_confirmed = log.fate(&image, Some(leader)) == Fate::Delete;
+            reach::mark_if(!is_confirmed, Mark::MoveNotConfirmed);
+            is_confirmed
+        };
+        self.delete_replaced_logs_where(|log| log.partition == tp && is_confirmed(log));
         // The lock is held until the deletion is noted, so that the partition can't return in between and open the log.
         let mut kept = self.kept.lock();
-        let is_confirmed = kept.get(&tp).is_some_and(|log| {
-            log.is_superseded(&image)
-                && image.partition(tp).is_some_and(|state| state.leader_epoch == leader.leader_epoch)
-                && leader.durable >= log.durable.min(leader.high_watermark)
-        });
-        reach::mark_if(!is_confirmed, Mark::MoveNotConfirmed);
-        if is_confirmed && let Some(log) = kept.remove(&tp) {
-            self.remove_logs(vec![(log.partition, Disposal::Delete)]);
-        }
+        let confirmed = kept.extract_if(tp..=tp, |_, kept| is_confirmed(&kept.log));
+        self.remove_logs(confirmed.map(|(_, kept)| (kept.partition, Disposal::Delete)).collect());
     }
 
     /// Returns the partitions that have no leader, and of which this broker has kept records.
     pub fn kept_logs_without_leader(&self) -> Vec<TopicPartition> {
         let image = self.image();
-        let is_wanted = |tp: TopicPartition, log: &KeptLog| {
-            log.extent.last_record_epoch != LeaderEpoch::NONE
+        let is_wanted = |tp: TopicPartition, kept: &KeptLog| {
+            kept.log.extent.last_record_epoch != LeaderEpoch::NONE
                 && image.partition(tp).is_some_and(PartitionState::is_offline)
         };
         self.kept.lock().iter().filter(|(tp, log)| is_wanted(**tp, log)).map(|(tp, _)| *tp).collect()
@@ -153,18 +108,20 @@ impl Partitions {
     pub(super) async fn review_kept_logs(&self, image: &ClusterImage) {
         let me = self.context.me;
         let (mut unneeded, mut assigned) = (Vec::new(), Vec::new());
-        self.kept.lock().retain(|tp, log| {
-            let partition = Arc::clone(&log.partition);
+        self.kept.lock().retain(|tp, KeptLog { partition, log, .. }| {
+            let (partition, fate) = (Arc::clone(partition), log.fate(image, None));
             match image.partition(*tp).filter(|state| state.replicas.contains(&me)) {
-                Some(state) if state.condition(me).new_since.is_some() && log.is_superseded(image) => {
+                Some(state)
+                    if state.condition(me).new_since.is_some() && matches!(fate, Fate::AskLeader | Fate::Delete) =>
+                {
                     reach::mark(Mark::MovedBackBeforeDeletion);
-                    unneeded.push((partition, Disposal::Replace(log.extent)));
+                    unneeded.push((partition, Disposal::Replace(RetiredLog { cause: Retirement::Outdated, ..*log })));
                 }
                 Some(_) => {
                     reach::mark(Mark::KeptLogUsedAgain);
                     assigned.push(partition);
                 }
-                None => match log.disposal(image) {
+                None => match Disposal::of(fate) {
                     Some(disposal) => unneeded.push((partition, disposal)),
                     None => return true,
                 },

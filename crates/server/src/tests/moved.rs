@@ -1,11 +1,10 @@
 //! Partitions that move away from the broker, and come back.
 
 use highwater_metadata::{
-    ClusterImage, LogSearch, LostStorage, PartitionLogEnd, PartitionState, Record, ReplicaLogEnd, TopicState,
-    UncleanReport,
+    Availability, ClusterImage, LeaderConfirmation, LogSearch, LostStorage, PartitionLogEnd, PartitionState, Record,
+    ReplicaLogEnd, TopicState, UncleanReport,
 };
 use highwater_protocol::v1::Acks;
-use highwater_replica::LeaderConfirmation;
 use highwater_replica::partition::PartitionError;
 use highwater_replication::{FetchPosition, LeaderResponse};
 use highwater_types::{
@@ -68,7 +67,7 @@ fn with_change(mut image: ClusterImage, tp: TopicPartition, change: impl FnOnce(
 pub(super) fn confirm_move(test: &TestBroker, tp: TopicPartition, durable: i64) {
     let leader_epoch = test.image.partition(tp).unwrap().leader_epoch;
     let leader = LeaderConfirmation { leader_epoch, high_watermark: Offset::new(1), durable: Offset::new(durable) };
-    test.partitions.confirm_move(tp, leader);
+    test.partitions.confirm_copies(tp, leader);
 }
 
 /// The leader that the metadata names may have died with its disk, or have the records only in its page cache.
@@ -77,13 +76,29 @@ async fn a_log_that_has_moved_away_stays_until_the_new_replicas_have_fsynced_its
     let (mut test, tp) = start().await;
     test.change(tp, move_away).await;
     confirm_move(&test, tp, 0);
-    assert_eq!(test.partitions.unconfirmed_moves(&test.image), [tp]);
+    assert_eq!(test.partitions.awaited_confirmations(&test.image), [tp].into());
     let dir = std::sync::Arc::clone(test.partitions.data_dirs().next().unwrap());
     assert_eq!(test.partitions.count_logs(&dir), 1);
     test.change(tp, lose_leader).await;
     confirm_move(&test, tp, 1);
     assert_eq!(test.partitions.kept_logs_without_leader(), [tp]);
     assert_eq!(logs_after_shutdown(test).await, 1);
+}
+
+#[tokio::test]
+async fn the_last_intact_copy_stays_while_the_leader_is_corrupt() {
+    for change in [move_away, begin_return] {
+        let (mut test, tp) = start().await;
+        test.change(tp, |state| {
+            change(state);
+            state.update_condition(broker(2), |condition| condition.availability = Availability::Unusable);
+        })
+        .await;
+        wait_until_reopened(&test, tp).await;
+        confirm_move(&test, tp, 1);
+        let new_logs = test.partitions.all().len();
+        assert_eq!(logs_after_shutdown(test).await, new_logs + 1);
+    }
 }
 
 #[tokio::test]
@@ -215,8 +230,7 @@ async fn a_kept_log_is_deleted_once_its_partition_has_come_back_and_the_leader_h
     test.change(tp, move_away).await;
     test.change(tp, begin_return).await;
     wait_until_reopened(&test, tp).await;
-    send_first_record(&test, tp);
-    test.partitions.delete_replaced_logs();
+    confirm_move(&test, tp, 1);
     assert_eq!(logs_after_shutdown(test).await, 1);
 }
 
@@ -348,8 +362,7 @@ async fn a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_responded(
     let dir = test.partition(tp).dir();
     let is_kept = || dir.disk().exists(&dir.path().join(format!("{tp}.aside")));
     assert!(is_kept());
-    send_first_record(&test, tp);
-    test.partitions.delete_replaced_logs();
+    confirm_move(&test, tp, 1);
     eventually(|| !is_kept()).await;
 }
 

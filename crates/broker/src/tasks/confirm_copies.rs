@@ -1,12 +1,13 @@
-//! Asks the leaders of partitions that have moved away whether this broker can delete its logs of them.
+//! Asks leaders whether this broker can delete the logs that it no longer uses: outdated ones, and those of partitions
+//! that have moved away.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use highwater_metadata::ClusterImage;
-use highwater_replica::{LeaderConfirmation, Partitions};
+use highwater_metadata::{ClusterImage, LeaderConfirmation};
+use highwater_replica::Partitions;
 use highwater_types::{BrokerId, Offset, PartitionId, TopicId, TopicPartition};
 
 use crate::requests::{DescribedPartition, OtherBrokers};
@@ -21,7 +22,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, others: Arc<dyn OtherBroker
     let mut pause = PAUSE_MIN;
     loop {
         let image = Arc::clone(&images.borrow_and_update());
-        let unconfirmed = partitions.unconfirmed_moves(&image);
+        let unconfirmed = partitions.awaited_confirmations(&image);
         ask_leaders(&partitions, &*others, &image, &unconfirmed).await;
         tokio::select! {
             biased;
@@ -29,12 +30,18 @@ pub(crate) async fn run(partitions: Arc<Partitions>, others: Arc<dyn OtherBroker
                 Ok(()) => pause = PAUSE_MIN,
                 Err(_) => return,
             },
-            () = tokio::time::sleep(pause), if !unconfirmed.is_empty() => pause = (pause * 2).min(PAUSE_MAX),
+            // An outdated log waits for its confirmation only once it is renamed, which is after the image.
+            () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
         }
     }
 }
 
-async fn ask_leaders(partitions: &Partitions, others: &dyn OtherBrokers, image: &ClusterImage, of: &[TopicPartition]) {
+async fn ask_leaders(
+    partitions: &Partitions,
+    others: &dyn OtherBrokers,
+    image: &ClusterImage,
+    of: &BTreeSet<TopicPartition>,
+) {
     let mut requests: BTreeMap<(BrokerId, TopicId), Vec<PartitionId>> = BTreeMap::new();
     for tp in of {
         if let Some(leader) = image.partition(*tp).and_then(|state| state.leader) {
@@ -47,7 +54,7 @@ async fn ask_leaders(partitions: &Partitions, others: &dyn OtherBrokers, image: 
         let Ok(results) = others.describe_partitions(&leader.internal_endpoint, topic, ids).await else { return };
         for (id, result) in results {
             if let Some(confirmation) = result.ok().as_ref().and_then(confirmation) {
-                partitions.confirm_move(TopicPartition::new(topic, id), confirmation);
+                partitions.confirm_copies(TopicPartition::new(topic, id), confirmation);
             }
         }
     };
