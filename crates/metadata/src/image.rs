@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, MetadataVersion, PartitionId,
-    ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion,
+    PartitionId, ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -206,6 +206,9 @@ pub struct ClusterImage {
     /// The topics that were deleted last, each with the version before its deletion. If a topic is neither here nor
     /// among `topics`, nothing is known of it, and nobody may delete its records (T52).
     pub deleted_topics: Arc<BTreeMap<MetadataVersion, TopicId>>,
+    /// The names of the topics that were deleted last, oldest first, each with its highest leader epoch.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub deleted_names: Arc<VecDeque<(TopicName, LeaderEpoch)>>,
     /// The users and ACLs. A change creates a new `Arc`, so that two images can be compared quickly.
     pub access: Arc<Access>,
     /// The quotas of clients. A change creates a new `Arc`, as for `access`.
@@ -283,6 +286,13 @@ impl ClusterImage {
     /// deleted too long ago to be remembered.
     pub fn was_deleted(&self, id: TopicId) -> bool {
         self.deleted_topics.values().rev().any(|deleted| *deleted == id)
+    }
+
+    /// Returns the leader epoch in which the partitions of a new topic begin: above those of a deleted topic with the
+    /// same name. librdkafka identifies a topic by its name, and ignores metadata with a lower epoch than it knows.
+    pub(crate) fn first_leader_epoch(&self, name: &TopicName) -> LeaderEpoch {
+        let deleted = self.deleted_names.iter().find(|(deleted, _)| deleted == name);
+        deleted.map_or(LeaderEpoch::FIRST, |(_, epoch)| epoch.next())
     }
 
     pub fn partition(&self, tp: TopicPartition) -> Option<&PartitionState> {

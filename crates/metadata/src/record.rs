@@ -24,6 +24,8 @@ use crate::tier::{Purge, TierState, TopicTiers};
 /// The number of deleted topics that an image remembers. If more topics are deleted while a broker is away, it keeps
 /// the directories of the oldest ones.
 const DELETED_TOPICS_MAX: usize = 10_000;
+/// The number of deleted topics whose names and leader epochs an image remembers.
+const DELETED_NAMES_MAX: usize = 1_000;
 
 /// One change of the image. Each record states new values and not differences, so replaying needs no rules. Unknown
 /// fields are ignored.
@@ -369,6 +371,13 @@ impl ClusterImage {
         deleted.insert(version, topic);
         if deleted.len() > DELETED_TOPICS_MAX {
             deleted.pop_first();
+        }
+        let names = Arc::make_mut(&mut self.deleted_names);
+        names.retain(|(name, _)| *name != removed.name);
+        let epoch = removed.partitions.iter().map(|state| state.leader_epoch).max();
+        names.extend(epoch.map(|epoch| (removed.name.clone(), epoch)));
+        if names.len() > DELETED_NAMES_MAX {
+            names.pop_front();
         }
         Ok(())
     }

@@ -94,7 +94,8 @@ pub(super) fn restore_topic(
     let configs = image.cluster_configs.shield_from_defaults(restore.configs.clone());
     let mut topic = new_topic(image, disks, &restore.name, &size, &configs, seed)?;
     for (state, source) in topic.partitions.iter_mut().zip(&restore.partitions) {
-        state.leader_epoch = LeaderEpoch::new(source.leader_epoch.get().saturating_add(LEADER_EPOCHS_SKIPPED));
+        let after_source = LeaderEpoch::new(source.leader_epoch.get().saturating_add(LEADER_EPOCHS_SKIPPED));
+        state.leader_epoch = state.leader_epoch.max(after_source);
     }
     let mut records = tiers::apply_configs(image, &topic)?;
     let is_tiered = topic.config().tier.is_enabled;

@@ -144,7 +144,9 @@ pub(super) fn new_topic(
         size.assignments.to_vec()
     };
     check_file_descriptors(image, &replicas)?;
-    let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect();
+    let leader_epoch = image.first_leader_epoch(&name);
+    let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas));
+    let partitions = partitions.map(|state| PartitionState { leader_epoch, ..state }).collect();
     let mut topic = TopicState::new(new_topic_id(image, &name, seed), name, partitions, BTreeMap::new());
     topic.set_configs(configs.clone(), &image.cluster_configs.topic_defaults());
     check_configs(&topic.configs).map(|()| topic)

@@ -106,6 +106,20 @@ fn only_deleted_topics_are_named_as_deleted() {
 }
 
 #[test]
+fn the_leader_epochs_of_a_topic_continue_above_those_of_a_deleted_one_with_its_name() {
+    let mut cluster = crate::cluster::Cluster::with_topic(2, &[]);
+    cluster.fence(1);
+    for expected in [2, 3] {
+        cluster.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
+        cluster.image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+        cluster.place("t", 1, 1).unwrap();
+        assert_eq!(cluster.partition().leader_epoch.get(), expected);
+    }
+    cluster.place("other", 1, 1).unwrap();
+    assert_eq!(cluster.image.topic_by_name("other").unwrap().partitions[0].leader_epoch.get(), 0);
+}
+
+#[test]
 fn only_the_latest_deletions_are_remembered() {
     let mut cluster = crate::cluster::Cluster::with_topic(1, &[]);
     let topic = TopicState::clone(cluster.image.topic(cluster.topic_partition().topic).unwrap());
