@@ -33,6 +33,7 @@ fn cluster() -> ClusterImage {
             feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: Some(format!("rack-{}", id % 3)),
             clean_shutdown: false,
+            kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::NONE,
             data_dir_lock: None,
             known_metadata: KnownMetadata::default(),

@@ -16,6 +16,7 @@ mod copies;
 mod directories;
 mod journal;
 mod new_logs;
+mod page_cache;
 mod removal;
 mod service;
 
@@ -103,6 +104,8 @@ pub struct OpenedDataDir {
     /// The broker epoch of the run that closed the data dir cleanly. `None` after an unclean stop, and for a new data
     /// dir.
     pub was_clean: Option<BrokerEpoch>,
+    /// The broker epoch of the last run, if nothing that it wrote can have been lost since, even without an fsync.
+    pub kept_page_cache: Option<BrokerEpoch>,
     /// The partitions that have a log in the data dir.
     pub partitions: Vec<TopicPartition>,
     /// Partitions with a complete copy from another data dir, which may still have the original. They become a part of
@@ -187,6 +190,7 @@ impl DataDir {
         let previous_journal = journal::read_previous(&*disk, path).map_err(io)?;
         // A log that has moved here is used before its new name is durable.
         let journal = Journal::new(Arc::clone(&status), previous_journal, partitions.iter().chain(&copied).copied());
+        let kept_page_cache = page_cache::run_with_same_page_cache(&*disk, path);
         let was_clean = marker.map(|marker| marker.broker_epoch);
         // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
@@ -209,7 +213,7 @@ impl DataDir {
         this.refresh_space().map_err(io)?;
         // From the start, so that the replicas here do not lead before anybody has looked at the disk again.
         this.status.set_short_of_space(this.status.is_full());
-        Ok((Arc::new(this), OpenedDataDir { was_clean, partitions, copied, created }))
+        Ok((Arc::new(this), OpenedDataDir { was_clean, kept_page_cache, partitions, copied, created }))
     }
 
     pub fn path(&self) -> &Path {
@@ -269,6 +273,7 @@ impl DataDir {
         let bytes = serde_json::to_vec(&next).map_err(|error| io(error.into()))?;
         runs.0.replace(&bytes).map_err(io)?;
         runs.1 = next;
+        self.note_page_cache(run.broker_epoch);
         Ok(())
     }
 

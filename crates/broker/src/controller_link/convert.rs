@@ -41,6 +41,7 @@ pub(super) fn registration(shared: &LinkContext, from_snapshot: bool) -> Registe
         rack: config.rack.clone().unwrap_or_default(),
         clean_shutdown: config.clean_shutdown.is_some(),
         previous_broker_epoch: config.clean_shutdown.unwrap_or(BrokerEpoch::NONE).get(),
+        kept_page_cache: config.kept_page_cache.map(BrokerEpoch::get),
         metadata_version: version,
         data_dir_lock: config.data_dir_lock.clone().unwrap_or_default(),
         known_metadata: known_metadata.into_iter().map(history_to_wire).collect(),

@@ -69,6 +69,8 @@ pub struct LinkConfig {
     pub cluster_id: Option<String>,
     /// The broker epoch in the clean-shutdown marker, if there was one.
     pub clean_shutdown: Option<BrokerEpoch>,
+    /// The broker epoch of the previous run, if the page cache still has everything that it wrote.
+    pub kept_page_cache: Option<BrokerEpoch>,
     /// The cluster's time. The response to each heartbeat updates it.
     pub cluster_time: Arc<ClusterTime>,
     /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process

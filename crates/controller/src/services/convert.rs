@@ -43,6 +43,7 @@ pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
         rack: Some(message.rack).filter(|rack| !rack.is_empty()),
         clean_shutdown: message.clean_shutdown,
         previous_broker_epoch: BrokerEpoch::new(message.previous_broker_epoch),
+        kept_page_cache: message.kept_page_cache.map(BrokerEpoch::new),
         data_dir_lock: Some(message.data_dir_lock).filter(|lock| !lock.is_empty()),
         known_metadata: known_metadata(message.known_metadata, message.metadata_in_use)?,
     })

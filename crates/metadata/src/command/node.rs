@@ -139,6 +139,9 @@ pub struct Registration {
     pub clean_shutdown: bool,
     /// The broker epoch in the marker of the clean shutdown; [`BrokerEpoch::NONE`] if there is no marker.
     pub previous_broker_epoch: BrokerEpoch,
+    /// The broker epoch of an earlier process whose writes are all still there, if need be in the page cache: the machine
+    /// has not rebooted since, and the disks have stayed mounted.
+    pub kept_page_cache: Option<BrokerEpoch>,
     /// The identity of the locked file in the data dir, as the running kernel names it. If two processes state the same
     /// identity, both have held the same lock, so the older process is gone. `None` if the identity proves nothing, as
     /// on network file systems.

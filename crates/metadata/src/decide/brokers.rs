@@ -44,7 +44,8 @@ pub(super) fn allocate_producer_ids(
 /// - A new process gets a new broker epoch, and starts fenced. The process before it has to be fenced already (T18),
 ///   unless the new one proves that the other is gone.
 /// - The replicas of the broker stay eligible to lead only if they certainly still have what they acknowledged (T17).
-///   With `durability=sync` the disk has it. With `replicated` only a clean shutdown proves it. New disks have nothing.
+///   With `durability=sync` the disk has it. With `replicated` it takes a clean shutdown, or a page cache that has
+///   outlived the process. New disks have nothing.
 /// - A new process has to support the cluster's feature level.
 pub(super) fn register_broker(image: &ClusterImage, registration: &Registration) -> Result<Decision, CommandError> {
     let broker = registration.broker;
@@ -91,10 +92,9 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     let storage_is_new = registration.cluster_id.is_none();
     // The marker of a clean shutdown counts only if it is from the last run. Later runs may have ended uncleanly. Runs
     // in which the broker was never unfenced do not matter.
-    let closed_in = registration.previous_broker_epoch;
-    let was_clean = !storage_is_new
-        && registration.clean_shutdown
-        && known.is_some_and(|known| [known.broker_epoch, known.served_epoch].contains(&closed_in));
+    let is_last_run = |run| known.is_some_and(|known| [known.broker_epoch, known.served_epoch].contains(&run));
+    let was_clean = !storage_is_new && registration.clean_shutdown && is_last_run(registration.previous_broker_epoch);
+    let has_all_writes = was_clean || registration.kept_page_cache.is_some_and(is_last_run);
     let mut records = restored.as_ref().map_or_else(Vec::new, |found| found.records(image));
     records.push(Record::BrokerRegistered { broker: state.clone() });
     let to_search = restored::brokers_to_search(image, registration, restored.is_some());
@@ -107,7 +107,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
             return is_searching.then_some(CopyChanges::NONE);
         }
         let is_synced = topic.config().durability == Durability::Sync && !next.condition(broker).unsynced;
-        let kept = !storage_is_new && (was_clean || is_synced);
+        let kept = !storage_is_new && (has_all_writes || is_synced);
         next.update_condition(broker, |condition| {
             condition.unsynced &= !was_clean;
             if storage_is_new && condition.lost.is_none() {

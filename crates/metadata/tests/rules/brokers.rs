@@ -105,6 +105,24 @@ fn with_durability_replicated_an_unclean_restart_removes_a_replica_from_the_elr(
 }
 
 #[test]
+fn with_durability_replicated_a_replica_stays_eligible_if_the_page_cache_of_its_last_run_is_kept() {
+    for (is_last_run, leader) in [(true, Some(2)), (false, None)] {
+        let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
+        let older = cluster.epoch(2);
+        cluster.fence(2);
+        cluster.restart_clean(2);
+        cluster.set_isr(&[1, 2]);
+        cluster.fence(2);
+        cluster.fence(1);
+        let mut registration = cluster.registration(2, None, true);
+        registration.kept_page_cache = Some(if is_last_run { cluster.epoch(2) } else { older });
+        cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
+        cluster.unfence(2);
+        assert_eq!((cluster.leader(), cluster.partition().recovering), (leader, false));
+    }
+}
+
+#[test]
 fn with_durability_sync_a_replica_stays_eligible_after_an_unclean_restart() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);

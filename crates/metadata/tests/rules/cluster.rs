@@ -121,6 +121,7 @@ impl Cluster {
             feature_level: FeatureLevel::SUPPORTED,
             rack: None,
             clean_shutdown: clean.is_some(),
+            kept_page_cache: None,
             previous_broker_epoch: clean.unwrap_or(BrokerEpoch::NONE),
             data_dir_lock: None,
             known_metadata: KnownMetadata::default(),

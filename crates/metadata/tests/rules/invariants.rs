@@ -162,6 +162,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             feature_level: FeatureLevel::SUPPORTED,
             rack: Some((broker % 2).to_string()),
             clean_shutdown: clean,
+            kept_page_cache: None,
             previous_broker_epoch: if clean { epoch(broker) } else { BrokerEpoch::NONE },
             data_dir_lock: same_lock.then(|| format!("lock of {broker}")),
             known_metadata: KnownMetadata::default(),

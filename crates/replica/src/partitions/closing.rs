@@ -30,6 +30,7 @@ impl Partitions {
         }
         for dir in &self.dirs {
             self.close_dir(dir, &map, broker_epoch).await;
+            dir.data_dir.distrust_page_cache_if_offline();
             dir.data_dir.release();
         }
     }

@@ -23,6 +23,8 @@ pub struct LastRun {
     pub cluster_id: Option<String>,
     /// The broker epoch of the previous run, if it has closed all data dirs in order.
     pub clean_shutdown: Option<BrokerEpoch>,
+    /// The broker epoch of the previous run, if all data dirs still have everything that it wrote, even without an fsync.
+    pub kept_page_cache: Option<BrokerEpoch>,
     /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
     /// has ended.
     pub data_dir_lock: Option<String>,
@@ -39,13 +41,16 @@ impl LastRun {
         }
         // The run counts as clean only if all data dirs were closed in order, in the same run. New data dirs are left
         // out: if records are missing there, they are reported as lost.
-        let old = || opened.iter().filter(|(_, found)| !found.created);
-        let epochs: BTreeSet<Option<BrokerEpoch>> = old().map(|(_, found)| found.was_clean).collect();
-        let clean_shutdown = match epochs.into_iter().collect::<Vec<_>>()[..] {
-            [one] => one,
-            _ => None,
+        let of_all = |run: fn(&OpenedDataDir) -> Option<BrokerEpoch>| {
+            let mut runs = opened.iter().filter(|(_, found)| !found.created).map(|(_, found)| run(found));
+            runs.next()?.filter(|first| runs.all(|other| other == Some(*first)))
         };
-        let data_dir_lock = opened.first().and_then(|(dir, _)| dir.lock_identity());
-        Ok(Self { cluster_id: ids.into_iter().next(), clean_shutdown, data_dir_lock, known_metadata: Vec::new() })
+        Ok(Self {
+            cluster_id: ids.into_iter().next(),
+            clean_shutdown: of_all(|found| found.was_clean),
+            kept_page_cache: of_all(|found| found.kept_page_cache),
+            data_dir_lock: opened.first().and_then(|(dir, _)| dir.lock_identity()),
+            known_metadata: Vec::new(),
+        })
     }
 }

@@ -84,6 +84,9 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
     /// Locks the file at `path`. Fails with `WouldBlock` if another process has locked it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
+    /// Identifies the page cache of the file system that holds `path`. As long as the result is the same, no write to it
+    /// that has succeeded is lost, unless the device has failed. `None` if that can't be told.
+    fn page_cache_id(&self, path: &Path) -> Option<String>;
     /// Runs `job` where it may block: on the disk's threads, or inline after the simulated latency of a read. If the
     /// future is dropped, the job may still run.
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()>;

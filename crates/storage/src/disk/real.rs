@@ -188,6 +188,10 @@ impl Disk for RealDisk {
         Ok(Box::new(RealLock { scope: self.platform.lock_scope(&file), file }))
     }
 
+    fn page_cache_id(&self, path: &Path) -> Option<String> {
+        self.platform.mount_id(path)
+    }
+
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()> {
         let done = run_on_threads(&self.threads.read, move || {
             job();

@@ -32,6 +32,7 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
         rack: None,
         cluster_id: None,
         clean_shutdown: None,
+        kept_page_cache: None,
         cluster_time: Arc::default(),
         data_dir_lock: None,
         known_metadata: Vec::new(),

@@ -98,6 +98,7 @@ struct SimState {
     capacity: u64,
     /// The number of crashes so far. A mount from before the last one is unusable.
     run: u64,
+    power_losses: u64,
     locks: Vec<PathBuf>,
     /// The wall clock, for the time at which a file was last written to.
     time: Option<TimestampMs>,
@@ -132,6 +133,7 @@ impl SimDisk {
             latency: SimLatency::default(),
             capacity: u64::MAX,
             run: 0,
+            power_losses: 0,
             locks: Vec::new(),
             time: None,
             calls_left: None,
@@ -159,6 +161,7 @@ impl SimDisk {
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state();
         state.run += 1;
+        state.power_losses += u64::from(!matches!(crash, Crash::Process));
         state.locks.clear();
         state.calls_left = None;
         state.open_files = 0;

@@ -120,6 +120,10 @@ impl Disk for Mount {
         Ok(Box::new(SimLock { disk: self.disk.clone(), run: self.run, path: path.to_owned() }))
     }
 
+    fn page_cache_id(&self, _path: &Path) -> Option<String> {
+        Some(self.disk.state().power_losses.to_string())
+    }
+
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()> {
         let time = self.with_state(|state| Ok(state.random.between(state.latency.read)));
         let disk = self.disk.clone();
