@@ -1,8 +1,9 @@
-//! Clean restarts.
+//! Restarts of brokers and of whole clusters.
 
 use std::time::Duration;
 
 use highwater_client::NewTopic;
+use highwater_storage::{Disk as _, RealDisk};
 use highwater_testkit::oracle::Expectations;
 
 use crate::common::{Scene, broker, wait_until};
@@ -49,6 +50,23 @@ async fn a_cluster_that_was_shut_down_whole_comes_back_with_everything() {
     scene.wait_all_in_sync().await;
     let writers = scene.start_writers_from(11);
     scene.wait_acknowledged(200).await;
+    writers.stop().await;
+    scene.check(&Expectations::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_durability_replicated_partitions_come_back_by_themselves_after_all_brokers_were_killed() {
+    let mut scene = Scene::with(|config| config, |topic| topic.config("durability", "replicated")).await;
+    if RealDisk::new().page_cache_id(scene.cluster.dir()).is_none() {
+        return highwater_local_cluster::report_skip("it needs ext4 or XFS");
+    }
+    let writers = scene.start_writers();
+    scene.wait_acknowledged(200).await;
+    let brokers: Vec<_> = scene.cluster.broker_ids().into_iter().map(broker).collect();
+    brokers.iter().for_each(|node| scene.kill(*node));
+    brokers.iter().for_each(|node| scene.start(*node));
+    scene.wait_acknowledged(200).await;
+    scene.wait_all_in_sync().await;
     writers.stop().await;
     scene.check(&Expectations::default()).await;
 }

@@ -84,7 +84,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
-    let watch = DiskWatch::start(&nodes, &world.bucket, &history);
+    let watch = DiskWatch::start(&nodes, &world, &history);
     let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &history, &operator);
     let administrator = Administrator::start(&mut sim, &world, &history, &story);

@@ -26,6 +26,7 @@ use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, To
 use crate::cluster::{DATA_DIRS, Nodes, broker_of};
 use crate::committed::MetadataChange;
 use crate::node::Switch;
+use crate::world::World;
 
 /// Once the controllers have noticed a restore, they skip more leader epochs than this.
 const EPOCHS_SKIPPED_MIN: i32 = 1_000;
@@ -43,6 +44,8 @@ pub struct DiskWatch {
     history: History,
     now: Duration,
     has_found_violation: bool,
+    /// The run has faults after which a broker can't count on its page cache.
+    may_lose_page_cache: bool,
 }
 
 struct WatchedBroker {
@@ -90,7 +93,7 @@ struct Departure {
 }
 
 impl DiskWatch {
-    pub fn start(nodes: &Nodes, bucket: &SimulatedBucket, history: &History) -> SharedDiskWatch {
+    pub fn start(nodes: &Nodes, world: &World, history: &History) -> SharedDiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
             let (disk, switch) = (node.disk()?.clone(), node.switch.clone());
             disk.watch_discards(checks::may_discard_records);
@@ -110,10 +113,11 @@ impl DiskWatch {
             brokers: brokers.collect(),
             partitions: BTreeMap::new(),
             image: Arc::default(),
-            bucket: bucket.clone(),
+            bucket: world.bucket.clone(),
             history: history.clone(),
             now: Duration::ZERO,
             has_found_violation: false,
+            may_lose_page_cache: world.swarm.kinds.iter().any(|kind| kind.may_take_page_cache()),
         }))
     }
 
@@ -295,9 +299,9 @@ impl DiskWatch {
         let Some(watched) = self.partitions.get(&partition) else { return false };
         let is_gone = |id: &BrokerId| !self.brokers[id].switch.is_used();
         let config = self.topic(partition).config();
-        // After an unclean stop nobody can tell whether such a log has lost its page cache.
-        let is_in_doubt =
-            config.durability == Durability::Replicated && config.unclean_election == UncleanElection::None;
+        let is_in_doubt = self.may_lose_page_cache
+            && config.durability == Durability::Replicated
+            && config.unclean_election == UncleanElection::None;
         // Nobody can tell a log that was never created from one that was removed with its records.
         let mut ledger = watched.ledger.clone();
         for id in &watched.uncreated {
