@@ -116,7 +116,14 @@ impl Replicas {
         tasks.spawn(flush_new_logs::run(partitions()));
         tasks.spawn(retain::run(partitions(), clock.clone(), millis(settings.retention_interval_ms)));
         let (period, keys_max) = (millis(settings.compaction_interval_ms), settings.compaction_keys_max);
-        tasks.spawn(compact::run(partitions(), clock.clone(), Arc::clone(metrics), period, keys_max));
+        tasks.spawn(compact::run(
+            partitions(),
+            clock.clone(),
+            Arc::clone(metrics),
+            Arc::clone(throttles),
+            period,
+            keys_max,
+        ));
         let stopping = tasks.stopping.clone();
         tasks.spawn(move_logs::run(LogMover { partitions: partitions(), throttles: Arc::clone(throttles), stopping }));
         let lag_time_max = millis(settings.replica_lag_time_max_ms);

@@ -20,6 +20,8 @@ pub struct Throttles {
     pub copying: ReplicationThrottle,
     /// Limits the rate of uploads to the bucket. The limits for moves do not apply, or disks would fill.
     pub(crate) uploads: ReplicationThrottle,
+    /// Limits the rate at which compaction reads.
+    pub(crate) compaction: ReplicationThrottle,
     /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
     pub(crate) replica_moves: ReplicationThrottle,
     /// A limit for logs that move between the data dirs, in addition to that of `copying`.
@@ -28,8 +30,12 @@ pub struct Throttles {
 
 impl Throttles {
     pub(crate) fn new(settings: &BrokerSettings, clock: &Clock) -> Self {
+        let compaction = ReplicationThrottle::unlimited(clock.clone());
+        let limit = Some(settings.compaction_bytes_per_second_max).filter(|limit| *limit > 0);
+        compaction.set_bound("broker.compaction_bytes_per_second_max", limit);
         Self {
             me: settings.id,
+            compaction,
             copying: ReplicationThrottle::new(clock.clone(), settings.move_bytes_per_second_max),
             uploads: ReplicationThrottle::new(clock.clone(), 0),
             replica_moves: ReplicationThrottle::unlimited(clock.clone()),

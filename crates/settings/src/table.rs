@@ -220,6 +220,10 @@ settings! {
         /// Maximum number of keys that one compaction pass holds in memory, at about 50 bytes each.
         compaction_keys_max: usize = 1 << 20, allowed 1..;
 
+        /// Maximum bytes per second that compaction reads. A pass reads a log twice, and writes it at most once. 0: no
+        /// limit.
+        compaction_bytes_per_second_max: u64 = 0;
+
         /// Timeout of a controlled shutdown, which waits for leadership to move away.
         shutdown_timeout_ms: u64 = 10_000, allowed 1..;
 

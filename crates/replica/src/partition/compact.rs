@@ -29,6 +29,13 @@ impl Partition {
         state.log.get_mut().ok()?.begin_compaction(limits)
     }
 
+    /// Returns false if a running pass is in the way of the log's deletion or repair.
+    pub(crate) fn may_continue_compaction(&self) -> bool {
+        let state = self.lock();
+        state.role.view().is_some()
+            && state.log.open().is_some_and(|log| !log.is_failed() && log.corruption().is_none())
+    }
+
     /// See [`highwater_storage::Log::swap_compacted`].
     pub(crate) fn swap_compacted(&self, rewritten: Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError> {
         match self.lock().log.open_mut() {

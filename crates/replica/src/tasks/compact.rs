@@ -13,11 +13,13 @@ use crate::clock::Clock;
 use crate::metrics::ReplicaMetrics;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
+use crate::throttles::Throttles;
 
 pub(crate) async fn run(
     partitions: Arc<Partitions>,
     clock: Clock,
     metrics: Arc<ReplicaMetrics>,
+    throttles: Arc<Throttles>,
     period: Duration,
     keys_max: usize,
 ) {
@@ -27,7 +29,7 @@ pub(crate) async fn run(
         // A log that could not be compacted is tried again in the next round.
         let mut failed = BTreeSet::new();
         while let Some(partition) = dirtiest(&partitions, clock.expiry_time(), keys_max, &failed) {
-            if !compact(&partition, &clock, keys_max, &metrics).await {
+            if !compact(&partition, &clock, keys_max, &metrics, &throttles).await {
                 failed.insert(partition.tp());
             }
         }
@@ -49,12 +51,22 @@ fn dirtiest(
 }
 
 /// Runs one pass of compaction. Returns true if it has cleaned all that was due.
-async fn compact(partition: &Partition, clock: &Clock, keys_max: usize, metrics: &ReplicaMetrics) -> bool {
+async fn compact(
+    partition: &Partition,
+    clock: &Clock,
+    keys_max: usize,
+    metrics: &ReplicaMetrics,
+    throttles: &Throttles,
+) -> bool {
     let _files = partition.lock_files().await;
     let Some(job) = partition.begin_compaction(clock.expiry_time(), keys_max) else {
         return false;
     };
-    let result = job.run(|rewritten| partition.swap_compacted(rewritten)).await;
+    let pace = |bytes| async move {
+        throttles.compaction.begin(bytes as usize).await;
+        partition.may_continue_compaction()
+    };
+    let result = job.run(|rewritten| partition.swap_compacted(rewritten), pace).await;
     partition.finish_compaction(&result);
     let tp = partition.tp();
     match result {

@@ -84,6 +84,23 @@ impl PassRules {
     }
 }
 
+/// The earliest and the latest delete horizon of the tombstones and markers that a pass has left for later.
+#[derive(Default)]
+pub(super) struct DeleteHorizons(Option<(TimestampMs, TimestampMs)>);
+
+impl DeleteHorizons {
+    fn add(&mut self, horizon: TimestampMs) {
+        let (earliest, latest) = self.0.unwrap_or((horizon, horizon));
+        self.0 = Some((earliest.min(horizon), latest.max(horizon)));
+    }
+
+    /// Returns when a pass is due although the log has no new records. That is at the latest horizon, so a busy log gets
+    /// no additional passes. But horizons from a longer `delete.retention.ms` than the current one delay no others.
+    pub(super) fn next_pass_at(&self, rules: &PassRules) -> Option<TimestampMs> {
+        self.0.map(|(earliest, latest)| rules.new_horizon().clamp(earliest, latest))
+    }
+}
+
 /// The decision about one batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BatchOutcome {
@@ -101,6 +118,7 @@ pub(super) struct BatchFilter<'a> {
     /// Producers of whose current transaction compaction has kept at least one batch. The marker of that transaction
     /// has to stay too.
     in_transaction: &'a mut BTreeSet<ProducerId>,
+    horizons: &'a mut DeleteHorizons,
 }
 
 impl<'a> BatchFilter<'a> {
@@ -109,8 +127,9 @@ impl<'a> BatchFilter<'a> {
         keys: &'a KeyMap,
         clean_to: Offset,
         in_transaction: &'a mut BTreeSet<ProducerId>,
+        horizons: &'a mut DeleteHorizons,
     ) -> Self {
-        Self { rules, keys, clean_to, in_transaction }
+        Self { rules, keys, clean_to, in_transaction, horizons }
     }
 
     pub(super) fn filter_batch(&mut self, batch: &Batch) -> Result<BatchOutcome, BatchError> {
@@ -143,6 +162,7 @@ impl<'a> BatchFilter<'a> {
         if self.rules.is_past_horizon(header) {
             return Ok(BatchOutcome::Drop);
         }
+        self.horizons.add(header.delete_horizon().unwrap_or(self.rules.new_horizon()));
         match header.delete_horizon() {
             Some(_) => Ok(BatchOutcome::Keep),
             None => {
@@ -153,7 +173,7 @@ impl<'a> BatchFilter<'a> {
         }
     }
 
-    fn filter_data(&self, batch: &Batch) -> Result<BatchOutcome, BatchError> {
+    fn filter_data(&mut self, batch: &Batch) -> Result<BatchOutcome, BatchError> {
         let header = batch.header();
         let without_records = || {
             if !self.rules.must_keep(header) {
@@ -190,6 +210,9 @@ impl<'a> BatchFilter<'a> {
             tombstones += usize::from(kept && record.key.is_some() && record.value.is_none());
         }
         let horizon = (tombstones > 0 && header.delete_horizon().is_none()).then(|| self.rules.new_horizon());
+        if tombstones > 0 {
+            self.horizons.add(header.delete_horizon().unwrap_or(self.rules.new_horizon()));
+        }
         if count == 0 {
             return Ok(without_records());
         }

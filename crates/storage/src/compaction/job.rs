@@ -1,27 +1,24 @@
 //! One compaction pass over a log: the work with files, which runs outside the log's lock.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use highwater_record::{Batch, BatchHeader, EpochHistory};
-use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use highwater_record::EpochHistory;
+use highwater_types::{LeaderEpoch, Offset, ProducerId};
 
-use super::filter::{BatchFilter, BatchOutcome, PassRules, PendingFiller};
+use super::filter::{BatchFilter, BatchOutcome, DeleteHorizons, PassRules};
 use super::key_map::KeyMap;
-use super::settle::{self, Settlement, TEMPORARY, mark_path};
+use super::reader::SegmentsReader;
+use super::settle::{self, Cleaned, Settlement, mark_path};
+use super::writer::SegmentWriter;
 use super::{Compacted, CompactionError, CompactionLimits};
-use crate::disk::{self, Disk, DiskFile, OpenMode};
-use crate::error::{CorruptRange, LogError};
-use crate::index;
+use crate::disk::{self, Disk, OpenMode};
+use crate::error::LogError;
 use crate::log::remove_files;
 use crate::producers::{AbortedTransaction, ProducerStates, marker_of};
-use crate::scan::{Scanned, Scanner};
-use crate::segment::{Indexer, SealedSegment, Segment};
-
-const WRITE_BYTES: usize = 1 << 20;
+use crate::segment::{SealedSegment, Segment};
 
 /// The state of the log when the pass begins.
 pub(crate) struct PassPlan {
@@ -61,10 +58,41 @@ struct RunningPass {
     keys: KeyMap,
     /// The keys of all records before this offset are known, so the log can be cleaned up to here.
     clean_to: Offset,
+    /// `None` once the keys are read.
+    reading_keys: Option<KeyReading>,
     groups: VecDeque<Vec<SealedSegment>>,
+    rewriting: Option<GroupRewrite>,
+    horizons: DeleteHorizons,
+    /// The number of bytes that the current step has read.
+    step_bytes: u64,
     /// Producers of whose current transaction compaction has kept at least one batch.
     in_transaction: BTreeSet<ProducerId>,
     done: Compacted,
+}
+
+/// The first part of a pass, which reads the whole log.
+struct KeyReading {
+    reader: SegmentsReader,
+    /// The producer states as of the end of the pass's segments. The log's own states can follow from later batches,
+    /// which may still be truncated.
+    states: ProducerStates,
+    /// The map has no room for further keys.
+    is_full: bool,
+}
+
+/// A group of segments that is being written as one new segment.
+struct GroupRewrite {
+    old: Vec<SealedSegment>,
+    reader: SegmentsReader,
+    writer: SegmentWriter,
+    removed_markers: Vec<Offset>,
+}
+
+/// How a step of a pass has ended.
+enum Step {
+    Paused,
+    Rewritten(Rewritten),
+    Finished,
 }
 
 /// A segment that was rewritten, and the segments that it replaces. For [`crate::Log::swap_compacted`].
@@ -100,34 +128,45 @@ impl CompactionJob {
         let CompactionLimits { now, all_in_sync, keys_max, .. } = plan.limits;
         let rules =
             PassRules::new(now, plan.delete_retention_ms, all_in_sync, plan.batches_to_keep.clone(), &plan.aborted);
-        let keys = KeyMap::new(keys_max);
-        let clean_to = plan.dirty_from;
-        let groups = VecDeque::new();
-        let in_transaction = BTreeSet::new();
-        let done = Compacted { cleaned_to: clean_to, ..Compacted::default() };
-        Self { pass: Box::new(RunningPass { plan, rules, keys, clean_to, groups, in_transaction, done }) }
+        let reader = SegmentsReader::new(&plan.segments);
+        let pass = RunningPass {
+            rules,
+            keys: KeyMap::new(keys_max),
+            clean_to: plan.dirty_from,
+            reading_keys: Some(KeyReading { reader, states: ProducerStates::default(), is_full: false }),
+            groups: VecDeque::new(),
+            rewriting: None,
+            horizons: DeleteHorizons::default(),
+            step_bytes: 0,
+            in_transaction: BTreeSet::new(),
+            done: Compacted { cleaned_to: plan.dirty_from, ..Compacted::default() },
+            plan,
+        };
+        Self { pass: Box::new(pass) }
     }
 
     /// Runs the pass. `swap` must lock the log and call [`crate::Log::swap_compacted`].
-    pub async fn run(
+    ///
+    /// The pass reads about 4 MiB at a time, and then awaits `pace` with the number of bytes. It ends early if that
+    /// returns `false`.
+    pub async fn run<F: Future<Output = bool>>(
         self,
         mut swap: impl FnMut(Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError>,
+        mut pace: impl FnMut(u64) -> F,
     ) -> Result<Compacted, CompactionError> {
         let disk = self.pass.plan.disk.clone();
         let mut pass = self.pass;
-        pass = run_on_disk(&disk, move || {
-            pass.begin()?;
-            Ok(pass)
-        })
-        .await?;
+        pass = run_on_disk(&disk, move || pass.remove_leftovers().map(|()| pass)).await?;
         loop {
-            let (back, rewritten) = run_on_disk(&disk, move || {
-                let rewritten = pass.rewrite_next_group()?;
-                Ok((pass, rewritten))
-            })
-            .await?;
-            pass = back;
-            let Some(rewritten) = rewritten else { break };
+            let step;
+            (step, pass) = run_on_disk(&disk, move || Ok((pass.step()?, pass))).await?;
+            let goes_on = pace(std::mem::take(&mut pass.step_bytes)).await;
+            let rewritten = match step {
+                Step::Paused if goes_on => continue,
+                Step::Paused => return run_on_disk(&disk, move || pass.remove_leftovers().map(|()| pass.done)).await,
+                Step::Rewritten(rewritten) => rewritten,
+                Step::Finished => break,
+            };
             let swapped = swap(rewritten)?;
             let (back, goes_on) = run_on_disk(&disk, move || {
                 let disk = &*pass.plan.disk;
@@ -161,92 +200,96 @@ async fn run_on_disk<T: Send + 'static>(
 }
 
 impl RunningPass {
-    /// Removes what earlier passes have left, and reads the keys of the dirty part.
-    fn begin(&mut self) -> Result<(), CompactionError> {
+    /// Removes what earlier passes have left, and the segment that this one is writing.
+    fn remove_leftovers(&mut self) -> Result<(), CompactionError> {
+        self.rewriting = None;
         let plan = &self.plan;
         for settlement in &plan.unsettled {
             settlement.settle(&*plan.disk).map_err(CompactionError::Unsettled)?;
         }
-        settle::recover_interrupted_swaps(&*plan.disk, &plan.dir).map_err(CompactionError::Unsettled)?;
-        let mut clean_to = plan.dirty_from;
-        // The producer states as of the end of these segments. The log's own states can follow from later batches,
-        // which may still be truncated.
-        let mut states = ProducerStates::default();
-        let mut is_full = false;
-        for sealed in &plan.segments {
-            let file = self.open(sealed)?;
-            let mut reader = SegmentReader::new(&*file, sealed, &plan.epochs);
-            while let Some(batch) = reader.next()? {
-                let header = batch.header();
-                if plan.producers.contains(&header.producer_id) {
-                    states.apply(header, marker_of(&batch));
-                }
-                if is_full || header.next_offset() <= plan.dirty_from {
-                    continue;
-                }
-                if self.rules.note_keys(&batch, &mut self.keys)? {
-                    clean_to = header.next_offset();
-                } else {
-                    is_full = true;
+        settle::recover_interrupted_swaps(&*plan.disk, &plan.dir).map_err(CompactionError::Unsettled)
+    }
+
+    fn step(&mut self) -> Result<Step, CompactionError> {
+        if !self.read_keys()? {
+            return Ok(Step::Paused);
+        }
+        // The usual cause of an error is a full disk, so the new files are removed to free the space.
+        self.rewrite_next_group().map_err(|error| self.remove_leftovers().err().unwrap_or(error))
+    }
+
+    /// Reads further keys of the dirty part. Returns whether all are read.
+    fn read_keys(&mut self) -> Result<bool, CompactionError> {
+        let Some(KeyReading { reader, states, is_full }) = &mut self.reading_keys else { return Ok(true) };
+        let plan = &self.plan;
+        let is_done = reader.read(plan, &mut self.step_bytes, |batch| {
+            let header = batch.header();
+            if plan.producers.contains(&header.producer_id) {
+                states.apply(header, marker_of(batch));
+            }
+            if !*is_full && header.next_offset() > plan.dirty_from {
+                *is_full = !self.rules.note_keys(batch, &mut self.keys)?;
+                if !*is_full {
+                    self.clean_to = header.next_offset();
                 }
             }
+            Ok(())
+        })?;
+        if is_done {
+            self.rules.batches_to_keep.extend(states.batches_to_keep(Offset::MAX));
+            self.rules.batches_to_keep.sort_unstable();
+            self.groups = group_segments(plan, self.clean_to);
+            self.reading_keys = None;
         }
-        self.rules.batches_to_keep.extend(states.batches_to_keep(Offset::MAX));
-        self.rules.batches_to_keep.sort_unstable();
-        self.clean_to = clean_to;
-        self.groups = group_segments(plan, clean_to);
-        Ok(())
+        Ok(is_done)
     }
 
-    fn open(&self, sealed: &SealedSegment) -> Result<Arc<dyn DiskFile>, CompactionError> {
-        self.plan.disk.open(&sealed.segment.log_path(), OpenMode::Read).map_err(CompactionError::Io)
-    }
-
-    /// Rewrites the next group of segments. Skips groups that would not change. Returns `None` at the end.
-    fn rewrite_next_group(&mut self) -> Result<Option<Rewritten>, CompactionError> {
-        while let Some(old) = self.groups.pop_front() {
-            self.done.segments_before += old.len();
-            self.done.segments_after += 1;
-            self.done.bytes_before += old.iter().map(|sealed| sealed.len).sum::<u64>();
-            match self.rewrite(old) {
-                Ok(None) => {}
-                Ok(rewritten) => return Ok(rewritten),
-                Err(error) => {
-                    // The usual cause is a full disk, so the new files are removed to free the space.
-                    let cleared = settle::recover_interrupted_swaps(&*self.plan.disk, &self.plan.dir);
-                    return Err(cleared.err().map_or(error, CompactionError::Unsettled));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    /// Writes a group of segments as one new segment. Returns `None` if nothing would change.
-    fn rewrite(&mut self, old: Vec<SealedSegment>) -> Result<Option<Rewritten>, CompactionError> {
-        let disk = self.plan.disk.clone();
-        let dir = self.plan.dir.clone();
-        let (Some(first), Some(last)) = (old.first(), old.last()) else { return Ok(None) };
-        let base = first.base();
-        let end = last.end;
-        let mut seen = self.in_transaction.clone();
-        let mut filter = BatchFilter::new(&self.rules, &self.keys, self.clean_to, &mut seen);
-        let mut writer =
-            SegmentWriter::new(&*disk, &dir, base, self.plan.index_interval_bytes).map_err(CompactionError::Io)?;
-        let mut removed_markers = Vec::new();
-        let mut modified = None;
-        for sealed in &old {
-            let file = self.open(sealed)?;
-            modified = modified.max(file.modified().map_err(CompactionError::Io)?);
-            let mut reader = SegmentReader::new(&*file, sealed, &self.plan.epochs);
-            while let Some(batch) = reader.next()? {
-                let outcome = filter.filter_batch(&batch)?;
+    /// Goes on with the groups of segments. Skips groups that would not change.
+    fn rewrite_next_group(&mut self) -> Result<Step, CompactionError> {
+        loop {
+            let Some(mut group) = self.rewriting.take().map(Ok).or_else(|| self.begin_group()).transpose()? else {
+                return Ok(Step::Finished);
+            };
+            let mut filter =
+                BatchFilter::new(&self.rules, &self.keys, self.clean_to, &mut self.in_transaction, &mut self.horizons);
+            let is_done = group.reader.read(&self.plan, &mut self.step_bytes, |batch| {
+                let outcome = filter.filter_batch(batch)?;
                 if outcome == BatchOutcome::Drop && batch.header().attributes.is_control() {
-                    removed_markers.push(batch.header().last_offset());
+                    group.removed_markers.push(batch.header().last_offset());
                 }
-                writer.add(&batch, outcome).map_err(CompactionError::Io)?;
+                group.writer.add(batch, outcome).map_err(CompactionError::Io)
+            })?;
+            if !is_done {
+                self.rewriting = Some(group);
+                return Ok(Step::Paused);
+            }
+            if let Some(rewritten) = self.finish_group(group)? {
+                return Ok(Step::Rewritten(rewritten));
             }
         }
-        self.in_transaction = seen;
+    }
+
+    fn begin_group(&mut self) -> Option<Result<GroupRewrite, CompactionError>> {
+        let old = self.groups.pop_front()?;
+        self.done.segments_before += old.len();
+        self.done.segments_after += 1;
+        self.done.bytes_before += old.iter().map(|sealed| sealed.len).sum::<u64>();
+        let PassPlan { disk, dir, index_interval_bytes, .. } = &self.plan;
+        let writer = SegmentWriter::new(&**disk, dir, old[0].base(), *index_interval_bytes);
+        let reader = SegmentsReader::new(&old);
+        Some(
+            writer
+                .map(|writer| GroupRewrite { old, reader, writer, removed_markers: Vec::new() })
+                .map_err(CompactionError::Io),
+        )
+    }
+
+    /// Completes the new segment of a group. Returns `None` if nothing would change.
+    fn finish_group(&mut self, group: GroupRewrite) -> Result<Option<Rewritten>, CompactionError> {
+        let GroupRewrite { old, reader: SegmentsReader { modified, .. }, writer, removed_markers } = group;
+        let (disk, dir) = (self.plan.disk.clone(), self.plan.dir.clone());
+        let first = &old[0];
+        let (base, end) = (first.base(), old[old.len() - 1].end);
         let is_changed = writer.is_changed || old.len() > 1;
         if !is_changed {
             remove_files(&*disk, &writer.temporary).map_err(CompactionError::Io)?;
@@ -273,7 +316,9 @@ impl RunningPass {
         let before = self.clean_to;
         let epochs = self.plan.epochs.entries().iter().rev();
         let epoch = epochs.clone().find(|(_, start)| *start < before).map_or(LeaderEpoch::NONE, |(epoch, _)| *epoch);
-        settle::save_cleaned(&*self.plan.disk, &self.plan.dir, self.clean_to, epoch).map_err(CompactionError::Io)?;
+        self.done.expires_at = self.horizons.next_pass_at(&self.rules);
+        let cleaned = Cleaned { to: self.clean_to, epoch, expires_at: self.done.expires_at };
+        settle::save_cleaned(&*self.plan.disk, &self.plan.dir, cleaned).map_err(CompactionError::Io)?;
         self.done.cleaned_to = self.clean_to;
         self.done.is_whole = true;
         Ok(self.done)
@@ -311,154 +356,4 @@ fn group_segments(plan: &PassPlan, clean_to: Offset) -> VecDeque<Vec<SealedSegme
         }
     }
     groups
-}
-
-/// Reads the batches of a segment, and checks them.
-struct SegmentReader<'a> {
-    scanner: Scanner<'a>,
-    end: Offset,
-    epochs: &'a EpochHistory,
-}
-
-impl<'a> SegmentReader<'a> {
-    fn new(file: &'a dyn DiskFile, sealed: &SealedSegment, epochs: &'a EpochHistory) -> Self {
-        let scanner = Scanner::new(file, 0, sealed.base(), sealed.len).with_end_offset(Some(sealed.end));
-        Self { scanner, end: sealed.end, epochs }
-    }
-
-    fn next(&mut self) -> Result<Option<Batch>, CompactionError> {
-        let start = self.scanner.expected_offset();
-        let found = self.scanner.next().map_err(CompactionError::Io)?;
-        // The CRC does not cover the leader epoch.
-        let known = |header: &BatchHeader| self.epochs.epoch_at(start).is_none_or(|epoch| epoch == header.leader_epoch);
-        match found {
-            Scanned::End if start == self.end => Ok(None),
-            Scanned::Batch { header, position } if known(&header) => {
-                let bytes = self.scanner.batch_bytes(position, &header).map_err(CompactionError::Io)?;
-                Ok(Some(Batch::from_bytes_unchecked_crc(bytes)?))
-            }
-            Scanned::Batch { header, .. } => {
-                Err(CompactionError::Corrupt(CorruptRange { start, end: header.next_offset() }))
-            }
-            Scanned::End => Err(CompactionError::Corrupt(CorruptRange { start, end: self.end })),
-            Scanned::Bad(_) => {
-                let next = self.scanner.find_next_good_batch(self.end).map_err(CompactionError::Io)?;
-                let end = next.map_or(self.end, |(_, offset)| offset).max(start.next());
-                Err(CompactionError::Corrupt(CorruptRange { start, end }))
-            }
-        }
-    }
-}
-
-/// Writes the new segment.
-struct SegmentWriter {
-    file: Arc<dyn DiskFile>,
-    temporary: [PathBuf; 3],
-    base: Offset,
-    interval: u32,
-    index: Indexer,
-    /// The length of the segment in bytes, with the batches that are not written yet.
-    len: u64,
-    /// Batches that are not written yet.
-    waiting: Vec<Bytes>,
-    waiting_bytes: usize,
-    /// The filler that is not written yet, because it may still grow.
-    pending_filler: Option<PendingFiller>,
-    is_changed: bool,
-}
-
-impl SegmentWriter {
-    fn new(disk: &dyn Disk, dir: &Path, base: Offset, interval: u32) -> io::Result<Self> {
-        let temporary = [TEMPORARY, "compacted.index.tmp", "compacted.timeindex.tmp"]
-            .map(|extension| index::path(dir, base, extension));
-        let file = disk.open(&temporary[0], OpenMode::Create)?;
-        file.truncate(0)?;
-        Ok(Self {
-            file,
-            temporary,
-            base,
-            interval,
-            index: Indexer::default(),
-            len: 0,
-            waiting: Vec::new(),
-            waiting_bytes: 0,
-            pending_filler: None,
-            is_changed: false,
-        })
-    }
-
-    fn add(&mut self, batch: &Batch, outcome: BatchOutcome) -> io::Result<()> {
-        let header = batch.header();
-        match outcome {
-            BatchOutcome::Drop => {
-                let extended = self.pending_filler.as_mut().is_some_and(|pending_filler| pending_filler.extend(header));
-                self.is_changed |= extended || !header.is_filler();
-                if !extended {
-                    self.write_pending_filler()?;
-                    self.pending_filler = Some(PendingFiller::new(header));
-                }
-                Ok(())
-            }
-            BatchOutcome::Keep => {
-                self.write_pending_filler()?;
-                self.write(batch.bytes().clone())
-            }
-            BatchOutcome::Replace(bytes) => {
-                self.is_changed = true;
-                self.write_pending_filler()?;
-                self.write(bytes)
-            }
-        }
-    }
-
-    fn write_pending_filler(&mut self) -> io::Result<()> {
-        match self.pending_filler.take() {
-            Some(pending_filler) => self.write(pending_filler.filler()),
-            None => Ok(()),
-        }
-    }
-
-    fn write(&mut self, bytes: Bytes) -> io::Result<()> {
-        let header = BatchHeader::parse(&bytes).map_err(io::Error::other)?;
-        self.index.add(self.base, &header, self.len, self.interval);
-        self.len += bytes.len() as u64;
-        if self.len > u64::from(u32::MAX) {
-            return Err(io::Error::other("the segment would be larger than 4 GiB"));
-        }
-        self.waiting_bytes += bytes.len();
-        self.waiting.push(bytes);
-        if self.waiting_bytes >= WRITE_BYTES { self.flush() } else { Ok(()) }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        let slices: Vec<IoSlice<'_>> = self.waiting.iter().map(|bytes| IoSlice::new(bytes)).collect();
-        self.file.write_at(self.len - self.waiting_bytes as u64, &slices)?;
-        self.waiting.clear();
-        self.waiting_bytes = 0;
-        Ok(())
-    }
-
-    /// Writes the remaining batches and the indexes, and fsyncs the files, but not their directory. `modified` is the
-    /// time at which the records were written, which retention may use.
-    fn finish(
-        mut self,
-        disk: &dyn Disk,
-        end: Offset,
-        modified: Option<TimestampMs>,
-    ) -> io::Result<(u64, TimestampMs, [PathBuf; 3])> {
-        self.write_pending_filler()?;
-        self.flush()?;
-        if let Some(time) = modified {
-            self.file.set_modified(time)?;
-        }
-        self.index.seal(self.base, end);
-        let [_, offsets, times] = &self.temporary;
-        self.index.offsets.save(disk, offsets, 0)?;
-        self.index.times.save(disk, times, 0)?;
-        self.file.sync_blocking()?;
-        for path in [offsets, times] {
-            disk.open(path, OpenMode::ReadWrite)?.sync_blocking()?;
-        }
-        Ok((self.len, self.index.max_timestamp.unwrap_or(TimestampMs::NONE), self.temporary))
-    }
 }

@@ -36,13 +36,15 @@
 mod filter;
 mod job;
 mod key_map;
+mod reader;
 mod settle;
+mod writer;
 
 pub use job::{CompactionJob, Rewritten};
 pub use settle::Settlement;
 
 pub(crate) use job::PassPlan;
-pub(crate) use settle::{load_cleaned, recover_interrupted_swaps};
+pub(crate) use settle::{Cleaned, load_cleaned, recover_interrupted_swaps};
 
 use highwater_types::{Offset, TimestampMs};
 
@@ -65,7 +67,7 @@ pub struct CompactionLimits {
 pub struct CompactionNeed {
     pub clean_bytes: u64,
     pub dirty_bytes: u64,
-    /// A record has been dirty for longer than `max.compaction.lag.ms`.
+    /// A record has been dirty for longer than `max.compaction.lag.ms`, or tombstones or markers have expired.
     pub is_overdue: bool,
 }
 
@@ -82,11 +84,13 @@ impl CompactionNeed {
 pub struct Compacted {
     /// No key has two values below this offset.
     pub cleaned_to: Offset,
+    /// When the next pass is due even without new records, to remove the tombstones and markers that are left.
+    pub expires_at: Option<TimestampMs>,
     pub bytes_before: u64,
     pub bytes_after: u64,
     pub segments_before: usize,
     pub segments_after: usize,
-    /// The pass has gone through all that it was to clean. Otherwise the log was changed meanwhile.
+    /// The pass has gone through all that it was to clean. Otherwise the log was changed meanwhile, or its owner has ended the pass.
     pub is_whole: bool,
 }
 

@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use highwater_types::{LeaderEpoch, Offset};
+use bytes::Buf as _;
+use highwater_types::{LeaderEpoch, Offset, TimestampMs};
 
 use crate::disk::{self, Disk};
 use crate::index;
@@ -114,29 +115,40 @@ pub(crate) fn recover_interrupted_swaps(disk: &dyn Disk, dir: &Path) -> io::Resu
     remove_files(disk, &leftovers)
 }
 
-/// Writes down up to which offset the log is clean. `epoch` is the leader epoch of the record before that offset. If a
-/// truncation replaces that record, the epoch differs, and the log does not count as clean. Blocks.
-pub(super) fn save_cleaned(disk: &dyn Disk, dir: &Path, to: Offset, epoch: LeaderEpoch) -> io::Result<()> {
-    let mut out = Vec::with_capacity(20);
+/// What the last whole pass has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Cleaned {
+    pub(crate) to: Offset,
+    /// The leader epoch of the record before `to`. If a truncation replaces that record, the epoch differs, and the log
+    /// does not count as clean.
+    pub(crate) epoch: LeaderEpoch,
+    /// See [`Compacted::expires_at`](super::Compacted::expires_at).
+    pub(crate) expires_at: Option<TimestampMs>,
+}
+
+/// Durably writes down up to which offset the log is clean. Blocks.
+pub(super) fn save_cleaned(disk: &dyn Disk, dir: &Path, cleaned: Cleaned) -> io::Result<()> {
+    let mut out = Vec::with_capacity(28);
     out.extend_from_slice(&CLEANED_MAGIC.to_be_bytes());
-    out.extend_from_slice(&to.get().to_be_bytes());
-    out.extend_from_slice(&epoch.get().to_be_bytes());
+    out.extend_from_slice(&cleaned.to.get().to_be_bytes());
+    out.extend_from_slice(&cleaned.epoch.get().to_be_bytes());
+    out.extend_from_slice(&cleaned.expires_at.unwrap_or(TimestampMs::NONE).get().to_be_bytes());
     out.extend_from_slice(&crc32c::crc32c(&out).to_be_bytes());
     disk::replace_file(disk, &dir.join(CLEANED_FILE), &out)
 }
 
 /// Reads what [`save_cleaned`] has written. Returns `None` if there is nothing readable: then everything counts as
 /// dirty.
-pub(crate) fn load_cleaned(disk: &dyn Disk, dir: &Path) -> io::Result<Option<(Offset, LeaderEpoch)>> {
-    let Some(bytes) = disk::read_small_file(disk, &dir.join(CLEANED_FILE), 4096)? else { return Ok(None) };
-    let Some((body, crc)) = bytes.split_at_checked(16) else { return Ok(None) };
-    if crc != crc32c::crc32c(body).to_be_bytes() || body[..4] != CLEANED_MAGIC.to_be_bytes() {
-        return Ok(None);
-    }
-    let mut offset = [0; 8];
-    offset.copy_from_slice(&body[4..12]);
-    let mut epoch = [0; 4];
-    epoch.copy_from_slice(&body[12..16]);
-    let to = i64::from_be_bytes(offset);
-    Ok((to >= 0).then(|| (Offset::new(to), LeaderEpoch::new(i32::from_be_bytes(epoch)))))
+pub(crate) fn load_cleaned(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Cleaned>> {
+    Ok(disk::read_small_file(disk, &dir.join(CLEANED_FILE), 4096)?.as_deref().and_then(decode_cleaned))
+}
+
+fn decode_cleaned(bytes: &[u8]) -> Option<Cleaned> {
+    let (body, _) = bytes.split_last_chunk().filter(|(body, crc)| **crc == crc32c::crc32c(body).to_be_bytes())?;
+    let mut fields = body.strip_prefix(&CLEANED_MAGIC.to_be_bytes())?;
+    let to = fields.try_get_i64().ok().filter(|to| *to >= 0).map(Offset::new)?;
+    let epoch = LeaderEpoch::new(fields.try_get_i32().ok()?);
+    // Versions up to 0.4.0 did not write the time, so the next pass has to look for tombstones.
+    let expires_at = fields.try_get_i64().unwrap_or(0);
+    Some(Cleaned { to, epoch, expires_at: (expires_at >= 0).then(|| TimestampMs::new(expires_at)) })
 }

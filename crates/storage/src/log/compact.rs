@@ -6,12 +6,13 @@ use std::sync::{Arc, Weak};
 
 use highwater_record::EpochHistory;
 use highwater_types::reach::{self, Mark};
-use highwater_types::{LeaderEpoch, Offset};
+use highwater_types::{LeaderEpoch, Offset, TimestampMs};
 
 use super::Log;
 use super::producers::epoch_before;
 use crate::compaction::{
-    self, Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, PassPlan, Rewritten, Settlement,
+    self, Cleaned, Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, PassPlan, Rewritten,
+    Settlement,
 };
 use crate::disk::Disk;
 use crate::error::{CorruptRange, LogError};
@@ -24,6 +25,8 @@ pub(super) struct CompactionState {
     has_run: bool,
     /// No key has two values below this offset, as far as is known.
     cleaned_to: Offset,
+    /// See [`Compacted::expires_at`].
+    expires_at: Option<TimestampMs>,
     /// Segments below this offset may have been rewritten. So no recovery point may be written down that is lower: a
     /// rewritten batch could reach across it.
     rewritten_to: Offset,
@@ -45,12 +48,16 @@ impl CompactionState {
         (end, recovery_point): (Offset, Offset),
     ) -> io::Result<Self> {
         let saved = compaction::load_cleaned(disk, dir)?;
-        let holds = |(to, epoch): &(Offset, LeaderEpoch)| {
+        let holds = |Cleaned { to, epoch, .. }: &Cleaned| {
             *to <= end && [*epoch, LeaderEpoch::NONE].contains(&epoch_before(epochs, *to))
         };
-        let has_run = saved.is_some();
-        let cleaned_to = saved.filter(holds).map_or(Offset::ZERO, |(to, _)| to);
-        Ok(Self { has_run, cleaned_to, rewritten_to: recovery_point.min(end), ..Self::default() })
+        Ok(Self {
+            has_run: saved.is_some(),
+            cleaned_to: saved.filter(holds).map_or(Offset::ZERO, |cleaned| cleaned.to),
+            expires_at: saved.and_then(|cleaned| cleaned.expires_at),
+            rewritten_to: recovery_point.min(end),
+            ..Self::default()
+        })
     }
 
     /// The log was truncated to `end`, or healed from there on by a peer's batches, which may be less clean.
@@ -75,6 +82,13 @@ impl Log {
         let is_dirty = |sealed: &&SealedSegment| sealed.end > self.compaction.cleaned_to.max(self.start);
         let clean_bytes = bytes(&mut segments.iter().filter(|sealed| !is_dirty(sealed)));
         let dirty_bytes = bytes(&mut segments.iter().filter(is_dirty));
+        // A pass that stopped short of the clean part's end would forget the tombstones there.
+        if limits.all_in_sync
+            && self.compaction.expires_at.is_some_and(|at| at <= limits.now)
+            && segments.last()?.end >= self.compaction.cleaned_to
+        {
+            return Some(CompactionNeed { clean_bytes, dirty_bytes, is_overdue: true });
+        }
         let first = segments.iter().find(is_dirty)?;
         // After a restart it is not known when the segment was begun. Its newest record tells its age then.
         let written =
@@ -196,10 +210,14 @@ impl Log {
             match result {
                 Ok(done) if done.is_whole => {
                     log.compaction.has_run = true;
+                    log.compaction.expires_at = done.expires_at;
                     let cut = log.compaction.changed_from.unwrap_or(Offset::MAX);
                     log.compaction.cleaned_to = log.compaction.cleaned_to.max(done.cleaned_to.min(cut));
                 }
                 Ok(_) | Err(CompactionError::Batch(_) | CompactionError::Io(_) | CompactionError::Log(_)) => {}
+                // The pass has read a file that was truncated under it.
+                Err(CompactionError::Corrupt(range))
+                    if log.compaction.changed_from.is_some_and(|cut| cut < range.end) => {}
                 Err(CompactionError::Corrupt(range)) => {
                     reach::mark(Mark::CorruptionFoundByCompaction);
                     log.note_corruption(*range);
@@ -251,7 +269,7 @@ impl Log {
     pub(crate) fn compaction_limits(&self, now: i64) -> CompactionLimits {
         CompactionLimits {
             high_watermark: self.high_watermark,
-            now: highwater_types::TimestampMs::new(now),
+            now: TimestampMs::new(now),
             all_in_sync: true,
             keys_max: 1 << 20,
         }

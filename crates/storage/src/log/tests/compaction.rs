@@ -146,7 +146,7 @@ impl Fixture {
     fn compact_with(&mut self, limits: CompactionLimits) -> Option<Result<Compacted, CompactionError>> {
         let job = self.log.begin_compaction(limits)?;
         let log = &mut self.log;
-        let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten)));
+        let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten), |_| async { true }));
         self.log.finish_compaction(&result);
         Some(result)
     }
@@ -279,6 +279,48 @@ fn tombstones_are_removed_after_their_delete_horizon_if_all_replicas_are_in_sync
     assert_eq!(pass(&mut f, 5_999, true), clean);
     assert_eq!(pass(&mut f, 6_001, false), clean);
     assert_eq!(pass(&mut f, 6_002, true), [found(1, "b", "1"), found(3, "c", "1")]);
+}
+
+#[test]
+fn a_log_without_new_records_gets_one_more_pass_for_its_tombstones() {
+    let mut f = fixture(10_000);
+    for (now, key) in [(5_000, "a"), (5_500, "b")] {
+        f.append(put(&[(key, "-"), ("c", key)]));
+        f.roll_and_commit();
+        f.compact(now).unwrap().unwrap();
+    }
+    f.reopen(Crash::Power);
+    assert!(f.compact(6_499).is_none());
+    assert!(f.compact_with(CompactionLimits { all_in_sync: false, ..f.log.compaction_limits(6_500) }).is_none());
+    f.compact(6_500).unwrap().unwrap();
+    assert_eq!(kept(&f), [found(3, "c", "b")]);
+    assert!(f.compact(i64::MAX).is_none());
+}
+
+#[test]
+fn a_pass_reports_its_bytes_in_steps_and_can_end_after_any_of_them() {
+    let mut f = fixture(64 << 20);
+    let value = "v".repeat(1 << 20);
+    (0..10).for_each(|n| _ = f.append(put(&[(&(n % 5).to_string(), &value)])));
+    f.roll_and_commit();
+    let (size, files) = (f.log.size_bytes(), f.hardware.files());
+    for steps_max in 1.. {
+        let job = f.log.begin_compaction(f.log.compaction_limits(0)).unwrap();
+        let mut steps = Vec::new();
+        let pace = |bytes| {
+            steps.push(bytes);
+            std::future::ready(steps.len() < steps_max)
+        };
+        let result = block_on(job.run(|rewritten| f.log.swap_compacted(rewritten), pace));
+        f.log.finish_compaction(&result);
+        assert!(steps.iter().all(|bytes| *bytes < 5 << 20), "{steps:?}");
+        if result.unwrap().is_whole {
+            assert_eq!((steps.iter().sum::<u64>(), steps_max), (2 * size, 6));
+            break;
+        }
+        assert_eq!((f.log.size_bytes(), &f.hardware.files()), (size, &files));
+    }
+    assert_eq!(kept(&f).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [5, 6, 7, 8, 9]);
 }
 
 #[test]
@@ -663,19 +705,22 @@ fn a_truncation_first_removes_the_old_files_of_a_swap() {
             let job = f.log.begin_compaction(f.log.compaction_limits(5_000)).unwrap();
             let log = &mut f.log;
             let mut swaps = 0;
-            let result = block_on(job.run(|rewritten| {
-                swaps += 1;
-                let swapped = log.swap_compacted(rewritten)?;
-                log.truncate_to(offset(cut)).unwrap();
-                assert!(log.end_offset() <= offset(cut));
-                for n in 0..6 * i32::from(swaps == 1) {
-                    let batch = put(&[("new", &n.to_string())]);
-                    let epoch = LeaderEpoch::new(9);
-                    log.append_leader(&[batch], epoch, TimestampType::CreateTime, ms(0)).unwrap();
-                    log.roll().unwrap();
-                }
-                Ok(swapped)
-            }));
+            let result = block_on(job.run(
+                |rewritten| {
+                    swaps += 1;
+                    let swapped = log.swap_compacted(rewritten)?;
+                    log.truncate_to(offset(cut)).unwrap();
+                    assert!(log.end_offset() <= offset(cut));
+                    for n in 0..6 * i32::from(swaps == 1) {
+                        let batch = put(&[("new", &n.to_string())]);
+                        let epoch = LeaderEpoch::new(9);
+                        log.append_leader(&[batch], epoch, TimestampType::CreateTime, ms(0)).unwrap();
+                        log.roll().unwrap();
+                    }
+                    Ok(swapped)
+                },
+                |_| async { true },
+            ));
             f.log.finish_compaction(&result);
             assert!(swaps > 0);
             f.sync();
