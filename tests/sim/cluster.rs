@@ -146,6 +146,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
         // On odd seeds, the brokers have one, two and three streams to each leader.
         replica_fetchers: if world.seed() % 2 == 1 { 1 + id % 3 } else { 1 },
         compaction_interval_ms: 1_000,
+        scrub_interval_ms: if swarm.scrubs { 1_000 } else { 0 },
         journal_bytes: swarm.journal_bytes,
         bulk_creation_logs_min: if swarm.creates_in_bulk { 1 } else { usize::MAX },
         checkpoint_interval_ms: swarm.checkpoint_interval_ms.unwrap_or(plain.settings.checkpoint_interval_ms),

@@ -149,7 +149,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         }
     }
     story.tell_at(sim.elapsed(), "everything works again, and all records were read back");
-    watch.borrow_mut().check_replicas();
+    watch.borrow_mut().check_replicas(world.swarm.scrubs);
     if let Some(restore) = restore {
         run_restore(&mut sim, progress, restore, &world, &watch);
     }

@@ -49,6 +49,8 @@ pub struct Swarm {
     pub journal_bytes: u64,
     /// Brokers create all logs as they create thousands: with a placeholder, and without files.
     pub creates_in_bulk: bool,
+    /// Brokers verify all their records every second.
+    pub scrubs: bool,
 }
 
 /// The drawn settings of a topic.
@@ -100,6 +102,7 @@ impl Swarm {
             checkpoint_interval_ms: is_shaped.then(|| dice.pick(&[500, 1_000, 5_000])),
             journal_bytes: dice.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             creates_in_bulk: Dice::new(seed, "bulk-creation").chance(50),
+            scrubs: *asked == Kind::swarm() && Dice::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),
             kinds,
         }
     }

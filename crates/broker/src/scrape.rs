@@ -160,6 +160,8 @@ impl BrokerScrape {
         page.add(&f::REPLICA_BYTES_IN, &[], metrics.replica_bytes_in.get());
         page.add(&f::REPLICA_BYTES_OUT, &[], metrics.replica_bytes_out.get());
         page.add(&f::COPY_RATE, &[], self.throttles.copying.bytes_per_second());
+        page.add(&f::SCRUB_BYTES, &[], metrics.scrubbed_bytes.get());
+        page.add(&f::SCRUB_CORRUPTIONS, &[], metrics.scrubbed_corruptions.get());
         page.add(&f::COMPACTIONS, &["done"], metrics.compactions.get());
         page.add(&f::COMPACTIONS, &["failed"], metrics.compactions_failed.get());
         page.add(&f::COMPACTION_READ_BYTES, &[], metrics.compaction_bytes_before.get());
@@ -181,6 +183,7 @@ impl BrokerScrape {
             if let Some(bytes) = dir.journal().pinned_bytes() {
                 page.add(&f::JOURNAL_PINNED_BYTES, &[&path], bytes);
             }
+            page.add(&f::SCRUB_AGE, &[&path], self.partitions.scrub_age(&dir).as_secs_f64());
             page.add(&f::DISK_FREE_BYTES, &[&path], status.free_bytes());
             page.add(&f::DISK_FULL, &[&path], u8::from(status.is_full()));
             page.add(&f::DISK_OFFLINE, &[&path], u8::from(status.offline_reason().is_some()));

@@ -255,6 +255,10 @@ finding_kinds! {
         "The clock of a broker differs from the cluster's time by more than a minute. It decides whether tokens and \
          certificates are valid.",
         "Synchronize the clock of its machine.";
+    SCRUB_OVERDUE = Notice, "scrub_overdue",
+        "The scrubber has not verified all records of a disk for twice `broker.scrub_interval_ms`, and for more than an \
+         hour. Corruption may go unnoticed.",
+        "Look for logs that it can't read, in the broker's log. Otherwise raise `broker.scrub_bytes_per_second_max`.";
     GROUPS_NOT_CHECKED = Notice, "groups_not_checked",
         "A broker has not described its consumer groups in time. Their problems are missing among the findings.",
         "Ask again. If it persists, look at the load of the broker.";

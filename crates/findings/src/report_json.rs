@@ -88,7 +88,7 @@ mod tests {
             is_full: true,
             error: Some("I/O error".to_owned()),
             fsync_p99: Some(Duration::from_micros(250)),
-            fsync_median: None,
+            ..DataDirReport::default()
         };
         let follower = LaggingReplica {
             partition: partition(),

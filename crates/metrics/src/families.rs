@@ -147,6 +147,10 @@ families! {
         "1 while less than broker.disk_reserve_bytes is free: appends are rejected.";
     DISK_OFFLINE: Gauge "highwater_disk_offline" ["dir"]
         "1 once an I/O error took the data dir offline, until the process restarts.";
+    SCRUB_AGE: Gauge "highwater_scrub_age_seconds" ["dir"]
+        "Time since the scrubber has completed a full pass, or else since its first pass began.";
+    SCRUB_BYTES: Counter "highwater_scrub_read_bytes_total" [] "Log bytes that the scrubber has verified.";
+    SCRUB_CORRUPTIONS: Counter "highwater_scrub_corruptions_total" [] "Corrupt ranges that the scrubber has found.";
     COMPACTIONS: Counter "highwater_compactions_total" ["result"] "Passes of log compaction.";
     COMPACTION_READ_BYTES: Counter "highwater_compaction_read_bytes_total" [] "Log bytes that compaction replaced.";
     COMPACTION_WRITTEN_BYTES: Counter "highwater_compaction_written_bytes_total" []

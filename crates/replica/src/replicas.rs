@@ -15,6 +15,7 @@ use crate::partition::{FollowChange, IsrProposal, PartitionContext};
 use crate::partitions::{DataDirsError, LastRun, Partitions};
 use crate::replication::{LeaderContext, ReplicationService};
 use crate::tasks::move_logs::{self, LogMover};
+use crate::tasks::scrub::{ScrubSchedule, Scrubber};
 use crate::tasks::{
     Tasks, checkpoint, compact, export_traces, flush_new_logs, free_journal, remember_metadata, retain, tick,
     watch_storage, watch_syncs,
@@ -112,6 +113,10 @@ impl Replicas {
         tasks.spawn(checkpoint::run(partitions(), millis(settings.checkpoint_interval_ms)));
         for dir in self.partitions.data_dirs() {
             tasks.spawn(free_journal::run(partitions(), Arc::clone(dir.journal())));
+            if let Some(schedule) = ScrubSchedule::of(settings) {
+                let (dir, clock, metrics) = (Arc::clone(dir), clock.clone(), Arc::clone(metrics));
+                tasks.spawn(Scrubber { partitions: partitions(), dir, clock, metrics, schedule }.run());
+            }
         }
         tasks.spawn(flush_new_logs::run(partitions()));
         tasks.spawn(retain::run(partitions(), clock.clone(), millis(settings.retention_interval_ms)));

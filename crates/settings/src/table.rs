@@ -224,6 +224,13 @@ settings! {
         /// limit.
         compaction_bytes_per_second_max: u64 = 0;
 
+        /// Interval at which the scrubber verifies all records in the data directories, so that corrupt ones are fetched
+        /// again from another replica. A pass is spread over half of this time. 0: never.
+        scrub_interval_ms: u64 = 604_800_000;
+
+        /// Maximum bytes per second that the scrubber reads from each data directory.
+        scrub_bytes_per_second_max: u64 = 64 << 20, allowed 1..;
+
         /// Timeout of a controlled shutdown, which waits for leadership to move away.
         shutdown_timeout_ms: u64 = 10_000, allowed 1..;
 

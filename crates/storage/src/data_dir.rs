@@ -18,6 +18,7 @@ mod journal;
 mod new_logs;
 mod page_cache;
 mod removal;
+mod scrub;
 mod service;
 
 use parking_lot::Mutex;
@@ -48,6 +49,7 @@ use service::Runs;
 pub use copies::finish_interrupted_copies;
 pub(crate) use copies::{AdoptError, remove_directory};
 pub use new_logs::NewLog;
+pub use scrub::ScrubProgress;
 pub use service::ServiceRun;
 
 const LOCK_FILE: &str = "lock";
@@ -135,6 +137,7 @@ pub struct DataDir {
     origins_at_start: BTreeMap<TopicPartition, LogOrigin>,
     /// The placeholders that were found or created. An open log removes its own from the disk, but not from here.
     placeholders: Mutex<BTreeMap<TopicPartition, Placeholder>>,
+    scrub: Mutex<Option<ScrubProgress>>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
@@ -195,6 +198,7 @@ impl DataDir {
         // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
         let this = Self {
+            scrub: Mutex::new(scrub::load_progress(&*disk, path)),
             disk,
             path: path.to_owned(),
             meta: Mutex::new(meta),

@@ -56,7 +56,9 @@ pub use compaction::{
     Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Rewritten, Settlement,
 };
 pub use config::{CompactionConfig, LogConfig};
-pub use data_dir::{DataDir, DataDirError, NewLog, OpenedDataDir, ServiceRun, finish_interrupted_copies};
+pub use data_dir::{
+    DataDir, DataDirError, NewLog, OpenedDataDir, ScrubProgress, ServiceRun, finish_interrupted_copies,
+};
 pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode, RealDisk, is_disk_full,
     is_out_of_descriptors, is_shortage, read_small_file, replace_file, run_on, sim,

@@ -112,15 +112,14 @@ impl DiskWatch {
     }
 
     /// Checks that all in-sync replicas have the committed records on their disks, and the same ones. Call it when the
-    /// cluster has recovered.
-    pub fn check_replicas(&mut self) {
+    /// cluster has recovered. Without a scrubber, corruption is found only when the records are read.
+    pub fn check_replicas(&mut self, has_scrubber: bool) {
         for (partition, state) in Arc::clone(&self.image).partitions() {
             self.note_repairs(partition);
             let is_compacted = self.topic(partition).config().cleanup_policy.compacts();
-            // Corruption is found only when the records are read.
             let impairments = self.partitions[&partition].ledger.impairments();
-            let is_intact =
-                |id: &&BrokerId| !impairments.iter().any(|one| one.broker == **id && one.harm == Harm::Corrupt);
+            let is_corrupt = |id: BrokerId| impairments.iter().any(|one| one.broker == id && one.harm == Harm::Corrupt);
+            let is_intact = |id: &&BrokerId| has_scrubber || !is_corrupt(**id);
             let logs: Vec<_> = state.isr.iter().filter(is_intact).map(|id| (id, self.log(*id, partition))).collect();
             let committed = logs.iter().map(|(_, log)| log.committed_end()).max().unwrap_or_default();
             for (id, log) in &logs {

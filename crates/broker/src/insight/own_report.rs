@@ -182,6 +182,8 @@ fn data_dirs(observer: &Observer, samples: &BrokerSamples) -> Vec<DataDirReport>
             error: status.offline_reason().map(|why| why.to_string()),
             fsync_p99: counts.and_then(|counts| latencies.p99(&counts)),
             fsync_median: counts.and_then(|counts| latencies.median(&counts)),
+            scrub_age: observer.partitions.scrub_age(dir),
+            scrub_interval: Duration::from_millis(observer.config.settings.scrub_interval_ms),
         }
     };
     observer.partitions.data_dirs().map(describe).collect()

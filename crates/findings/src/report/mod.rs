@@ -200,6 +200,12 @@ pub struct DataDirReport {
     /// `None`: there are too few fsyncs to tell.
     #[serde(default)]
     pub fsync_median: Option<Median>,
+    /// Time since the scrubber has completed a full pass, or else since its first pass began.
+    #[serde(default)]
+    pub scrub_age: Duration,
+    /// `broker.scrub_interval_ms`. Zero: the scrubber is off.
+    #[serde(default)]
+    pub scrub_interval: Duration,
 }
 
 /// The size and the traffic of a topic on one broker. Rates are those of the last 30 seconds.

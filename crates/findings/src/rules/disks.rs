@@ -1,4 +1,4 @@
-//! Disks that can't be used, are full, or will be full soon.
+//! Disks that can't be used, are full, will be full soon, or were not verified for long.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::describe_first;
 use super::space::{FillEstimate, half_of_topic};
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{DISK_FILLING, DISK_FULL, DISK_OFFLINE};
+use crate::kinds::{DISK_FILLING, DISK_FULL, DISK_OFFLINE, SCRUB_OVERDUE};
 use crate::report::{ClusterReport, DataDirReport};
 use crate::words::{list, sentence};
 
@@ -20,6 +20,9 @@ const LARGEST_MAX: usize = 3;
 /// The rate of the last seconds says little about the rest of the day. So a disk with much free space counts only if it
 /// will be full within this time.
 const FULL_SOON: Duration = Duration::from_secs(3600);
+
+/// The scrubber is not overdue before this time, however short its interval is.
+const SCRUB_AGE_MIN: Duration = Duration::from_secs(3600);
 
 /// A data dir of a broker.
 struct BrokerDisk<'a> {
@@ -38,8 +41,12 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let mut offline = Vec::new();
     let mut full = Vec::new();
     let mut filling = Vec::new();
+    let mut unverified = Vec::new();
     for (broker, response) in &report.brokers {
         for dir in &response.data_dirs {
+            if dir.error.is_none() && is_scrub_overdue(dir) {
+                unverified.push(BrokerDisk { broker: *broker, dir });
+            }
             let disk = BrokerDisk { broker: *broker, dir };
             if dir.error.is_some() {
                 offline.push(disk);
@@ -62,7 +69,25 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
         |(_, disk)| subject(disk),
         |(left, disk)| describe_filling(report, disk, *left),
     ));
+    found.extend(describe_first(&unverified, "disk", subject, describe_unverified));
     found
+}
+
+fn is_scrub_overdue(dir: &DataDirReport) -> bool {
+    !dir.scrub_interval.is_zero() && dir.scrub_age > SCRUB_AGE_MIN.max(dir.scrub_interval.saturating_mul(2))
+}
+
+fn describe_unverified(disk: &BrokerDisk<'_>) -> Finding {
+    let (broker, dir) = (disk.broker, disk.dir);
+    let (age, interval) = (format_duration(dir.scrub_age), format_duration(dir.scrub_interval));
+    Finding {
+        subjects: vec![Subject::Broker(broker)],
+        what: format!("Broker {broker} has not verified all records at {} for {age}.", dir.path),
+        why: format!("`broker.scrub_interval_ms` is {interval}. Corruption may go unnoticed."),
+        advice: SCRUB_OVERDUE.advice.to_owned(),
+        commands: vec![commands::explain_broker(broker)],
+        ..SCRUB_OVERDUE.finding()
+    }
 }
 
 /// Returns whether more of the disk is in use than the cluster allows when it spreads the replicas.

@@ -100,3 +100,16 @@ fn a_tiered_topic_fills_a_disk_only_while_its_uploads_wait_and_is_told_to_lower_
     let text = &scene.texts()[0];
     assert!(text.starts_with("disk_filling") && text.ends_with("--config local.retention.bytes=5120MiB"), "{text}");
 }
+
+#[test]
+fn a_scrubber_is_overdue_after_two_intervals_unless_it_is_off() {
+    let hours = |hours: u64| std::time::Duration::from_secs(3600 * hours);
+    for (interval, age, is_overdue) in [(5, 10, false), (5, 11, true), (0, 11, false)] {
+        let mut scene = scene();
+        let dir = &mut scene.broker(2).data_dirs[0];
+        (dir.scrub_interval, dir.scrub_age) = (hours(interval), hours(age));
+        let found = scene.texts().concat();
+        let expected = "scrub_overdue: Broker 2 has not verified all records at /data for 11 h.";
+        assert_eq!((found.starts_with(expected), found.is_empty()), (is_overdue, !is_overdue), "{found}");
+    }
+}

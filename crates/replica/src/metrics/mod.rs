@@ -23,6 +23,8 @@ pub struct ReplicaMetrics {
     pub compactions_failed: Counter,
     pub compaction_bytes_before: Counter,
     pub compaction_bytes_after: Counter,
+    pub scrubbed_bytes: Counter,
+    pub scrubbed_corruptions: Counter,
     pub traces_sent: Counter,
     pub traces_dropped: Counter,
 }

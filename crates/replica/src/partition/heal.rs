@@ -1,12 +1,13 @@
 //! Repairs corrupt parts of the log with records from the leader, and reports replicas that should not lead.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_record::Batch;
-use highwater_storage::{CorruptRange, HealJob, Healed, Log};
+use highwater_storage::{CorruptRange, FileRead, HealJob, Healed, Log, ReadError};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerId, LeaderEpoch, UncleanElection};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, UncleanElection};
 
 use super::{Partition, PartitionError};
 
@@ -50,6 +51,15 @@ impl Partition {
         }
         reach::mark(Mark::CorruptRecordsGivenUp);
         Some(state.log.open()?.fillers_for(range)).filter(|fillers| !fillers.is_empty())
+    }
+
+    /// Plans a read of the log's files that verifies committed records in `offsets`, in any role. Returns `None` if
+    /// none is left, or if the log is not open.
+    pub(crate) fn plan_scrub(&self, offsets: Range<Offset>, max_bytes: usize) -> Option<Result<FileRead, ReadError>> {
+        let state = self.lock();
+        let log = state.log.open()?;
+        let (from, below) = (offsets.start.max(log.start_offset()), offsets.end.min(log.end_offset()));
+        (from < below.min(state.high_watermark())).then(|| log.read_file(from, below, max_bytes, true))
     }
 
     /// See [`highwater_storage::Log::begin_heal`].

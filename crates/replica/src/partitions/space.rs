@@ -1,6 +1,7 @@
-//! Finds out how much space the data dirs of this broker have.
+//! Describes the data dirs of this broker: their space, and when they were verified.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_metadata::{BrokerDisks, ClusterImage, DataDirSpace};
 use highwater_storage::DataDir;
@@ -24,6 +25,11 @@ impl Partitions {
     /// Returns whether `image` has the data dir as cordoned, so that it gets no new logs.
     pub fn is_cordoned(&self, image: &ClusterImage, dir: &DataDir) -> bool {
         image.is_cordoned(self.me(), &dir.path().to_string_lossy())
+    }
+
+    /// Returns the time since the scrubber has verified all logs in the data dir: see [`DataDir::scrub_age`].
+    pub fn scrub_age(&self, dir: &DataDir) -> Duration {
+        dir.scrub_age(self.context.clock.cluster_timestamp())
     }
 
     pub(super) fn dir_states(&self, image: &ClusterImage) -> Vec<DirState> {

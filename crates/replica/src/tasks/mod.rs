@@ -1,4 +1,4 @@
-//! Background tasks that work on logs: checkpoints, retention, compaction, moves, and watching the disks.
+//! Background tasks that work on logs: checkpoints, retention, compaction, scrubbing, moves, and watching the disks.
 
 pub(crate) mod checkpoint;
 pub(crate) mod compact;
@@ -8,6 +8,7 @@ pub(crate) mod free_journal;
 pub(crate) mod move_logs;
 pub(crate) mod remember_metadata;
 pub(crate) mod retain;
+pub(crate) mod scrub;
 pub(crate) mod tick;
 pub(crate) mod watch_storage;
 pub(crate) mod watch_syncs;

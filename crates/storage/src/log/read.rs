@@ -407,11 +407,22 @@ impl Log {
         if let Some(pieces) = self.cache.read(from, below, max_bytes, at_least_one) {
             return Ok(if pieces.is_empty() { ReadPlan::Empty } else { ReadPlan::Cached(pieces) });
         }
+        self.read_file(from, below, max_bytes, at_least_one).map(ReadPlan::File)
+    }
+
+    /// Plans a read of a segment's file, also of batches that are in memory. `from` must be an offset of the log.
+    pub fn read_file(
+        &self,
+        from: Offset,
+        below: Offset,
+        max_bytes: usize,
+        at_least_one: bool,
+    ) -> Result<FileRead, ReadError> {
         if let Some(range) = self.corruption.iter().find(|range| range.contains(from)) {
             return Err(ReadError::Corrupt(*range));
         }
         let sealed = self.segment_at(from);
-        Ok(ReadPlan::File(FileRead {
+        Ok(FileRead {
             disk: self.disk.clone(),
             start: self.active_index_floor(&sealed, from),
             is_sealed: sealed.base() != self.active.base(),
@@ -423,7 +434,7 @@ impl Log {
             max_bytes,
             at_least_one,
             epochs: self.epochs.clone(),
-        }))
+        })
     }
 
     /// Returns the index entry from which to look for `offset`, if `sealed` is the active segment, whose index is in
