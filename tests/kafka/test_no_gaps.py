@@ -114,11 +114,12 @@ def test_a_consumer_skips_nothing_after_its_last_leader_epoch_was_deleted(cluste
     reader.consumer.close()
 
 
-def test_a_consumer_reads_a_topic_that_was_created_again_from_its_start(cluster, new_topic):
+@pytest.mark.parametrize("reader", [ConfluentReader, KafkaPythonReader])
+def test_a_consumer_reads_a_topic_that_was_created_again_from_its_start(cluster, new_topic, reader):
     topic = new_topic()
     change_leader(cluster, topic)
     write(cluster, topic, values(100))
-    reader = KafkaPythonReader(cluster, topic, "earliest")
+    reader = reader(cluster, topic, "earliest")
     assert reader.read(100) == values(100)
     create_again(cluster, topic)
     write(cluster, topic, values(150, 1000))

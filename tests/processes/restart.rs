@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use highwater_client::NewTopic;
 use highwater_storage::{Disk as _, RealDisk};
+use highwater_testkit::local_cluster::report_skip;
 use highwater_testkit::oracle::Expectations;
 
 use crate::common::{Scene, broker, wait_until};
@@ -58,7 +59,7 @@ async fn a_cluster_that_was_shut_down_whole_comes_back_with_everything() {
 async fn with_durability_replicated_partitions_come_back_by_themselves_after_all_brokers_were_killed() {
     let mut scene = Scene::with(|config| config, |topic| topic.config("durability", "replicated")).await;
     if RealDisk::new().page_cache_id(scene.cluster.dir()).is_none() {
-        return highwater_local_cluster::report_skip("it needs ext4 or XFS");
+        return report_skip("it needs ext4 or XFS");
     }
     let writers = scene.start_writers();
     scene.wait_acknowledged(200).await;

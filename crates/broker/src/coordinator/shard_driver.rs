@@ -27,7 +27,7 @@ use super::{CallError, CoordinatorAction, MarkerRejected};
 /// The pause before the next attempt to load a shard, or to run timers whose records could not be appended.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time of work on calls after which other tasks get a turn. One join of a large group can take as long.
-const TURN: Duration = Duration::from_millis(5);
+pub(super) const TURN: Duration = Duration::from_millis(5);
 
 /// Tells callers whether a shard takes requests.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -131,8 +131,10 @@ async fn fetching_runs_ahead_of_polling_up_to_a_limit() {
     let config = quick().partition_bytes_max(batch * 4);
     let mut consumer = consumer(&fake, config, StartAt::Beginning).await;
     until("fetches without a poll", || !fake.lock().fetched.is_empty()).await;
-    // There is no event to wait for that shows that the consumer has stopped fetching.
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    // No event shows that the consumer has stopped fetching. So another one, which is polled, sets the pace: it takes a
+    // fetch for each batch of a log of the same length.
+    let other = cluster(1, 1000).await;
+    expect(&mut self::consumer(&other, quick().partition_bytes_max(batch), StartAt::Beginning).await, 0, 1000).await;
     let ahead = fake.lock().fetched.last().unwrap().1.partitions[0].fetch_offset;
     assert!(ahead <= 100, "fetched up to {ahead} with nothing polled");
     expect(&mut consumer, 0, 1000).await;

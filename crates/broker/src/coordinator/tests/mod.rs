@@ -5,6 +5,7 @@ mod register;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use highwater_coordination::ProducerIdentity;
 use highwater_metadata::{PartitionState, Record, TopicState};
 use highwater_record::{EndTransactionMarker, TransactionResult};
@@ -126,6 +127,21 @@ async fn settle() {
 fn is_lost(response: &Response) -> bool {
     let Err(error @ CallError::Lost { .. }) = response else { return false };
     error.code() == Ok(ErrorCode::NotCoordinator) && error.outcome_is_unknown()
+}
+
+#[tokio::test]
+async fn other_tasks_run_between_calls_that_take_long() {
+    let test = TestCoordinator::start().await;
+    test.wait_until_loaded().await;
+    let mut calls: FuturesUnordered<_> =
+        (0..10).map(|_| test.runtime.call(P, Request::Work(super::shard_driver::TURN))).collect();
+    let written = test.runtime.call(P, Request::Set("a".into(), "1".into()));
+    tokio::select! {
+        biased;
+        first = calls.next() => assert_eq!(first, Some(Ok(None))),
+        _ = written => panic!("the follower has not acknowledged the record"),
+    }
+    assert_eq!(test.log_end(), 0, "the last call was handled before the first one's caller ran");
 }
 
 #[tokio::test]

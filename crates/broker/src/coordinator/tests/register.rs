@@ -18,6 +18,8 @@ pub(super) enum Request {
     Get(String),
     /// Returns all keys and values.
     Dump,
+    /// Occupies the thread for this time.
+    Work(Duration),
     /// Fails.
     Reject,
     /// The response is sent once the key is set.
@@ -105,6 +107,10 @@ impl Shard for Register {
     fn handle(&mut self, now: Now, request_id: RequestId, request: Request) -> RegisterEffects {
         let response = |value| RegisterEffects { replies: vec![(request_id, Ok(value))], ..RegisterEffects::default() };
         match request {
+            Request::Work(time) => {
+                std::thread::sleep(time);
+                response(None)
+            }
             Request::Set(key, value) => {
                 let woken = self.waiting.extract_if(.., |(wanted, _)| *wanted == key);
                 let mut replies: Vec<_> = woken.map(|(_, request_id)| (request_id, Ok(None))).collect();

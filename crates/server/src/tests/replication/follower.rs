@@ -401,3 +401,25 @@ async fn several_streams_do_not_end_each_other_and_report_their_leader_once() {
     eventually(|| unreachable.lock().is_empty()).await;
     commit_to_all(&cluster).await;
 }
+
+#[tokio::test]
+async fn other_tasks_run_while_a_follower_appends_a_response_for_many_partitions() {
+    const PARTITIONS: u32 = 200;
+    let mut cluster = Cluster::start(2).await;
+    let disk = cluster.kill(2).await;
+    let topic = cluster.create_topic_with_isr(PARTITIONS, &[1, 2], &[1], &[("min.insync.replicas", "1")]).await;
+    for index in 0..PARTITIONS {
+        cluster.commit(1, tp(topic, index), large(0, 10)).await;
+    }
+    cluster.start_node(2, disk, |config| config.settings.replica_fetchers = 1).await;
+    let count = || (0..PARTITIONS).filter(|index| cluster.log_end(2, tp(topic, *index)) == 1).count();
+    soon(async {
+        let mut copied = count();
+        while copied < PARTITIONS as usize {
+            tokio::task::yield_now().await;
+            let before = std::mem::replace(&mut copied, count());
+            assert!(copied - before < PARTITIONS as usize / 2, "{} appends in one turn", copied - before);
+        }
+    })
+    .await;
+}

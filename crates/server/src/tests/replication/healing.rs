@@ -36,6 +36,34 @@ async fn a_corrupt_range_of_a_follower_is_fetched_again_from_the_leader() {
 }
 
 #[tokio::test]
+async fn the_scrubber_gets_a_hundred_flipped_bits_of_a_follower_repaired_that_nobody_reads() {
+    let mut cluster = Cluster::start(2).await;
+    let disk = cluster.kill(2).await;
+    cluster.start_node(2, disk.clone(), |config| config.settings.scrub_interval_ms = 200).await;
+    let topic = cluster.create_topic(1, &[1, 2], &[("segment.bytes", "20000"), ("min.insync.replicas", "1")]).await;
+    let tp = tp(topic, 0);
+    for n in 0..130 {
+        cluster.commit(1, tp, large(n, 3_000)).await;
+    }
+    cluster.converged(tp).await;
+    let mut closed: Vec<_> =
+        disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect();
+    closed.sort();
+    closed.truncate(20);
+    let contents = || -> Vec<_> {
+        closed.iter().map(|path| highwater_storage::read_small_file(&*disk.mount(), path, 1 << 20).unwrap()).collect()
+    };
+    let (intact, batch_bytes) = (contents(), large(0, 3_000).len() as u64);
+    // The bits are in five of each segment's six batches: in the first 80 bytes, which have the header, and in records.
+    for flip in 0..100 {
+        let position = flip % 5 * batch_bytes + if flip < 80 { flip } else { 30 * flip };
+        disk.flip_bit(&closed[flip as usize / 5], position, flip as u8 % 8).unwrap();
+    }
+    assert!(contents().iter().zip(&intact).all(|(now, before)| now != before));
+    eventually(|| contents() == intact && cluster.partition(2, tp).unusable_because().is_none()).await;
+}
+
+#[tokio::test]
 async fn a_follower_repairs_records_above_the_high_watermark_of_its_leader() {
     let cluster = &mut Cluster::start(2).await;
     // Broker 3 never fetches, so nothing is committed.
