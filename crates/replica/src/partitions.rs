@@ -180,6 +180,9 @@ impl Partitions {
             creation: Mutex::new(LogCreation::new(settings.bulk_creation_logs_min)),
         };
         this.open_found(found).await;
+        if this.found_at_start.lock().as_ref().is_some_and(|found| found.may_have_lost_writes) {
+            last_run.kept_page_cache = None;
+        }
         for dir in this.data_dirs() {
             let (target, bytes) = (Arc::clone(dir), settings.journal_bytes);
             let started = run_on(&**dir.disk(), move || target.maintain_journal(bytes)).await;

@@ -484,7 +484,7 @@ impl World {
         let limits = CompactionLimits { high_watermark, now: NOW, all_in_sync: true, keys_max: 1 << 10 };
         if let Some(job) = self.log.begin_compaction(limits) {
             let log = &mut self.log;
-            let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten), |_| async { true }));
+            let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten), |_| async { Some(Offset::ZERO) }));
             self.log.finish_compaction(&result);
             result.unwrap();
         }

@@ -144,9 +144,7 @@ pub(super) fn new_topic(
         size.assignments.to_vec()
     };
     check_file_descriptors(image, &replicas)?;
-    let leader_epoch = image.first_leader_epoch(&name);
-    let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas));
-    let partitions = partitions.map(|state| PartitionState { leader_epoch, ..state }).collect();
+    let partitions = new_partitions(image, disks, &name, replicas);
     let mut topic = TopicState::new(new_topic_id(image, &name, seed), name, partitions, BTreeMap::new());
     topic.set_configs(configs.clone(), &image.cluster_configs.topic_defaults());
     check_configs(&topic.configs).map(|()| topic)
@@ -279,14 +277,14 @@ fn plan_new_partitions(
         }
         check_replicas(image, growth.assignments, current as usize, topic.replication_factor())?;
         check_file_descriptors(image, growth.assignments)?;
-        return Ok(growth.assignments.iter().map(|replicas| new_partition(image, disks, replicas.clone())).collect());
+        return Ok(new_partitions(image, disks, &topic.name, growth.assignments.to_vec()));
     }
     let replication_factor = u32::try_from(topic.replication_factor()).unwrap_or(u32::MAX);
     check_replication_factor(image, replication_factor)?;
     let brokers = placement_brokers(image, disks, Some(topic));
     let placed = place(&brokers, (partitions - current) as usize, replication_factor as usize, seed);
     check_file_descriptors(image, &placed)?;
-    Ok(placed.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect())
+    Ok(new_partitions(image, disks, &topic.name, placed))
 }
 
 /// Rejects a change of an internal topic. Without `__consumer_offsets` and `__transaction_state`, all groups would lose
@@ -310,12 +308,21 @@ fn new_topic_id(image: &ClusterImage, name: &TopicName, seed: u64) -> TopicId {
     TopicId::from_u128(u128::from(high) << 64 | u128::from(mix(version)))
 }
 
-/// Creates a new partition. All its replicas on unfenced brokers are in sync, because its log is empty. A broker that
-/// is drained or has a full disk leads it only if there is no other.
-fn new_partition(image: &ClusterImage, disks: &ClusterDisks, replicas: Vec<BrokerId>) -> PartitionState {
-    let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
-    let leader = isr.iter().copied().min_by_key(|b| (disks.reject_writes(*b), !image.takes_load(*b)));
-    PartitionState { leader, ..PartitionState::new(replicas, isr) }
+/// Creates new partitions of a topic. All their replicas on unfenced brokers are in sync, because their logs are empty. A
+/// broker that is drained or has a full disk leads only if there is no other.
+fn new_partitions(
+    image: &ClusterImage,
+    disks: &ClusterDisks,
+    topic: &TopicName,
+    replicas: Vec<Vec<BrokerId>>,
+) -> Vec<PartitionState> {
+    let leader_epoch = image.first_leader_epoch(topic);
+    let create = |replicas: Vec<BrokerId>| {
+        let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
+        let leader = isr.iter().copied().min_by_key(|b| (disks.reject_writes(*b), !image.takes_load(*b)));
+        PartitionState { leader, leader_epoch, ..PartitionState::new(replicas, isr) }
+    };
+    replicas.into_iter().map(create).collect()
 }
 
 /// Returns the brokers with their load. Drained ones count as unavailable, unless there are no others. `topic` is the

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use highwater_storage::{
     Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, LogError, Rewritten, Settlement,
 };
-use highwater_types::TimestampMs;
+use highwater_types::{Offset, TimestampMs};
 
 use super::{LockedState, Partition};
 
@@ -29,11 +29,11 @@ impl Partition {
         state.log.get_mut().ok()?.begin_compaction(limits)
     }
 
-    /// Returns false if a running pass is in the way of the log's deletion or repair.
-    pub(crate) fn may_continue_compaction(&self) -> bool {
+    /// Returns `None` if a running pass is in the way of the log's deletion or repair.
+    pub(crate) fn log_start_for_compaction(&self) -> Option<Offset> {
         let state = self.lock();
-        state.role.view().is_some()
-            && state.log.open().is_some_and(|log| !log.is_failed() && log.corruption().is_none())
+        let log = state.log.open().filter(|log| !log.is_failed() && log.corruption().is_none())?;
+        state.role.view().map(|_| log.start_offset())
     }
 
     /// See [`highwater_storage::Log::swap_compacted`].

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_record::Batch;
-use highwater_storage::{CorruptRange, FileRead, HealJob, Healed, Log, ReadError};
+use highwater_storage::{CorruptRange, FileRead, HealJob, Healed, Log};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, UncleanElection};
 
@@ -55,7 +55,11 @@ impl Partition {
 
     /// Plans a read of the log's files that verifies committed records in `offsets`, in any role. Returns `None` if
     /// none is left, or if the log is not open.
-    pub(crate) fn plan_scrub(&self, offsets: Range<Offset>, max_bytes: usize) -> Option<Result<FileRead, ReadError>> {
+    pub(crate) fn plan_scrub(
+        &self,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+    ) -> Option<Result<FileRead, CorruptRange>> {
         let state = self.lock();
         let log = state.log.open()?;
         let (from, below) = (offsets.start.max(log.start_offset()), offsets.end.min(log.end_offset()));

@@ -31,6 +31,8 @@ pub(super) struct FoundAtStart {
     /// Partitions with a directory in a second data dir, and the index of that data dir. These directories are not
     /// open.
     pub(super) second_directories: Vec<(TopicPartition, usize)>,
+    /// A log could not be checked, or had a fault that no crash of a process leaves: that only cuts a write short.
+    pub(super) may_have_lost_writes: bool,
 }
 
 /// Changes to the copies on this broker that it still has to report to the controllers.
@@ -50,6 +52,10 @@ impl Partitions {
         if let Some(found) = &mut *self.found_at_start.lock() {
             found.logs.insert(tp, origin.map(|origin| origin.run));
         }
+    }
+
+    pub(super) fn note_possibly_lost_writes(&self) {
+        self.found_at_start.lock().iter_mut().for_each(|found| found.may_have_lost_writes = true);
     }
 
     /// Compares the copies with those that the controllers count on, and writes down that the data dirs are in

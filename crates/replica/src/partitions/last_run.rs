@@ -54,3 +54,25 @@ impl LastRun {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, partition_of, settings};
+
+    #[tokio::test]
+    async fn a_corrupt_end_of_a_log_contradicts_a_kept_page_cache() {
+        for (is_corrupt, expected) in [(false, Some(BrokerEpoch::new(11))), (true, None)] {
+            let mut test = TestReplicas::start().await;
+            let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
+            test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
+            let segment = test.partition(tp).dir().partition_path(tp).join("00000000000000000000.log");
+            let (image, disk) = (test.image.clone(), test.kill().await);
+            if is_corrupt {
+                disk.flip_bit(&segment, 65, 0).unwrap();
+            }
+            assert_eq!(TestReplicas::start_with(disk, image, &settings(ME)).await.last_run.kept_page_cache, expected);
+        }
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
-use highwater_storage::{Log, LogOrigin, OpenError, is_shortage};
+use highwater_storage::{Fault, Log, LogOrigin, OpenError, is_shortage};
 use highwater_types::{LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::log_moves::UNDECIDED;
@@ -54,6 +54,9 @@ impl Partitions {
         match opened {
             Ok((log, report)) => {
                 log_recovery_report(tp, &report);
+                if report.good_after_cut || report.cut_because.as_ref().is_some_and(|fault| *fault != Fault::Cut) {
+                    self.note_possibly_lost_writes();
+                }
                 if !report.created {
                     self.note_log_at_start(tp, report.origin);
                 }
@@ -64,6 +67,7 @@ impl Partitions {
                     partition = %tp, %error,
                     "the log of this partition can't be opened, so this replica is offline"
                 );
+                self.note_possibly_lost_writes();
                 let mut origin = dir.data_dir.origin(tp);
                 self.note_log_at_start(tp, dir.data_dir.origin_at_start(tp));
                 if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {

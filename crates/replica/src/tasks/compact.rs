@@ -64,7 +64,7 @@ async fn compact(
     };
     let pace = |bytes| async move {
         throttles.compaction.begin(bytes as usize).await;
-        partition.may_continue_compaction()
+        partition.log_start_for_compaction()
     };
     let result = job.run(|rewritten| partition.swap_compacted(rewritten), pace).await;
     partition.finish_compaction(&result);

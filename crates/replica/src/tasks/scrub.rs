@@ -27,7 +27,7 @@ const READ_BYTES_MIN: u64 = 64 << 10;
 const BYTES_PER_SECOND_MIN: f64 = (1 << 20) as f64;
 /// The pause after a read that may succeed when it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The number of times that a file is not found before its log is skipped.
+/// The number of times that a file is not found before it is skipped.
 const RETRIES_MAX: u32 = 25;
 
 /// The scrubber of one data dir.
@@ -109,12 +109,7 @@ impl Scrubber {
         let mut turn = Turn::default();
         for tp in logs.into_iter().filter(|tp| *tp >= first) {
             turn.count_partition().await;
-            if let Err(error) =
-                self.scrub_log(tp, if tp == first { first_offset } else { Offset::ZERO }, &mut pass).await
-            {
-                tracing::warn!(partition = %tp, %error, "the scrubber can't read this log, and skips the rest of it");
-                pass.progress.has_skipped = true;
-            }
+            self.scrub_log(tp, if tp == first { first_offset } else { Offset::ZERO }, &mut pass).await;
         }
         pass.progress.next = None;
         if !pass.progress.has_skipped {
@@ -124,28 +119,29 @@ impl Scrubber {
     }
 
     /// Verifies a log from `from` up to the end that it has now, and notes its corruption.
-    async fn scrub_log(&self, tp: TopicPartition, mut from: Offset, pass: &mut Pass) -> Result<(), ReadError> {
+    async fn scrub_log(&self, tp: TopicPartition, mut from: Offset, pass: &mut Pass) {
         let find = || self.partitions.find(tp).ok();
-        let Some((offsets, _)) = find().and_then(|partition| partition.positions().ok()) else { return Ok(()) };
+        let Some((offsets, _)) = find().and_then(|partition| partition.positions().ok()) else { return };
         let (mut suspected, mut retries) = (None, 0);
         while let Some(partition) = find()
             && let Some(planned) = partition.plan_scrub(from..offsets.end, READ_BYTES)
         {
-            let read = match planned {
-                Err(ReadError::Corrupt(known)) => {
+            let plan = match planned {
+                Ok(read) => ReadPlan::File(read),
+                Err(known) => {
                     from = known.end;
                     continue;
                 }
-                planned => planned?.run().await,
             };
+            let segment_end = plan.records_end();
+            let read = plan.read().await.map(ReadPlan::Cached);
             let mut pause = RETRY_PAUSE;
             match read {
-                Ok(bytes) if bytes.is_empty() => break,
-                Ok(bytes) => {
-                    self.metrics.scrubbed_bytes.add(bytes.len() as u64);
-                    pause =
-                        Duration::from_secs_f64(READ_BYTES_MIN.max(bytes.len() as u64) as f64 / pass.bytes_per_second);
-                    (from, suspected, retries) = (ReadPlan::Cached(vec![bytes]).records_end(), None, 0);
+                Ok(records) => {
+                    let Some(bytes) = records.cached_bytes().filter(|bytes| *bytes > 0) else { break };
+                    self.metrics.scrubbed_bytes.add(bytes as u64);
+                    pause = Duration::from_secs_f64(READ_BYTES_MIN.max(bytes as u64) as f64 / pass.bytes_per_second);
+                    (from, suspected, retries) = (records.records_end(), None, 0);
                 }
                 // A truncation or a repair may have changed the file during the read. So only a second read is proof.
                 Err(ReadError::Corrupt(range)) if suspected.replace(range) != Some(range) => continue,
@@ -159,7 +155,10 @@ impl Scrubber {
                     retries += 1;
                 }
                 Err(ReadError::Io { source, .. }) if is_out_of_descriptors(&source) => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(partition = %tp, %error, "the scrubber can't read a segment, and skips the rest of it");
+                    (from, pass.progress.has_skipped) = (segment_end, true);
+                }
             }
             drop(partition);
             pass.progress.next = Some((tp, from));
@@ -168,7 +167,6 @@ impl Scrubber {
             }
             sleep(pause).await;
         }
-        Ok(())
     }
 
     async fn save(&self, pass: &mut Pass) {

@@ -147,9 +147,9 @@ impl CompactionJob {
 
     /// Runs the pass. `swap` must lock the log and call [`crate::Log::swap_compacted`].
     ///
-    /// The pass reads about 4 MiB at a time, and then awaits `pace` with the number of bytes. It ends early if that
-    /// returns `false`.
-    pub async fn run<F: Future<Output = bool>>(
+    /// The pass reads about 4 MiB at a time, and then awaits `pace` with the number of bytes. That returns the log's
+    /// start offset, which retention may have moved, or `None` to end the pass early.
+    pub async fn run<F: Future<Output = Option<Offset>>>(
         self,
         mut swap: impl FnMut(Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError>,
         mut pace: impl FnMut(u64) -> F,
@@ -160,10 +160,11 @@ impl CompactionJob {
         loop {
             let step;
             (step, pass) = run_on_disk(&disk, move || Ok((pass.step()?, pass))).await?;
-            let goes_on = pace(std::mem::take(&mut pass.step_bytes)).await;
+            let log_start = pace(std::mem::take(&mut pass.step_bytes)).await;
+            let goes_on = log_start.inspect(|start| pass.skip_deleted_segments(*start)).is_some();
             let rewritten = match step {
                 Step::Paused if goes_on => continue,
-                Step::Paused => return run_on_disk(&disk, move || pass.remove_leftovers().map(|()| pass.done)).await,
+                Step::Paused => return run_on_disk(&disk, move || pass.abandon()).await,
                 Step::Rewritten(rewritten) => rewritten,
                 Step::Finished => break,
             };
@@ -173,7 +174,7 @@ impl CompactionJob {
                 let goes_on = match swapped {
                     Ok(settlement) => {
                         settlement.settle(disk).map_err(CompactionError::Unsettled)?;
-                        true
+                        goes_on
                     }
                     Err(rejected) => {
                         rejected.discard(disk).map_err(CompactionError::Unsettled)?;
@@ -208,6 +209,23 @@ impl RunningPass {
             settlement.settle(&*plan.disk).map_err(CompactionError::Unsettled)?;
         }
         settle::recover_interrupted_swaps(&*plan.disk, &plan.dir).map_err(CompactionError::Unsettled)
+    }
+
+    /// Removes the segment that is being written.
+    fn abandon(self: Box<Self>) -> Result<Compacted, CompactionError> {
+        let temporary = self.rewriting.as_ref().map_or(&[][..], |group| &group.writer.temporary);
+        remove_files(&*self.plan.disk, temporary).map_err(CompactionError::Io)?;
+        Ok(self.done)
+    }
+
+    /// Leaves out the segments before `log_start`. A group that is being rewritten keeps them, and is rejected.
+    fn skip_deleted_segments(&mut self, log_start: Offset) {
+        self.plan.segments.retain(|sealed| sealed.end > log_start);
+        self.reading_keys.iter_mut().for_each(|reading| reading.reader.skip_before(log_start));
+        self.groups.retain_mut(|group| {
+            group.retain(|sealed| sealed.end > log_start);
+            !group.is_empty()
+        });
     }
 
     fn step(&mut self) -> Result<Step, CompactionError> {

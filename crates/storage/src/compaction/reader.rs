@@ -29,6 +29,12 @@ impl SegmentsReader {
         Self { segments: segments.iter().cloned().collect(), paused: None, modified: None }
     }
 
+    pub(super) fn skip_before(&mut self, log_start: Offset) {
+        while self.segments.pop_front_if(|sealed| sealed.end <= log_start).is_some() {
+            self.paused = None;
+        }
+    }
+
     /// Checks the next batches, passes them to `visit`, and adds their sizes to `step_bytes`. Returns `false` if the
     /// step ends before the segments do.
     pub(super) fn read(

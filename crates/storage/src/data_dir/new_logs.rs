@@ -8,6 +8,7 @@ use highwater_types::{FormatVersion, LeaderEpoch, TopicPartition};
 use super::{DataDir, DataDirError};
 use crate::config::LogConfig;
 use crate::disk::{self, OpenMode};
+use crate::journal::JOURNAL_FILE;
 use crate::log::{Log, remove_files};
 use crate::log_directory::LogOrigin;
 use crate::placeholder::{self, Placeholder};
@@ -98,6 +99,8 @@ impl DataDir {
         if !placeholder.has_no_files(&*self.disk, &self.path).ok()? {
             return None;
         }
+        // The previous run may have died between the write of a group and its fsync.
+        self.disk.open(&self.path.join(JOURNAL_FILE), OpenMode::ReadWrite).ok()?.sync_blocking().ok()?;
         Log::in_memory_again(self.disk.clone(), &self.path, placeholder, config.clone())
     }
 

@@ -20,7 +20,7 @@ pub struct ScrubProgress {
     pub began_at: TimestampMs,
     /// Where that pass continues. `None` once it has ended.
     pub next: Option<(TopicPartition, Offset)>,
-    /// That pass has skipped a log that it could not read.
+    /// That pass has skipped a segment that it could not read.
     pub has_skipped: bool,
     /// When the last pass ended that has skipped nothing. Before that, when the first pass began.
     pub verified_at: TimestampMs,

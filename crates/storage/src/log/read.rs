@@ -407,19 +407,20 @@ impl Log {
         if let Some(pieces) = self.cache.read(from, below, max_bytes, at_least_one) {
             return Ok(if pieces.is_empty() { ReadPlan::Empty } else { ReadPlan::Cached(pieces) });
         }
-        self.read_file(from, below, max_bytes, at_least_one).map(ReadPlan::File)
+        self.read_file(from, below, max_bytes, at_least_one).map(ReadPlan::File).map_err(ReadError::Corrupt)
     }
 
     /// Plans a read of a segment's file, also of batches that are in memory. `from` must be an offset of the log.
+    /// Fails with the known corrupt range that has it.
     pub fn read_file(
         &self,
         from: Offset,
         below: Offset,
         max_bytes: usize,
         at_least_one: bool,
-    ) -> Result<FileRead, ReadError> {
+    ) -> Result<FileRead, CorruptRange> {
         if let Some(range) = self.corruption.iter().find(|range| range.contains(from)) {
-            return Err(ReadError::Corrupt(*range));
+            return Err(*range);
         }
         let sealed = self.segment_at(from);
         Ok(FileRead {

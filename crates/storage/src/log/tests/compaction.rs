@@ -146,7 +146,7 @@ impl Fixture {
     fn compact_with(&mut self, limits: CompactionLimits) -> Option<Result<Compacted, CompactionError>> {
         let job = self.log.begin_compaction(limits)?;
         let log = &mut self.log;
-        let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten), |_| async { true }));
+        let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten), |_| async { Some(Offset::ZERO) }));
         self.log.finish_compaction(&result);
         Some(result)
     }
@@ -304,23 +304,45 @@ fn a_pass_reports_its_bytes_in_steps_and_can_end_after_any_of_them() {
     (0..10).for_each(|n| _ = f.append(put(&[(&(n % 5).to_string(), &value)])));
     f.roll_and_commit();
     let (size, files) = (f.log.size_bytes(), f.hardware.files());
-    for steps_max in 1.. {
+    // The pass reads the log twice, in five steps.
+    for steps_max in [1, 2, 3, 4, 5, 100] {
         let job = f.log.begin_compaction(f.log.compaction_limits(0)).unwrap();
         let mut steps = Vec::new();
         let pace = |bytes| {
             steps.push(bytes);
-            std::future::ready(steps.len() < steps_max)
+            std::future::ready((steps.len() < steps_max).then_some(Offset::ZERO))
         };
         let result = block_on(job.run(|rewritten| f.log.swap_compacted(rewritten), pace));
         f.log.finish_compaction(&result);
         assert!(steps.iter().all(|bytes| *bytes < 5 << 20), "{steps:?}");
-        if result.unwrap().is_whole {
-            assert_eq!((steps.iter().sum::<u64>(), steps_max), (2 * size, 6));
-            break;
+        assert_eq!(result.unwrap().is_whole, steps_max == 100);
+        if steps_max == 100 {
+            assert_eq!(steps.iter().sum::<u64>(), 2 * size);
+        } else {
+            assert_eq!((f.log.size_bytes(), &f.hardware.files()), (size, &files));
         }
-        assert_eq!((f.log.size_bytes(), &f.hardware.files()), (size, &files));
     }
     assert_eq!(kept(&f).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [5, 6, 7, 8, 9]);
+}
+
+#[test]
+fn a_pass_goes_on_behind_the_segments_that_retention_deletes_meanwhile() {
+    let mut f = fixture(3 << 20);
+    let value = "v".repeat(1 << 20);
+    (0..8).for_each(|_| _ = f.append(put(&[("a", &value)])));
+    f.roll_and_commit();
+    let job = f.log.begin_compaction(f.log.compaction_limits(0)).unwrap();
+    let f = std::cell::RefCell::new(f);
+    let pace = |_| {
+        let mut f = f.borrow_mut();
+        f.log.advance_start(offset(2)).unwrap();
+        f.commit();
+        assert!(!f.hardware.files().iter().any(|path| path.ends_with("00000000000000000000.log")));
+        std::future::ready(Some(offset(2)))
+    };
+    let result = block_on(job.run(|rewritten| f.borrow_mut().log.swap_compacted(rewritten), pace));
+    assert!(result.unwrap().is_whole);
+    assert_eq!(kept(&f.borrow()).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [7]);
 }
 
 #[test]
@@ -719,7 +741,7 @@ fn a_truncation_first_removes_the_old_files_of_a_swap() {
                     }
                     Ok(swapped)
                 },
-                |_| async { true },
+                |_| async { Some(Offset::ZERO) },
             ));
             f.log.finish_compaction(&result);
             assert!(swaps > 0);
