@@ -7,9 +7,11 @@
 //! #1452). So `fdatasync` on the same file follows. Only one thread does this, because concurrent flushes can
 //! hang (sled #1308).
 //!
-//! Large values are stored in pieces, because sled would otherwise move them to separate files.
+//! sled writes a node of its tree that has 128 KiB or more to a separate file, a *blob*, which it never syncs. It does
+//! so again after every ten changes of that node. So values are stored in pieces that keep the nodes smaller. Versions up
+//! to 0.4.0 have left larger pieces, so a sync covers new blobs too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::ops::RangeInclusive;
@@ -21,18 +23,21 @@ use std::thread::JoinHandle;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use tokio::sync::oneshot;
 
 use super::reserve::Reserve;
 use super::{MetaKey, MetaOp, MetaStore, StoreError, Stored};
 
-/// The largest piece of a value in bytes. sled moves values of 128 KiB or more to separate files.
-const PIECE_BYTES: usize = 64 << 10;
+/// The largest piece of a value in bytes. A node has up to 16 pieces, and a few more before it is split.
+const PIECE_BYTES: usize = 4 << 10;
 /// The bytes of a value's length, with which its first piece begins.
 const LENGTH_BYTES: usize = 8;
 /// The database file, which sled locks.
 const DATABASE: &str = "db";
-const CACHE_BYTES: u64 = 8 << 20;
+const BLOBS: &str = "blobs";
+/// sled is read only at the start, and to find the keys that a write removes.
+const CACHE_BYTES: u64 = 1 << 20;
 /// The most requests in one batch. This limits the memory that a batch takes.
 const GROUP_MAX: usize = 1024;
 
@@ -96,7 +101,14 @@ impl SledStore {
         }
         let (requests, queue) = channel();
         reserve.adjust();
-        let writer = DatabaseThread { db, file, directory: directory.to_owned(), reserve, failed: None };
+        let writer = DatabaseThread {
+            db,
+            file,
+            directory: directory.to_owned(),
+            reserve,
+            synced_blobs: BTreeSet::new(),
+            failed: None,
+        };
         let thread = std::thread::Builder::new()
             .name("metadata-store".to_owned())
             .spawn(move || writer.run(&queue))
@@ -158,6 +170,7 @@ struct DatabaseThread {
     file: File,
     directory: PathBuf,
     reserve: Reserve,
+    synced_blobs: BTreeSet<PathBuf>,
     failed: Option<StoreError>,
 }
 
@@ -176,7 +189,7 @@ impl DatabaseThread {
         }
         if self.failed.is_none() && self.db.flush().is_ok() {
             // No caller waits for these last writes, so an error changes nothing.
-            let _ = self.file.sync_data();
+            let _ = self.sync_files();
         }
     }
 
@@ -264,8 +277,34 @@ impl DatabaseThread {
 
     fn sync(&mut self) -> Result<(), StoreError> {
         let synced = self.db.flush().map_err(|e| e.to_string());
-        let synced = synced.and_then(|_| self.file.sync_data().map_err(|e| e.to_string()));
+        let synced = synced.and_then(|_| self.sync_files().map_err(|e| e.to_string()));
         synced.map_err(|reason| self.fail(&reason))
+    }
+
+    /// Syncs new blobs, and then the database file that refers to them.
+    fn sync_files(&mut self) -> io::Result<()> {
+        match self.sync_new_blobs() {
+            // A shortage of descriptors must not stop the controller. The next sync covers the blobs.
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {}
+            synced => synced?,
+        }
+        self.file.sync_data()
+    }
+
+    fn sync_new_blobs(&mut self) -> io::Result<()> {
+        let directory = self.directory.join(BLOBS);
+        let blobs: BTreeSet<_> =
+            std::fs::read_dir(&directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+        let new: Vec<_> = blobs.difference(&self.synced_blobs).collect();
+        for path in new.iter().copied().chain((!new.is_empty()).then_some(&directory)) {
+            match File::open(path) {
+                // sled removes blobs on its own threads.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => file?.sync_all()?,
+            }
+        }
+        self.synced_blobs = blobs;
+        Ok(())
     }
 
     fn fail(&mut self, reason: &str) -> StoreError {
@@ -381,6 +420,22 @@ mod tests {
         assert_eq!(store.load().await.unwrap(), expected);
         drop(store);
         assert_eq!(SledStore::open(directory.path()).unwrap().load().await.unwrap(), expected);
+    }
+
+    #[tokio::test]
+    async fn large_snapshots_and_entries_create_no_blobs() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = SledStore::open(directory.path()).unwrap();
+        for index in 1..60 {
+            let mut ops = vec![put(index, if index % 7 == 0 { 300_000 } else { 100 })];
+            ops.push(MetaOp::Put(MetaKey::Vote, Bytes::from(vec![index as u8])));
+            if index % 20 == 1 {
+                ops.push(MetaOp::Put(MetaKey::Snapshot, Bytes::from(vec![index as u8; 500_000])));
+                ops.push(MetaOp::PurgeLog(index));
+            }
+            store.write(ops).await.unwrap();
+            assert_eq!(std::fs::read_dir(directory.path().join(BLOBS)).unwrap().count(), 0, "after entry {index}");
+        }
     }
 
     #[tokio::test]
