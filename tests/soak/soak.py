@@ -25,6 +25,8 @@ STALL_S = 300
 FAILED_ROUNDS_MAX = 0.02
 # Brokers remember a client for up to 20 minutes. The verdict ignores the first third of a run, which must cover that time.
 VERDICT_MINUTES_MIN = 60
+# The metadata remembers this many deleted topics, and a controller 16,384 records. The workloads would take hours to reach these limits.
+REMEMBERED_TOPICS = 10_000
 INTERNAL_TOPICS = {"offsets_topic_mib": "__consumer_offsets", "transactions_topic_mib": "__transaction_state"}
 # The figures of a node, each with the rise that does not count. The internal topics keep tombstones for a day.
 NOISE = {"memory_mib": 2, "descriptors": 5, "threads": 3, "data_mib": 1, "data_files": 20, "sled_mib": 1} | dict.fromkeys(INTERNAL_TOPICS, 4)
@@ -126,6 +128,7 @@ def main():
     clients = Clients(arguments.binary, [node.kafka for node in nodes.values()])
     for name, configs in STEADY_TOPICS.items():
         clients.create_topic(name, configs)
+    clients.create_and_delete_topics(REMEMBERED_TOPICS)
     runners = [Runner(workload, clients) for workload in PAUSES_S]
     for runner in runners:
         threading.Thread(target=runner.run, daemon=True).start()

@@ -51,6 +51,14 @@ class Clients:
     def delete_topic(self, name):
         self.admin.delete_topics([name])[name].result(SOON_S)
 
+    def create_and_delete_topics(self, count):
+        for _ in range(count // 200):
+            names = [new_name("topic") for _ in range(200)]
+            for created in self.admin.create_topics([NewTopic(name, 1, 1) for name in names]).values():
+                created.result(SOON_S)
+            for deleted in self.admin.delete_topics(names).values():
+                deleted.result(SOON_S)
+
     @contextlib.contextmanager
     def new_topic(self):
         """Yields the name of a topic that is deleted after the block.

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use highwater_client::{
@@ -35,6 +36,7 @@ use highwater_client::{
 };
 use highwater_protocol::v1;
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
+use tokio::time::Instant;
 
 use crate::error::{IntoError as _, invalid};
 use crate::publish::stored_at;
@@ -44,6 +46,8 @@ use crate::wire;
 use stored::{Positions, SequenceCheck, StoredRange, check_sequence};
 
 const ID_MAX: usize = 200;
+/// The time without a request after which a session is closed. The publisher's next request opens a new one.
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
 
@@ -59,15 +63,13 @@ pub(crate) struct Publishers {
 #[derive(Default)]
 struct SessionSlots {
     of: BTreeMap<PublisherKey, Arc<SessionSlot>>,
-    /// The number of uses of all slots so far. Each slot has the number of its last use, which tells how long it has
-    /// been idle.
-    uses: u64,
+    /// When the slots were last searched for idle ones.
+    searched_at: Option<Instant>,
 }
 
-#[derive(Default)]
 struct SessionSlot {
     session: tokio::sync::Mutex<Option<PublisherSession>>,
-    used: Mutex<u64>,
+    used: Mutex<Instant>,
 }
 
 /// A producer with the publisher's transactional id, and the requests that are known to be stored in its topic.
@@ -84,10 +86,13 @@ impl Publishers {
     }
 
     /// The slot for this publisher's session. If there are too many, the one that has been idle for longest makes
-    /// room.
+    /// room. Also closes the sessions that have been idle for [`IDLE_MAX`].
     fn slot(&self, key: &PublisherKey) -> Result<Arc<SessionSlot>, v1::Error> {
-        let mut slots = self.slots.lock();
-        slots.uses += 1;
+        let (mut slots, now) = (self.slots.lock(), Instant::now());
+        if slots.searched_at.is_none_or(|at| now - at >= IDLE_MAX / 10) {
+            slots.searched_at = Some(now);
+            slots.of.retain(|_, slot| Arc::strong_count(slot) > 1 || now - slot.last_use() < IDLE_MAX);
+        }
         if !slots.of.contains_key(key) && slots.of.len() >= self.max {
             // A slot is idle if only the map refers to it. Dropping its session aborts an open transaction.
             let idle = slots.of.iter().filter(|(_, slot)| Arc::strong_count(slot) == 1);
@@ -98,15 +103,15 @@ impl Publishers {
             };
             slots.of.remove(&longest);
         }
-        let uses = slots.uses;
-        let slot = Arc::clone(slots.of.entry(key.clone()).or_default());
-        *slot.used.lock() = uses;
+        let new = || Arc::new(SessionSlot { session: tokio::sync::Mutex::default(), used: Mutex::new(now) });
+        let slot = Arc::clone(slots.of.entry(key.clone()).or_insert_with(new));
+        *slot.used.lock() = now;
         Ok(slot)
     }
 }
 
 impl SessionSlot {
-    fn last_use(&self) -> u64 {
+    fn last_use(&self) -> Instant {
         *self.used.lock()
     }
 }
@@ -358,6 +363,20 @@ mod tests {
         ] {
             assert_eq!(check_request(&bad).map_err(|error| error.error_code()), Err(ErrorCode::InvalidRequest));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_sessions_are_closed_and_one_that_is_in_use_is_not() {
+        let publishers = Publishers::new(10);
+        let slot = |name: &str| publishers.slot(&(name.to_owned(), "t".to_owned())).unwrap();
+        let _in_use = slot("in-use");
+        for name in ["idle", "recent"] {
+            slot(name);
+            tokio::time::advance(IDLE_MAX / 2).await;
+        }
+        slot("new");
+        let names: Vec<_> = publishers.slots.lock().of.keys().map(|(name, _)| name.clone()).collect();
+        assert_eq!(names, ["in-use", "new", "recent"]);
     }
 
     #[test]

@@ -6,10 +6,11 @@
 //! Invariants:
 //! - A partition is in the `active` set of its leader exactly if it has a leader, has batches, and has none in flight.
 //! - `unsettled` has the id of every batch that exists.
-//! - A topic id has one entry for the producer's whole life, and with it one series of sequence numbers for each
-//!   partition. A topic that leaves the metadata may not be deleted: it comes back if an ACL had only hidden it.
+//! - A partition has one series of sequence numbers in each session. A topic that leaves the metadata may not be deleted:
+//!   it comes back if an ACL had only hidden it. So it keeps its entry, or else its sessions are left.
 
 mod append;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::ProduceError;
-use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::producer::batch::Batch;
 use crate::producer::delivery::Delivery;
 use crate::producer::failure::{AttemptFailure, expired_error};
@@ -31,7 +31,7 @@ use crate::producer::sessions::ends_session;
 use crate::producer::topic::TopicQueues;
 use crate::producer::{ProducerConfig, ProducerRecord};
 
-/// The place of a partition's queue in the accumulator. It is never given to another partition.
+/// The place of a partition's queue in the accumulator. It is not given to another partition while a request refers to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueueIndex {
     pub topic: usize,
@@ -78,6 +78,8 @@ const TOPIC_DELETED: &str =
 pub(crate) struct Accumulator {
     pub(super) topics: Vec<TopicQueues>,
     by_id: BTreeMap<TopicId, usize>,
+    /// The indexes of the entries that were given up.
+    unused: Vec<usize>,
     /// The topics that accept records.
     by_name: BTreeMap<TopicName, usize>,
     pub brokers: BTreeMap<BrokerId, BrokerQueue>,
@@ -106,6 +108,7 @@ impl Accumulator {
             abort_reason: None,
             topics: Vec::new(),
             by_id: BTreeMap::new(),
+            unused: Vec::new(),
             by_name: BTreeMap::new(),
             brokers: BTreeMap::new(),
             next_id: 0,
@@ -325,94 +328,6 @@ impl Accumulator {
 
     pub fn is_idle(&self) -> bool {
         self.unsettled.is_empty()
-    }
-
-    /// Lets a topic accept records. One that was removed continues with its sequence numbers.
-    pub fn add_topic(&mut self, topic: &Arc<TopicMetadata>, config: &ProducerConfig) {
-        let index = *self.by_id.entry(topic.id).or_insert_with(|| {
-            self.topics.push(TopicQueues::new(Arc::clone(topic)));
-            self.topics.len() - 1
-        });
-        self.by_name.insert(topic.name.clone(), index);
-        let was_removed = std::mem::take(&mut self.topics[index].removed);
-        if was_removed || topic.partitions.len() > self.topics[index].queues.len() {
-            self.apply_topic(index, topic, config);
-        }
-    }
-
-    /// Applies new metadata. Returns the batches that can't be delivered, because their topic is deleted or hidden.
-    #[must_use]
-    pub fn apply_metadata(&mut self, image: &ClusterMetadata, config: &ProducerConfig) -> Vec<SettledBatch> {
-        let mut settled = Vec::new();
-        for index in 0..self.topics.len() {
-            if self.topics[index].removed {
-                continue;
-            }
-            let name = self.topics[index].topic.name.clone();
-            let id = self.topics[index].topic.id;
-            match image.topic(name.as_str()).filter(|topic| topic.id == id) {
-                Some(topic) => self.apply_topic(index, topic, config),
-                None => settled.extend(self.remove_topic(index)),
-            }
-        }
-        settled
-    }
-
-    /// Applies the metadata of one topic. Partitions with a new leader move to that leader's sender.
-    fn apply_topic(&mut self, index: usize, topic: &Arc<TopicMetadata>, config: &ProducerConfig) {
-        self.topics[index].apply_metadata(topic, config);
-        for (number, known) in topic.partitions.iter().enumerate() {
-            let queue_index = QueueIndex { topic: index, partition: number };
-            let queue = &mut self.topics[index].queues[number];
-            if queue.epoch == known.leader_epoch && queue.leader == known.leader {
-                continue;
-            }
-            if let Some(old) = queue.leader.and_then(|leader| self.brokers.get_mut(&leader)) {
-                old.active.remove(&queue_index);
-            }
-            // Earlier failures happened at another leader: no need to wait any longer.
-            queue.retry_at = None;
-            queue.backoff.reset();
-            queue.leader = known.leader;
-            queue.epoch = known.leader_epoch;
-            if let Some(leader) = queue.leader {
-                self.brokers.entry(leader).or_default();
-            }
-            self.activate_queue(queue_index);
-        }
-    }
-
-    /// Fails the batches of a topic that has left the metadata. A topic that is created under the same name has another
-    /// id, and does not get them (T21).
-    fn remove_topic(&mut self, index: usize) -> Vec<SettledBatch> {
-        let topic = &mut self.topics[index];
-        topic.removed = true;
-        if self.by_name.get(&topic.topic.name) == Some(&index) {
-            self.by_name.remove(&topic.topic.name);
-        }
-        let mut settled = Vec::new();
-        for (number, queue) in topic.queues.iter_mut().enumerate() {
-            if let Some(broker) = queue.leader.and_then(|leader| self.brokers.get_mut(&leader)) {
-                broker.active.remove(&QueueIndex { topic: index, partition: number });
-            }
-            queue.close_open_batch();
-            queue.retry_at = None;
-            for batch in queue.ready.drain(..) {
-                let error = batch.to_error(ErrorCode::UnknownTopic, TOPIC_DELETED, Outcome::NotApplied);
-                settled.push((batch, Err(error)));
-            }
-        }
-        for (batch, _) in &settled {
-            let partition = batch.completion.partition.get() as usize;
-            self.on_batch_failed(QueueIndex { topic: index, partition }, batch);
-        }
-        // A transaction that has written to the topic would commit without those records.
-        if self.topics[index].queues.iter().any(|queue| queue.sequences != Default::default()) {
-            let name = self.topics[index].topic.name.clone();
-            self.note_abort_reason(&ProduceError::new(name.as_str(), ErrorCode::UnknownTopic, TOPIC_DELETED));
-            settled.extend(self.take_queued_if_abort_only());
-        }
-        settled
     }
 
     /// Takes the waiting batches whose delivery timeout has passed, and returns when the next one will. The sender

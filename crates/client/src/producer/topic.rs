@@ -13,8 +13,8 @@ use crate::producer::{Partitioning, Placement, ProducerConfig, ProducerRecord};
 pub(crate) struct TopicQueues {
     pub topic: Arc<TopicMetadata>,
     pub queues: Vec<PartitionQueue>,
-    /// True while the topic is deleted or hidden from this user: it accepts and sends nothing. The entry stays in the
-    /// list, because requests in flight refer to it by index, and because it has the sequence numbers.
+    /// True while the topic is deleted or hidden from this user: it accepts and sends nothing. The entry stays for a
+    /// while, because requests in flight refer to it by index, and because it has the sequence numbers.
     pub removed: bool,
     /// The size at which a batch is closed, in bytes.
     pub batch_bytes: usize,

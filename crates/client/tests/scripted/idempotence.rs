@@ -104,6 +104,28 @@ async fn no_sequence_number_is_used_twice_when_a_topic_was_invisible_for_a_while
 }
 
 #[tokio::test]
+async fn a_topic_that_comes_back_after_many_others_were_deleted_continues_in_a_new_session() {
+    let fake = Fake::start(1).await;
+    fake.create_topic("t", &[1]);
+    let client = fake.client().await;
+    let producer = client.producer(quick()).unwrap();
+    let write = async |record| soon(producer.send(record).await.unwrap()).await.unwrap();
+    write(record("a")).await;
+    let hidden = fake.lock().topics["t"].clone();
+    fake.delete_topic("t");
+    for name in (0..40).map(|number| format!("short-lived-{number}")) {
+        fake.create_topic(&name, &[1]);
+        write(highwater_client::ProducerRecord::new(name.as_str()).value("x")).await;
+        fake.delete_topic(&name);
+    }
+    fake.lock().topics.insert("t".into(), hidden);
+    fake.publish();
+    write(record("b")).await;
+    assert_eq!(fake.values("t", 0), ["a", "b"]);
+    assert_eq!(sent(&fake).last(), Some(&(2, 0)));
+}
+
+#[tokio::test]
 async fn batches_that_are_not_stored_go_on_in_a_new_session_if_the_leader_has_forgotten_the_producer() {
     for code in [
         ErrorCode::UnknownProducerId,
