@@ -222,6 +222,7 @@ def java_rebalance(cluster, _seconds):
     # The optimizing compiler would take a core for longer than this program runs.
     java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{jars}/*", HERE / "Rebalance.java"]
     arguments = [cluster.bootstrap, cluster.create_topic(GROUP_PARTITIONS), *map(str, (GROUP_PARTITIONS, MEMBERS, JOINS))]
+    cluster.wait_for_files()
     return join_figures([float(line) for line in subprocess.check_output(java + arguments, timeout=TIMEOUT_S).split()])
 
 
