@@ -66,11 +66,14 @@ mod tests {
         for (is_corrupt, expected) in [(false, Some(BrokerEpoch::new(11))), (true, None)] {
             let mut test = TestReplicas::start().await;
             let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
-            test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
+            // The first record may be synced with the new log. The second is only in the page cache.
+            for value in ["a", "b"] {
+                test.append(tp, Acks::All, None, batch(&[value])).await.unwrap();
+            }
             let segment = test.partition(tp).dir().partition_path(tp).join("00000000000000000000.log");
             let (image, disk) = (test.image.clone(), test.kill().await);
             if is_corrupt {
-                disk.flip_bit(&segment, 65, 0).unwrap();
+                disk.flip_bit(&segment, 2 * batch(&["a"]).len() as u64 - 2, 0).unwrap();
             }
             assert_eq!(TestReplicas::start_with(disk, image, &settings(ME)).await.last_run.kept_page_cache, expected);
         }

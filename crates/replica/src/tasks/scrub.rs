@@ -206,7 +206,7 @@ mod tests {
         let settings = BrokerSettings { scrub_bytes_per_second_max: 10 << 10, ..settings(ME) };
         let mut test =
             TestReplicas::start_with(highwater_storage::sim::SimDisk::new(1), three_brokers(), &settings).await;
-        let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+        let tp = partition_of(test.create_topic(1, &[ME], &[("retention.ms", "-1")]).await, 0);
         let value = "v".repeat(600 << 10);
         for _ in 0..6 {
             test.append(tp, Acks::All, None, batch(&[&value])).await.unwrap();

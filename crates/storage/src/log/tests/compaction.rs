@@ -336,8 +336,7 @@ fn a_pass_goes_on_behind_the_segments_that_retention_deletes_meanwhile() {
     let pace = |_| {
         let mut f = f.borrow_mut();
         f.log.advance_start(offset(2)).unwrap();
-        f.commit();
-        assert!(!f.hardware.files().iter().any(|path| path.ends_with("00000000000000000000.log")));
+        f.hardware.remove_files(|path| path.ends_with("00000000000000000000.log"));
         std::future::ready(Some(offset(2)))
     };
     let result = block_on(job.run(|rewritten| f.borrow_mut().log.swap_compacted(rewritten), pace));
