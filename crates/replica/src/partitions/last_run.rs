@@ -59,16 +59,17 @@ impl LastRun {
 mod tests {
     use super::*;
     use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, partition_of, settings};
+    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings};
 
     #[tokio::test]
     async fn a_corrupt_end_of_a_log_contradicts_a_kept_page_cache() {
         for (is_corrupt, expected) in [(false, Some(BrokerEpoch::new(11))), (true, None)] {
             let mut test = TestReplicas::start().await;
             let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
-            // The first record may be synced with the new log. The second is only in the page cache.
+            // The first record is synced with the new log. The second is only in the page cache.
             for value in ["a", "b"] {
                 test.append(tp, Acks::All, None, batch(&[value])).await.unwrap();
+                eventually(|| test.partition(tp).positions().unwrap().0.durable.get() == 1).await;
             }
             let segment = test.partition(tp).dir().partition_path(tp).join("00000000000000000000.log");
             let (image, disk) = (test.image.clone(), test.kill().await);
