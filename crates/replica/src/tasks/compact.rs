@@ -15,6 +15,9 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use crate::throttles::Throttles;
 
+/// Interval at which a throttled pass looks whether a repair or a deletion waits for the log's files.
+const LOOK_PERIOD: Duration = Duration::from_millis(200);
+
 pub(crate) async fn run(
     partitions: Arc<Partitions>,
     clock: Clock,
@@ -63,7 +66,16 @@ async fn compact(
         return false;
     };
     let pace = |bytes| async move {
-        throttles.compaction.begin(bytes as usize).await;
+        let is_in_the_way = async {
+            while partition.log_start_for_compaction().is_some() {
+                tokio::time::sleep(LOOK_PERIOD).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = throttles.compaction.begin(bytes as usize) => {}
+            () = is_in_the_way => {}
+        }
         partition.log_start_for_compaction()
     };
     let result = job.run(|rewritten| partition.swap_compacted(rewritten), pace).await;
@@ -89,5 +101,33 @@ async fn compact(
             tracing::warn!(partition = %tp, %error, "the log could not be compacted; trying again later");
             false
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_settings::BrokerSettings;
+    use highwater_storage::CorruptRange;
+    use highwater_storage::sim::SimDisk;
+    use highwater_types::Offset;
+
+    use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, partition_of, settings, soon, three_brokers};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_pass_waits_for_its_rate_but_does_not_hold_up_a_repair() {
+        let settings = BrokerSettings { compaction_bytes_per_second_max: 100, ..settings(ME) };
+        let mut test = TestReplicas::start_with(SimDisk::new(1), three_brokers(), &settings).await;
+        let configs = [("cleanup.policy", "compact"), ("segment.bytes", "20000")];
+        let tp = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
+        for _ in 0..10 {
+            test.append(tp, Acks::All, None, batch(&[&"v".repeat(15_000)])).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        let partition = test.partition(tp);
+        assert!(futures::poll!(std::pin::pin!(partition.lock_files())).is_pending(), "the pass is running");
+        partition.note_corruption(CorruptRange { start: Offset::new(5), end: Offset::new(6) });
+        drop(soon(partition.lock_files()).await);
     }
 }

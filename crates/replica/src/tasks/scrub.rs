@@ -106,6 +106,7 @@ impl Scrubber {
         self.partitions.for_each(note_log).await;
         let bytes_per_second = self.schedule.bytes_per_second(bytes);
         let mut pass = Pass { progress, bytes_per_second, saved_at: Instant::now() };
+        self.save(&mut pass).await;
         let mut turn = Turn::default();
         for tp in logs.into_iter().filter(|tp| *tp >= first) {
             turn.count_partition().await;

@@ -158,6 +158,11 @@ impl FileRead {
                 BatchCheck::Bad => break,
             }
         }
+        // Somebody has shortened the file. An active segment is not checked, because the log itself truncates those.
+        let first_len = || BatchHeader::parse(&bytes).map_or(HEADER_LEN, |header| header.total_len()) as u64;
+        if taken == 0 && self.is_sealed && file.len()? < position + first_len() {
+            return Ok(None);
+        }
         if taken > 0 && position + (taken as u64) < self.len {
             self.segment.remember_position(expected, position + taken as u64);
         }

@@ -60,7 +60,14 @@ async fn the_scrubber_gets_a_hundred_flipped_bits_of_a_follower_repaired_that_no
         disk.flip_bit(&closed[flip as usize / 5], position, flip as u8 % 8).unwrap();
     }
     assert!(contents().iter().zip(&intact).all(|(now, before)| now != before));
-    eventually(|| contents() == intact && cluster.partition(2, tp).unusable_because().is_none()).await;
+    let is_repaired = || contents() == intact && cluster.partition(2, tp).unusable_because().is_none();
+    eventually(is_repaired).await;
+
+    // So are segments that end early: inside a batch, between two batches, and at their beginning.
+    for (path, len) in closed.iter().zip([batch_bytes + 100, batch_bytes, 0]) {
+        disk.mount().open(path, highwater_storage::OpenMode::ReadWrite).unwrap().truncate(len).unwrap();
+    }
+    eventually(is_repaired).await;
 }
 
 #[tokio::test]
