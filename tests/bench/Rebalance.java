@@ -15,36 +15,48 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
  * <p>Arguments: bootstrap servers, topic, its partitions, the members at the beginning, and the members that join.
  */
 public class Rebalance {
-    /** Also the monitor that guards the members' shares. */
     static final List<Member> GROUP = new ArrayList<>();
 
     public static void main(String[] arguments) throws InterruptedException {
         String bootstrap = arguments[0], topic = arguments[1];
         int partitions = Integer.parseInt(arguments[2]), members = Integer.parseInt(arguments[3]), joins = Integer.parseInt(arguments[4]);
-        for (int i = 0; i < members + joins; i++) {
+        for (int i = 0; i < members; i++) {
             Member member = new Member(bootstrap, topic);
-            synchronized (GROUP) {
-                GROUP.add(member);
-                long began = System.nanoTime();
-                member.start();
-                while (!isBalanced(partitions)) {
-                    GROUP.wait();
-                }
-                if (i >= members) {
-                    System.out.println((System.nanoTime() - began) / 1e9);
-                }
+            GROUP.add(member);
+            member.subscribe();
+            // Members that all join at once can starve a small machine until their sessions time out.
+            while (member.consumer.groupMetadata().generationId() <= 0) {
+                pollAll();
             }
+        }
+        waitUntilBalanced(partitions);
+        for (int i = 0; i < joins; i++) {
+            Member member = new Member(bootstrap, topic);
+            GROUP.add(member);
+            long began = System.nanoTime();
+            member.subscribe();
+            waitUntilBalanced(partitions);
+            System.out.println((System.nanoTime() - began) / 1e9);
         }
         System.exit(0);
     }
 
-    static boolean isBalanced(int partitions) {
-        IntSummaryStatistics shares = GROUP.stream().mapToInt(member -> member.share).summaryStatistics();
-        return shares.getSum() == partitions && shares.getMax() - shares.getMin() <= 1;
+    static void pollAll() throws InterruptedException {
+        GROUP.forEach(member -> member.consumer.poll(Duration.ZERO));
+        Thread.sleep(5);
     }
 
-    /** Polls on a thread of its own, as an application does. A rebalance takes three calls of poll(), so their timeout is short. */
-    static class Member extends Thread implements ConsumerRebalanceListener {
+    static void waitUntilBalanced(int partitions) throws InterruptedException {
+        while (true) {
+            pollAll();
+            IntSummaryStatistics shares = GROUP.stream().mapToInt(member -> member.share).summaryStatistics();
+            if (shares.getSum() == partitions && shares.getMax() - shares.getMin() <= 1) {
+                return;
+            }
+        }
+    }
+
+    static class Member implements ConsumerRebalanceListener {
         final KafkaConsumer<byte[], byte[]> consumer;
         final String topic;
         int share;
@@ -56,29 +68,18 @@ public class Rebalance {
             this.topic = topic;
         }
 
-        @Override
-        public void run() {
+        void subscribe() {
             consumer.subscribe(List.of(topic), this);
-            while (true) {
-                consumer.poll(Duration.ofMillis(20));
-            }
         }
 
         @Override
         public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
-            addToShare(partitions.size());
+            share += partitions.size();
         }
 
         @Override
         public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
-            addToShare(-partitions.size());
-        }
-
-        void addToShare(int partitions) {
-            synchronized (GROUP) {
-                share += partitions;
-                GROUP.notify();
-            }
+            share -= partitions.size();
         }
     }
 }
