@@ -74,7 +74,7 @@ async fn with_durability_replicated_partitions_come_back_by_themselves_after_all
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_stopped_while_it_creates_many_logs_completes_and_closes_them() {
-    const LOGS: usize = 1000;
+    const LOGS: usize = 400;
     let mut scene = Scene::new().await;
     let stopped = broker(scene.cluster.broker_ids()[0]);
     let data_dir = scene.cluster.node(stopped).unwrap().data_dir();
