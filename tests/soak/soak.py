@@ -5,6 +5,7 @@ Writes samples.csv as it goes, and keeps the nodes' logs and data. docs/internal
 
 import argparse
 import csv
+import faulthandler
 import json
 import os
 import shutil
@@ -96,6 +97,8 @@ def watch(nodes, runners, internal_logs, minutes, path):
         rows = csv.DictWriter(file, ["seconds", "node", "cpu_s", *NOISE])
         rows.writeheader()
         while (seconds := time.monotonic() - began) < 60 * minutes or len(samples[1]) < 3:
+            # A client that deadlocks with the interpreter's lock stops this thread too.
+            faulthandler.dump_traceback_later(STALL_S, exit=True)
             for number, node in nodes.items():
                 node.check_running()
                 samples[number].append(sample(node, internal_logs))
