@@ -53,7 +53,7 @@ pub enum Retirement {
     Unassigned,
 }
 
-/// What becomes of a [`RetiredLog`] for now.
+/// The decision about a [`RetiredLog`]. Newer metadata or a confirmation can change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     /// The log may be the last one with its records.

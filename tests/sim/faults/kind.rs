@@ -128,7 +128,7 @@ impl Kind {
         matches!(self, Self::EmptyDisk | Self::EmptyDirectories | Self::OldDisk)
     }
 
-    /// Whether a broker's next start can be unable to prove that its page cache has survived faults of this kind.
+    /// Returns whether faults of this kind can destroy a broker's page cache, or the proof that it has survived.
     pub fn may_take_page_cache(self) -> bool {
         let strikes_disks =
             [Self::Power, Self::Disk, Self::Descriptors, Self::RemovedFiles, Self::Unmounted, Self::Swapped];

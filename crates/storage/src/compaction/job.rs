@@ -88,7 +88,7 @@ struct GroupRewrite {
     removed_markers: Vec<Offset>,
 }
 
-/// How a step of a pass has ended.
+/// The outcome of one step of a pass.
 enum Step {
     Paused,
     Rewritten(Rewritten),

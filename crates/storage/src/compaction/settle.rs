@@ -115,7 +115,7 @@ pub(crate) fn recover_interrupted_swaps(disk: &dyn Disk, dir: &Path) -> io::Resu
     remove_files(disk, &leftovers)
 }
 
-/// What the last whole pass has left.
+/// The state of a log after its last whole pass, as the file `compacted-to` stores it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cleaned {
     pub(crate) to: Offset,

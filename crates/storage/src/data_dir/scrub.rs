@@ -18,15 +18,15 @@ const FILE_NAME: &str = "scrub";
 pub struct ScrubProgress {
     /// When the latest pass began.
     pub began_at: TimestampMs,
-    /// Where that pass continues. `None` once it has ended.
+    /// The position at which the latest pass continues. `None` once that pass has ended.
     pub next: Option<(TopicPartition, Offset)>,
-    /// That pass has skipped a segment that it could not read.
+    /// The latest pass has skipped a segment that it could not read.
     pub has_skipped: bool,
     /// When the last pass ended that has skipped nothing. Before that, when the first pass began.
     pub verified_at: TimestampMs,
 }
 
-/// Without a readable file, the scrubber begins a new pass.
+/// Returns the saved progress. `None` if the file is missing or unreadable, so that a new pass begins.
 pub(super) fn load_progress(disk: &dyn Disk, dir: &Path) -> Option<ScrubProgress> {
     let path = Some(dir.join(FILE_NAME)).filter(|path| disk.exists(path))?;
     serde_json::from_slice(&SlotFile::open(disk, &path).ok()?.1?).ok()

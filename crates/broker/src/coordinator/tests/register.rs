@@ -108,6 +108,7 @@ impl Shard for Register {
         let response = |value| RegisterEffects { replies: vec![(request_id, Ok(value))], ..RegisterEffects::default() };
         match request {
             Request::Work(time) => {
+                // Stands for work on the CPU, which blocks the runtime. Nothing is awaited here.
                 std::thread::sleep(time);
                 response(None)
             }

@@ -63,7 +63,7 @@ async fn the_scrubber_gets_a_hundred_flipped_bits_of_a_follower_repaired_that_no
     let is_repaired = || contents() == intact && cluster.partition(2, tp).unusable_because().is_none();
     eventually(is_repaired).await;
 
-    // So are segments that end early: inside a batch, between two batches, and at their beginning.
+    // Shortened segments are repaired too. These end inside a batch, between two batches, and at their beginning.
     for (path, len) in closed.iter().zip([batch_bytes + 100, batch_bytes, 0]) {
         disk.mount().open(path, highwater_storage::OpenMode::ReadWrite).unwrap().truncate(len).unwrap();
     }
