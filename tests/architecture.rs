@@ -16,17 +16,17 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("workspace-hack", &[]),
     ("record", &["types"]),
-    ("replication", &["types", "record"]),
+    ("replication-core", &["types", "record"]),
     ("metadata", &["types", "security", "record"]),
-    ("findings", &["types", "metadata"]),
+    ("diagnostics", &["types", "metadata"]),
     ("coordination", &["types", "security", "record"]),
     ("env", &["types"]),
     ("tls", &["types", "env"]),
     ("storage", &["types", "metrics", "record"]),
     ("tier", &["types", "record", "env"]),
-    ("protocol", &["types", "security", "record"]),
+    ("proto", &["types", "security", "record"]),
     ("transport", &["types", "settings", "metrics", "metadata", "env"]),
-    ("controller", &["types", "settings", "metrics", "metadata", "protocol", "env", "storage", "transport"]),
+    ("controller", &["types", "settings", "metrics", "metadata", "proto", "env", "storage", "transport"]),
     (
         "replica",
         &[
@@ -35,12 +35,12 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "settings",
             "metrics",
             "record",
-            "replication",
+            "replication-core",
             "metadata",
             "coordination",
             "storage",
             "tier",
-            "protocol",
+            "proto",
             "env",
             "transport",
         ],
@@ -53,13 +53,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "settings",
             "metrics",
             "record",
-            "replication",
+            "replication-core",
             "metadata",
-            "findings",
+            "diagnostics",
             "coordination",
             "storage",
             "tier",
-            "protocol",
+            "proto",
             "env",
             "transport",
             "replica",
@@ -73,10 +73,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "settings",
             "record",
             "metadata",
-            "findings",
+            "diagnostics",
             "coordination",
             "storage",
-            "protocol",
+            "proto",
             "env",
             "transport",
             "replica",
@@ -84,7 +84,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "kafka",
+        "kafka-server",
         &[
             "types",
             "security",
@@ -101,19 +101,30 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("kafka-client", &["types", "security", "env"]),
-    ("client", &["types", "security", "record", "protocol", "env"]),
-    ("gateway", &["types", "security", "settings", "record", "protocol", "env", "client"]),
+    ("client", &["types", "security", "record", "proto", "env"]),
+    ("gateway", &["types", "security", "settings", "record", "proto", "env", "client"]),
     ("schema", &["types", "env", "tls", "transport"]),
-    ("browse", &["types", "client", "schema"]),
-    ("load", &["client"]),
+    ("record-tools", &["types", "client", "schema"]),
+    ("loadgen", &["client"]),
     (
         "console",
-        &["types", "security", "settings", "metadata", "findings", "env", "broker", "client", "schema", "browse"],
+        &[
+            "types",
+            "security",
+            "settings",
+            "metadata",
+            "diagnostics",
+            "env",
+            "broker",
+            "client",
+            "schema",
+            "record-tools",
+        ],
     ),
-    ("local-cluster", &["types", "protocol", "env"]),
-    ("testkit", &["types", "record", "storage", "protocol", "env", "client", "kafka-client", "local-cluster"]),
+    ("local-cluster", &["types", "proto", "env"]),
+    ("testkit", &["types", "record", "storage", "proto", "env", "client", "kafka-client", "local-cluster"]),
     ("chaos", &["types", "env", "tls", "kafka-client", "testkit"]),
-    ("fuzz", &["types", "security", "record", "env", "tls", "tier", "protocol", "schema", "kafka", "kafka-client"]),
+    ("fuzz", &["types", "security", "record", "env", "tls", "tier", "proto", "schema", "kafka-server", "kafka-client"]),
     (
         "server",
         &[
@@ -132,7 +143,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "schema",
             "console",
             "gateway",
-            "kafka",
+            "kafka-server",
             "grpc",
         ],
     ),
@@ -143,15 +154,15 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "types",
             "settings",
             "record",
-            "findings",
+            "diagnostics",
             "storage",
             "env",
             "tls",
             "client",
             "schema",
-            "browse",
+            "record-tools",
             "server",
-            "load",
+            "loadgen",
             "local-cluster",
         ],
     ),
@@ -164,7 +175,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "metadata",
             "storage",
             "tier",
-            "protocol",
+            "proto",
             "env",
             "tls",
             "controller",
@@ -177,8 +188,17 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
 ];
 
-const PURE: &[&str] =
-    &["types", "settings", "metrics", "security", "record", "replication", "metadata", "findings", "coordination"];
+const PURE: &[&str] = &[
+    "types",
+    "settings",
+    "metrics",
+    "security",
+    "record",
+    "replication-core",
+    "metadata",
+    "diagnostics",
+    "coordination",
+];
 
 /// Packages that no pure crate may depend on: runtimes, networks, disks, clocks and randomness.
 const IMPURE: &[&str] = &[
@@ -254,10 +274,10 @@ fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
         "grpc",
         "client",
         "schema",
-        "browse",
+        "record-tools",
         "console",
         "gateway",
-        "kafka",
+        "kafka-server",
         "kafka-client",
     ] {
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
@@ -325,7 +345,7 @@ fn the_requests_of_a_broker_have_no_protobuf_in_them() {
     let requests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src/requests");
     for_each_source(&requests, &mut |path, text| {
         let code = without_test_items(text);
-        assert!(!code.contains("highwater_protocol::"), "{} uses protobuf", path.display());
+        assert!(!code.contains("highwater_proto::"), "{} uses protobuf", path.display());
     });
 }
 
@@ -391,7 +411,7 @@ fn every_mark_of_a_rare_branch_is_set_somewhere() {
 /// because all their changes pass one function.
 #[test]
 fn every_public_method_that_changes_a_log_a_leader_or_a_follower_checks_the_invariants() {
-    for (krate, name) in [("storage", "Log"), ("replication", "Leader"), ("replication", "Follower")] {
+    for (krate, name) in [("storage", "Log"), ("replication-core", "Leader"), ("replication-core", "Follower")] {
         let mut methods = 0;
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
         for_each_source(&src, &mut |path, text| {

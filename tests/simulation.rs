@@ -98,10 +98,10 @@ fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
         assert_eq!(differs, None, "seed {seed}: the runs part at this line of their histories");
         assert_eq!(first.len(), second.len());
         // The last line says how long the run took, so it differs.
-        let story = |told: &[u8]| {
+        let event_log = |told: &[u8]| {
             let told = String::from_utf8_lossy(told);
             told.lines().filter(|line| !line.contains("simulated in")).map(str::to_owned).collect::<Vec<_>>()
         };
-        assert_eq!(story(&told), story(&told_again), "seed {seed}: the stories differ");
+        assert_eq!(event_log(&told), event_log(&told_again), "seed {seed}: the stories differ");
     }
 }

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use highwater_kafka::{decode_oauth_bearer, decode_plain};
+use highwater_kafka_server::{decode_oauth_bearer, decode_plain};
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramError, ScramMechanism};
 use highwater_tls::{TokenKeySet, TokenRules};
 
@@ -28,7 +28,8 @@ pub(crate) fn plain_samples() -> Vec<Vec<u8>> {
 /// no valid message, separates them.
 pub fn check_scram(input: &[u8]) -> bool {
     let mut messages = input.splitn(2, |byte| *byte == 0xff);
-    let (first, last) = (messages.next().unwrap_or_default(), messages.next().unwrap_or_default());
+    let first = messages.next().unwrap_or_default();
+    let last = messages.next().unwrap_or_default();
     scram_rejection(first, |_| last.to_vec());
     // With this beginning, which a fuzzer would have to guess, the proof is checked.
     scram_rejection(first, |nonce| [&b"c=biws,"[..], nonce.as_bytes(), last].concat())

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use highwater_protocol::{Inbound, internal, v1};
+use highwater_proto::{Inbound, internal, v1};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;

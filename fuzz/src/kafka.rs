@@ -4,8 +4,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use highwater_kafka::{SUPPORTED, can_be_read, read_frames};
 use highwater_kafka_client::APIS;
+use highwater_kafka_server::{SUPPORTED, can_be_read, read_frames};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::block_on;

@@ -79,7 +79,8 @@ impl Codec {
     /// Fetches `text` from a registry. If it has a NUL, the rest is the schema `common`, to which the first one refers.
     fn load(kind: &str, text: &str) -> Result<Self, String> {
         let mut texts = text.splitn(2, '\0');
-        let (root, common) = (texts.next(), texts.next());
+        let root = texts.next();
+        let common = texts.next();
         let references = common.map(|_| json!([{ "name": "common", "subject": "common", "version": 1 }]));
         let net = FakeRegistry {
             by_id: json!({ "schemaType": kind, "schema": root, "references": references }).to_string(),

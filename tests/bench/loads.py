@@ -76,7 +76,7 @@ def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=(
 
     With `events`, the figures are their counts for a record instead, because counting slows the nodes down."""
     client = client_type(cluster.config, cluster.create_topic(partitions), partitions)
-    warm_up, measured, dice = int(WARM_UP * seconds * rate), int(seconds * rate), random.Random(0)
+    warm_up, measured, rng = int(WARM_UP * seconds * rate), int(seconds * rate), random.Random(0)
     pipe, other_end = PROCESSES.Pipe()
     reader = PROCESSES.Process(target=read_latencies, args=(client, warm_up, measured, other_end), daemon=True)
 
@@ -85,7 +85,7 @@ def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=(
             due = start + number / rate
             if (early := due - time.monotonic()) > 0:
                 time.sleep(early)
-            send(struct.pack("d", due) + PADDING[8:], dice.randrange(partitions))
+            send(struct.pack("d", due) + PADDING[8:], rng.randrange(partitions))
 
     with client.sender() as send:
         cluster.wait_for_files()

@@ -6,12 +6,12 @@ use highwater_testkit::local_cluster::{SmallDisk, report_skip};
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::workloads::readers::read_whole;
 
-use crate::common::{SOON, Scene, TOPIC, wait_until};
+use crate::common::{Fixture, SOON, TOPIC, wait_until};
 
 const SMALL: NodeId = NodeId::broker(3);
 const RESERVE: u64 = 4 << 20;
 
-async fn scene() -> Option<Scene> {
+async fn fixture() -> Option<Fixture> {
     if !SmallDisk::is_possible() {
         report_skip("this process may not mount a file system");
         return None;
@@ -21,52 +21,52 @@ async fn scene() -> Option<Scene> {
         config.small_disks.insert(SMALL, 64 << 20);
         config
     };
-    Some(Scene::with(config, |topic| topic.config("segment.bytes", "1048576")).await)
+    Some(Fixture::with(config, |topic| topic.config("segment.bytes", "1048576")).await)
 }
 
-fn disk(scene: &Scene) -> &SmallDisk {
-    scene.cluster.disk(SMALL).expect("it has a small one")
+fn disk(fixture: &Fixture) -> &SmallDisk {
+    fixture.cluster.disk(SMALL).expect("it has a small one")
 }
 
 /// The other brokers take over, and the broker recovers by itself. It notices the full disk by the free space that is
 /// left, or by a write that fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_go_on_while_the_disk_of_one_broker_is_full_and_it_recovers_by_itself() {
-    let Some(mut scene) = scene().await else { return };
-    let writers = scene.start_writers();
-    let tail = scene.start_reader();
+    let Some(mut fixture) = fixture().await else { return };
+    let writers = fixture.start_writers();
+    let tail = fixture.start_reader();
     for left in [RESERVE / 2, 0] {
-        scene.wait_acknowledged(300).await;
-        scene.wait_all_in_sync().await;
-        scene.history.fault(format!("the disk of {SMALL} is full: {left} bytes left"));
-        disk(&scene).fill(left).expect("root may");
+        fixture.wait_acknowledged(300).await;
+        fixture.wait_all_in_sync().await;
+        fixture.history.fault(format!("the disk of {SMALL} is full: {left} bytes left"));
+        disk(&fixture).fill(left).expect("root may");
         // Records go to all partitions, so those that this broker led are among them.
         for _ in 0..3 {
-            scene.wait_acknowledged(300).await;
+            fixture.wait_acknowledged(300).await;
         }
         // Reads succeed, also from the partitions that this broker leads.
-        scene.readers += 1;
-        let read = read_whole(&scene.client, &scene.history, scene.readers, TOPIC, SOON).await;
+        fixture.readers += 1;
+        let read = read_whole(&fixture.client, &fixture.history, fixture.readers, TOPIC, SOON).await;
         assert!(read.unwrap_or_else(|error| panic!("{error}")) > 0);
-        scene.history.fault("space is back");
-        disk(&scene).free().expect("root may");
-        scene.wait_all_in_sync().await;
-        scene.cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
+        fixture.history.fault("space is back");
+        disk(&fixture).free().expect("root may");
+        fixture.wait_all_in_sync().await;
+        fixture.cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
     }
     writers.stop().await;
     tail.stop().await.expect("a consumer is not affected");
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 /// If no other replica can take over, the writer is told why its record is rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_there_is_space() {
-    let Some(scene) = scene().await else { return };
+    let Some(fixture) = fixture().await else { return };
     let alone = "alone";
     // A topic with one replica for each partition, on any broker. With three partitions, one of them is on the small
     // disk.
-    scene.client.admin().create_topic(NewTopic::new(alone, 3, 1)).await.expect("a new topic");
-    let metadata = scene.client.metadata_when(|all| all.topic(alone).is_some()).await;
+    fixture.client.admin().create_topic(NewTopic::new(alone, 3, 1)).await.expect("a new topic");
+    let metadata = fixture.client.metadata_when(|all| all.topic(alone).is_some()).await;
     let partitions = &metadata.topic(alone).expect("it was there").partitions;
     let own = partitions
         .iter()
@@ -74,14 +74,14 @@ async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_
         .expect("each broker has one")
         .id;
     let write = async |patience| {
-        let client: &Client = &scene.client;
+        let client: &Client = &fixture.client;
         let config = ProducerConfig::default().delivery_timeout(patience);
         let producer = client.producer(config).expect("allowed");
         let record = ProducerRecord::new(alone).partition(own.get()).value("v");
         producer.send(record).await.expect("room in the buffer").await
     };
     write(SOON).await.expect("space");
-    disk(&scene).fill(RESERVE / 2).expect("root may");
+    disk(&fixture).fill(RESERVE / 2).expect("root may");
     let full = async || write(std::time::Duration::from_secs(1)).await.err().map(|error| error.to_string());
     let deadline = tokio::time::Instant::now() + SOON;
     let text = loop {
@@ -92,7 +92,7 @@ async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_
         assert!(tokio::time::Instant::now() < deadline, "it takes writes on a full disk");
     };
     assert!(text.contains("space") || text.contains("full"), "{text:?} does not say why");
-    disk(&scene).free().expect("root may");
+    disk(&fixture).free().expect("root may");
     write(SOON).await.expect("space again");
-    wait_until("the topic is whole", || scene.client.metadata().topic(alone).is_some()).await;
+    wait_until("the topic is whole", || fixture.client.metadata().topic(alone).is_some()).await;
 }

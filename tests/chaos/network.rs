@@ -8,15 +8,15 @@ use highwater_testkit::local_cluster::report_skip;
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::proxy::{Aftermath, Effect, Impairment, ImpairmentId, Network, Side};
 
-use crate::common::{Scene, broker};
+use crate::common::{Fixture, broker};
 
-async fn scene() -> Option<Scene> {
+async fn fixture() -> Option<Fixture> {
     if !Network::knows_origins() {
         report_skip("there is no /proc/net/tcp to tell who connects");
         return None;
     }
     Some(
-        Scene::with(
+        Fixture::with(
             |mut config| {
                 config.proxied = true;
                 config
@@ -27,20 +27,20 @@ async fn scene() -> Option<Scene> {
     )
 }
 
-fn cut(scene: &Scene, from: Side, to: Side) -> ImpairmentId {
-    scene.history.fault(format!("no bytes from {from} to {to}"));
-    let network = scene.cluster.network().expect("it is proxied");
+fn cut(fixture: &Fixture, from: Side, to: Side) -> ImpairmentId {
+    fixture.history.fault(format!("no bytes from {from} to {to}"));
+    let network = fixture.cluster.network().expect("it is proxied");
     network.impair(Impairment { from, to, effect: Effect::Cut })
 }
 
-fn heal(scene: &Scene, cuts: impl IntoIterator<Item = ImpairmentId>, aftermath: Aftermath) {
-    scene.history.fault("the cut ends");
-    let network = scene.cluster.network().expect("it is proxied");
+fn heal(fixture: &Fixture, cuts: impl IntoIterator<Item = ImpairmentId>, aftermath: Aftermath) {
+    fixture.history.fault("the cut ends");
+    let network = fixture.cluster.network().expect("it is proxied");
     cuts.into_iter().for_each(|id| network.lift(id, aftermath));
 }
 
-fn controllers(scene: &Scene) -> Vec<Side> {
-    scene.cluster.nodes().filter(|(id, _)| !id.is_broker()).map(|(id, _)| Side::Node(id)).collect()
+fn controllers(fixture: &Fixture) -> Vec<Side> {
+    fixture.cluster.nodes().filter(|(id, _)| !id.is_broker()).map(|(id, _)| Side::Node(id)).collect()
 }
 
 fn led_by_another(than: BrokerId) -> impl Fn(&PartitionMetadata) -> bool {
@@ -52,98 +52,99 @@ fn led_by_another(than: BrokerId) -> impl Fn(&PartitionMetadata) -> bool {
 /// controllers, it must not go on leading by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_a_leader_cut_off_from_the_controllers_in_one_direction_is_replaced_and_loses_nothing() {
-    let Some(mut scene) = scene().await else { return };
-    let writers = scene.start_writers();
-    let tail = scene.start_reader();
-    scene.wait_acknowledged(300).await;
+    let Some(mut fixture) = fixture().await else { return };
+    let writers = fixture.start_writers();
+    let tail = fixture.start_reader();
+    fixture.wait_acknowledged(300).await;
     for (to_controllers, aftermath) in [(true, Aftermath::Deliver), (false, Aftermath::Reset)] {
-        scene.wait_all_in_sync().await;
-        let leader = scene.leader(0);
+        fixture.wait_all_in_sync().await;
+        let leader = fixture.leader(0);
         let own = Side::Node(broker(leader));
         let one_way = |it| if to_controllers { (own, it) } else { (it, own) };
         let cuts: Vec<_> =
-            controllers(&scene).into_iter().map(one_way).map(|(from, to)| cut(&scene, from, to)).collect();
-        scene.wait_partitions("new leaders", |all| all.iter().all(led_by_another(leader))).await;
-        scene.wait_acknowledged(300).await;
-        heal(&scene, cuts, aftermath);
-        scene.wait_all_in_sync().await;
-        scene.wait_acknowledged(100).await;
+            controllers(&fixture).into_iter().map(one_way).map(|(from, to)| cut(&fixture, from, to)).collect();
+        fixture.wait_partitions("new leaders", |all| all.iter().all(led_by_another(leader))).await;
+        fixture.wait_acknowledged(300).await;
+        heal(&fixture, cuts, aftermath);
+        fixture.wait_all_in_sync().await;
+        fixture.wait_acknowledged(100).await;
     }
     writers.stop().await;
     tail.stop().await.expect("a consumer rides out a change of leaders");
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 /// A leader is cut off from all other nodes, but clients still reach it. With `min.insync.replicas=2` it must not
 /// acknowledge a record alone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_a_leader_cut_off_from_everybody_acknowledges_nothing_that_is_lost() {
-    let Some(mut scene) = scene().await else { return };
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(300).await;
-    scene.wait_all_in_sync().await;
-    let leader = scene.leader(0);
+    let Some(mut fixture) = fixture().await else { return };
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(300).await;
+    fixture.wait_all_in_sync().await;
+    let leader = fixture.leader(0);
     let own = Side::Node(broker(leader));
     // Clients can still send to the old leader.
-    let cuts = [cut(&scene, own, Side::Nodes), cut(&scene, Side::Nodes, own)];
-    scene.wait_partitions("new leaders", |all| all.iter().all(led_by_another(leader))).await;
-    scene.wait_acknowledged(300).await;
-    heal(&scene, cuts, Aftermath::Deliver);
-    scene.wait_all_in_sync().await;
+    let cuts = [cut(&fixture, own, Side::Nodes), cut(&fixture, Side::Nodes, own)];
+    fixture.wait_partitions("new leaders", |all| all.iter().all(led_by_another(leader))).await;
+    fixture.wait_acknowledged(300).await;
+    heal(&fixture, cuts, Aftermath::Deliver);
+    fixture.wait_all_in_sync().await;
     writers.stop().await;
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 /// The active controller is cut off from the other controllers. It must stop deciding (T20: a controller without a
 /// quorum stops acting as leader), and another one takes over. Once connected again, it follows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_active_controller_cut_off_from_the_quorum_is_replaced_and_decides_nothing() {
-    let Some(mut scene) = scene().await else { return };
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(300).await;
+    let Some(mut fixture) = fixture().await else { return };
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(300).await;
     let active =
-        scene.cluster.active_controller(None, crate::common::SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.cluster.active_controller(None, crate::common::SOON).await.unwrap_or_else(|error| panic!("{error}"));
     let others: Vec<NodeId> =
-        scene.cluster.nodes().map(|(id, _)| id).filter(|id| !id.is_broker() && *id != active).collect();
+        fixture.cluster.nodes().map(|(id, _)| id).filter(|id| !id.is_broker() && *id != active).collect();
     let cuts: Vec<_> = others
         .iter()
         .flat_map(|other| {
-            let (a, b) = (Side::Node(active), Side::Node(*other));
-            [cut(&scene, a, b), cut(&scene, b, a)]
+            let a = Side::Node(active);
+            let b = Side::Node(*other);
+            [cut(&fixture, a, b), cut(&fixture, b, a)]
         })
         .collect();
     // Brokers reach both sides. They must follow the controller that has the quorum.
-    let next = scene.cluster.active_controller(Some(active), crate::common::SOON).await;
+    let next = fixture.cluster.active_controller(Some(active), crate::common::SOON).await;
     let next = next.unwrap_or_else(|error| panic!("{error}"));
     assert_ne!(next, active);
-    let dead = scene.leader(0);
-    scene.kill(broker(dead));
-    scene.wait_partitions("new leaders", |all| all.iter().all(led_by_another(dead))).await;
-    scene.wait_acknowledged(300).await;
-    scene.start(broker(dead));
-    heal(&scene, cuts, Aftermath::Deliver);
-    scene.wait_all_in_sync().await;
+    let dead = fixture.leader(0);
+    fixture.kill(broker(dead));
+    fixture.wait_partitions("new leaders", |all| all.iter().all(led_by_another(dead))).await;
+    fixture.wait_acknowledged(300).await;
+    fixture.start(broker(dead));
+    heal(&fixture, cuts, Aftermath::Deliver);
+    fixture.wait_all_in_sync().await;
     writers.stop().await;
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 /// The cut lasts longer than a session, and nothing that was sent is dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_arrive_after_the_end_of_a_session_do_no_harm() {
-    let Some(mut scene) = scene().await else { return };
-    let writers = scene.start_writers();
+    let Some(mut fixture) = fixture().await else { return };
+    let writers = fixture.start_writers();
     for _ in 0..2 {
-        scene.wait_acknowledged(200).await;
-        scene.wait_all_in_sync().await;
-        let leader = scene.leader(0);
+        fixture.wait_acknowledged(200).await;
+        fixture.wait_all_in_sync().await;
+        let leader = fixture.leader(0);
         let own = Side::Node(broker(leader));
-        let cuts = [cut(&scene, own, Side::All), cut(&scene, Side::All, own)];
-        scene.wait_partitions("new leaders", |all| all.iter().all(led_by_another(leader))).await;
-        scene.wait_acknowledged(200).await;
+        let cuts = [cut(&fixture, own, Side::All), cut(&fixture, Side::All, own)];
+        fixture.wait_partitions("new leaders", |all| all.iter().all(led_by_another(leader))).await;
+        fixture.wait_acknowledged(200).await;
         // Produce requests, fetches, ISR proposals and heartbeats of the old leadership arrive now.
-        heal(&scene, cuts, Aftermath::Deliver);
+        heal(&fixture, cuts, Aftermath::Deliver);
     }
-    scene.wait_all_in_sync().await;
+    fixture.wait_all_in_sync().await;
     tokio::time::timeout(Duration::from_secs(60), writers.stop()).await.expect("every record is settled");
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }

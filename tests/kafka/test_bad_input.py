@@ -157,7 +157,7 @@ def test_unknown_apis_and_versions_close_the_connection(leader):
 
 def test_random_bytes_and_broken_requests(leader):
     broker, topic, load, before = leader
-    dice = random.Random(20_260_728)
+    rng = random.Random(20_260_728)
     sound = [
         frame(METADATA, 1, struct.pack(">i", 1) + text(topic)),
         frame(FETCH, 4, struct.pack(">iiiibi", -1, 10, 1, 1 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20)),
@@ -165,13 +165,13 @@ def test_random_bytes_and_broken_requests(leader):
         frame(API_VERSIONS, 0, b""),
     ]
     for n in range(300):
-        data = bytearray(dice.choice(sound) if n % 3 else dice.randbytes(dice.randrange(200)))
+        data = bytearray(rng.choice(sound) if n % 3 else rng.randbytes(rng.randrange(200)))
         if n % 3:
-            for _ in range(dice.randrange(1, 8)):
+            for _ in range(rng.randrange(1, 8)):
                 # The length and the API stay as they are. Otherwise the result could be a valid produce request with
                 # other records.
-                at = dice.randrange(6, len(data))
-                data[at] = dice.randrange(256)
+                at = rng.randrange(6, len(data))
+                data[at] = rng.randrange(256)
         connection = RawConnection(broker.kafka)
         connection.send(bytes(data))
         connection.end_sending()

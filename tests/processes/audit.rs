@@ -3,7 +3,7 @@
 use highwater_client::Client;
 use highwater_testkit::LocalClusterConfig;
 
-use crate::common::{SOON, Scene, TOPIC, wait_until};
+use crate::common::{Fixture, SOON, TOPIC, wait_until};
 
 const PASSWORD: &str = "a-password-for-this-test";
 
@@ -17,16 +17,16 @@ async fn changes_and_rejections_are_in_the_audit_log_with_the_user() {
         let config = LocalClusterConfig { controllers: 1, brokers: 2, ..config };
         config.setting("security.super_users", "\"User:ANONYMOUS\"")
     };
-    let scene = Scene::with(secure, |topic| topic).await;
-    let admin = scene.client.admin();
+    let fixture = Fixture::with(secure, |topic| topic).await;
+    let admin = fixture.client.admin();
     admin.set_password("alice", PASSWORD).await.unwrap_or_else(|error| panic!("{error}"));
-    let alice = Client::builder().bootstrap([scene.cluster.bootstrap()]).user("alice", PASSWORD);
+    let alice = Client::builder().bootstrap([fixture.cluster.bootstrap()]).user("alice", PASSWORD);
     let alice = alice.connect_timeout(SOON).build().await.unwrap_or_else(|error| panic!("{error}"));
     alice.admin().delete_topic(TOPIC).await.expect_err("alice has no ACL");
     admin.delete_topic(TOPIC).await.unwrap_or_else(|error| panic!("{error}"));
 
     let log = || {
-        let logs = scene.cluster.nodes().map(|(_, node)| std::fs::read_to_string(node.log_path()));
+        let logs = fixture.cluster.nodes().map(|(_, node)| std::fs::read_to_string(node.log_path()));
         logs.map(|log| log.expect("the node has a log")).collect::<String>()
     };
     let by_admin = r#"principal="User:ANONYMOUS" address="127.0.0.1" listener="DEFAULT""#;

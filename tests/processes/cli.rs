@@ -8,7 +8,7 @@ use highwater_client::ControllerId;
 use highwater_testkit::NodeId;
 use serde_json::Value;
 
-use crate::common::{BINARY, SOON, Scene, TOPIC, is_running, wait_until};
+use crate::common::{BINARY, Fixture, SOON, TOPIC, is_running, wait_until};
 
 /// Runs `highwater` with the words of `args` as its arguments, and `input` as its standard input.
 pub fn highwater(bootstrap: &str, args: &str, input: &str) -> Output {
@@ -46,8 +46,8 @@ pub fn json(text: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_does_what_it_says_and_exits_as_documented() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
 
     // Topics.
     succeeds(&at, "topic create orders -p 4 -r 3 --config retention.ms=3600000", "");
@@ -114,11 +114,11 @@ async fn every_command_does_what_it_says_and_exits_as_documented() {
     assert!(fails(&at, "group describe nobody", "", 1).contains("nobody"));
 
     // The files of a broker.
-    let leader = scene.leader(0);
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(50).await;
+    let leader = fixture.leader(0);
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(50).await;
     writers.stop().await;
-    let node = scene.cluster.node(crate::common::broker(leader)).expect("it is there");
+    let node = fixture.cluster.node(crate::common::broker(leader)).expect("it is there");
     let data = node.data_dir().display().to_string();
     let dumped = succeeds(&at, &format!("log dump {data} -o json --records"), "");
     let kinds: Vec<String> =
@@ -151,18 +151,18 @@ async fn described_until(at: &str, what: &str, is_expected: impl Fn(&Value) -> b
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_describe_shows_which_nodes_are_gone_and_a_lost_quorum() {
-    let mut scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
-    scene.wait_all_in_sync().await;
-    scene.cluster.stop(NodeId::broker(3), SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    scene.kill(NodeId::broker(2));
+    let mut fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
+    fixture.wait_all_in_sync().await;
+    fixture.cluster.stop(NodeId::broker(3), SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    fixture.kill(NodeId::broker(2));
     described_until(&at, "who is gone", |cluster| {
         let state = |index: usize| cluster["brokers"][index]["state"].as_str().unwrap_or_default();
         [state(0), state(1), state(2)] == ["online", "unreachable", "stopped cleanly"]
             && cluster["brokers"][2]["state_seconds"].is_u64()
     })
     .await;
-    [1, 2].into_iter().for_each(|id| scene.kill(NodeId::Controller(ControllerId::new(id))));
+    [1, 2].into_iter().for_each(|id| fixture.kill(NodeId::Controller(ControllerId::new(id))));
     described_until(&at, "the lost quorum", |cluster| {
         let first = cluster["problems"][0].as_str().unwrap_or_default();
         first.contains("controller")
@@ -176,9 +176,9 @@ async fn cluster_describe_shows_which_nodes_are_gone_and_a_lost_quorum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_consume_says_when_no_broker_can_be_reached_and_when_one_is_reached_again() {
-    let mut scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
-    let nodes: Vec<_> = scene.cluster.nodes().map(|(id, _)| id).collect();
+    let mut fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
+    let nodes: Vec<_> = fixture.cluster.nodes().map(|(id, _)| id).collect();
     let (heard, said) = std::sync::mpsc::channel();
     let mut readers = Vec::new();
     for args in [vec!["--group", "g"], vec![]] {
@@ -209,9 +209,9 @@ async fn a_running_consume_says_when_no_broker_can_be_reached_and_when_one_is_re
     };
     succeeds(&at, &format!("produce {TOPIC}"), "before\n");
     both_say("before");
-    nodes.iter().for_each(|node| scene.kill(*node));
+    nodes.iter().for_each(|node| fixture.kill(*node));
     both_say("no broker can be reached, trying on: 127.0.0.1:");
-    nodes.iter().for_each(|node| scene.start(*node));
+    nodes.iter().for_each(|node| fixture.start(*node));
     both_say("a broker is reached again");
     succeeds(&at, &format!("produce {TOPIC} --timeout 30"), "after\n");
     both_say("after");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use highwater_testkit::NodeId;
 
 use crate::cli::{fails, highwater, succeeds};
-use crate::common::{BINARY, Scene, TOPIC, wait_until};
+use crate::common::{BINARY, Fixture, TOPIC, wait_until};
 use crate::security::{SUPER_USER, SecureCluster};
 
 fn notes(bootstrap: &str, args: &str, input: &str) -> String {
@@ -16,8 +16,8 @@ fn notes(bootstrap: &str, args: &str, input: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kafkas_flags_keys_from_fields_and_protobuf_work() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
     succeeds("", &format!("topic create --bootstrap-server {at} --topic orders --partitions 3 -r 1"), "");
 
     let directory = tempfile::tempdir().expect("a directory");
@@ -44,7 +44,7 @@ async fn kafkas_flags_keys_from_fields_and_protobuf_work() {
     for factor in [3, 2] {
         succeeds(&at, &format!("topic alter --topic orders --replication-factor {factor}"), "");
         wait_until("the new number of replicas", || {
-            let metadata = scene.client.metadata();
+            let metadata = fixture.client.metadata();
             let partitions = &metadata.topic("orders").expect("the topic").partitions;
             partitions.iter().all(|it| !it.is_moving() && it.replicas.len() == factor && it.isr.len() == factor)
         })

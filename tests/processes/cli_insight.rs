@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::cli::{fails, highwater, json, succeeds};
-use crate::common::{BINARY, SOON, Scene, TOPIC};
+use crate::common::{BINARY, Fixture, SOON, TOPIC};
 
 /// Runs a command again and again, until it exits with this code. Returns what it has printed then.
 fn until_exit_code(at: &str, args: &str, code: i32) -> String {
@@ -36,15 +36,15 @@ fn events_of_broker_3(at: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_broker_makes_the_cluster_unhealthy_and_is_explained_until_it_is_back() {
-    let mut scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
-    scene.wait_all_in_sync().await;
+    let mut fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
+    fixture.wait_all_in_sync().await;
     succeeds(&at, "cluster health --wait --timeout 30", "");
     assert_eq!(succeeds(&at, "cluster health", "").lines().count(), 1);
     let explained = json(&succeeds(&at, &format!("explain {TOPIC} --output json"), ""));
     assert!(explained["facts"].as_array().is_some_and(|facts| !facts.is_empty()), "{explained}");
 
-    scene.kill(NodeId::broker(3));
+    fixture.kill(NodeId::broker(3));
     let said = until_exit_code(&at, "cluster health", 1);
     assert!(said.contains("What to do: "), "{said}");
     let explained = json(&succeeds(&at, "explain broker 3 --output json", ""));
@@ -54,7 +54,7 @@ async fn a_killed_broker_makes_the_cluster_unhealthy_and_is_explained_until_it_i
     assert!(gone.iter().any(|event| event["kind"] == "broker_fenced"), "{gone:?}");
     assert!(gone.is_sorted_by_key(|event| event["at"].as_str().map(str::to_owned)), "{gone:?}");
 
-    scene.start(NodeId::broker(3));
+    fixture.start(NodeId::broker(3));
     succeeds(&at, "cluster health --wait --timeout 60", "");
     assert!(events_of_broker_3(&at).len() > gone.len());
 
@@ -66,8 +66,8 @@ async fn a_killed_broker_makes_the_cluster_unhealthy_and_is_explained_until_it_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sizes_and_rates_are_printed_once_without_a_terminal_and_a_bundle_has_all_of_it() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
     succeeds(&at, &format!("produce {TOPIC}"), "a\nb\nc\n");
     let top = json(&succeeds(&at, "top --output json", ""));
     assert_eq!(top["brokers"].as_array().map(Vec::len), Some(3), "{top}");
@@ -99,7 +99,7 @@ fn hear(said: &Receiver<String>, heard: &mut String, text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ctrl_c_ends_the_live_view_with_exit_code_0_and_gives_the_terminal_back() {
-    let scene = Scene::new().await;
+    let fixture = Fixture::new().await;
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a pseudoterminal");
     grantpt(&keyboard).expect("it is ours");
     unlockpt(&keyboard).expect("it is ours");
@@ -109,7 +109,7 @@ async fn ctrl_c_ends_the_live_view_with_exit_code_0_and_gives_the_terminal_back(
     let modes = || tcgetattr(&terminal).expect("it is a terminal").local_modes - LocalModes::PENDIN;
     let before = modes();
     let mut top = Command::new(BINARY)
-        .args(["top", "--bootstrap", &scene.cluster.bootstrap()])
+        .args(["top", "--bootstrap", &fixture.cluster.bootstrap()])
         .env("TERM", "xterm")
         .stdin(Stdio::from(terminal.try_clone().expect("a free descriptor")))
         .stdout(Stdio::from(terminal.try_clone().expect("a free descriptor")))

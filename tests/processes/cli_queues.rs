@@ -6,12 +6,12 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::cli::{fails, json, succeeds};
-use crate::common::{BINARY, Scene, is_running, wait_until};
+use crate::common::{BINARY, Fixture, is_running, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_work_from_the_command_line() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
     let directory = tempfile::tempdir().expect("a directory");
     create_can_be_repeated_and_takes_nothing_over(&at);
     input_without_an_effect_is_reported(&at);

@@ -9,7 +9,7 @@ use highwater_client::{ProducerRecord, TransactionalConfig};
 use serde_json::Value;
 
 use crate::cli::{fails, json, succeeds};
-use crate::common::{BINARY, SOON, Scene};
+use crate::common::{BINARY, Fixture, SOON};
 
 /// Parses the output of `group reset-offsets`: partition, offset before, offset after.
 fn offsets(text: &str) -> Vec<(i64, Option<i64>, i64)> {
@@ -21,8 +21,8 @@ fn offsets(text: &str) -> Vec<(i64, Option<i64>, i64)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_copied_between_topics_and_read_from_the_end() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
 
     // Several topics in one command. Each has a line of its own in the output, and an error with one does not affect
     // the others.
@@ -72,7 +72,7 @@ async fn records_are_copied_between_topics_and_read_from_the_end() {
     fails(&at, "consume to --search last --group billing", "", 2);
 
     // The marker at the end of a transaction takes an offset, and is not a record.
-    let producer = scene.client.transactional_producer(TransactionalConfig::new("one")).await;
+    let producer = fixture.client.transactional_producer(TransactionalConfig::new("one")).await;
     let mut producer = producer.expect("a coordinator is there");
     let transaction = producer.begin().await.expect("no other is open");
     drop(transaction.send(ProducerRecord::new("to").value("in a transaction")).await.expect("it is accepted"));
@@ -108,8 +108,8 @@ fn start(bootstrap: &str, args: &str) -> Child {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_command_says_what_is_done() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
     succeeds(&at, "topic create orders -p 1", "");
 
     // A command that ends at an invalid line or at Ctrl-C says which lines are written.

@@ -26,7 +26,7 @@ pub async fn cluster_permit() -> SemaphorePermit<'static> {
 }
 
 /// A cluster with one topic, a client and a history.
-pub struct Scene {
+pub struct Fixture {
     pub cluster: LocalCluster,
     pub client: Client,
     pub history: History,
@@ -35,7 +35,7 @@ pub struct Scene {
     _permit: SemaphorePermit<'static>,
 }
 
-impl Scene {
+impl Fixture {
     /// Starts three controllers and three brokers, and creates a topic with three partitions and
     /// `min.insync.replicas=2`.
     pub async fn new() -> Self {
@@ -52,7 +52,7 @@ impl Scene {
         Self::of(cluster, permit, topic).await
     }
 
-    /// Creates the scene of a cluster that runs already. `permit` is the result of [`cluster_permit`].
+    /// Creates the fixture of a cluster that runs already. `permit` is the result of [`cluster_permit`].
     pub async fn of(
         cluster: LocalCluster,
         permit: SemaphorePermit<'static>,

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::common::{BINARY, Scene, TOPIC};
+use crate::common::{BINARY, Fixture, TOPIC};
 
 /// A user with a config directory, and with no variable that names a cluster.
 struct User(TempDir);
@@ -39,8 +39,8 @@ impl User {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_context_names_the_cluster_and_in_production_nothing_is_deleted_without_a_confirmation() {
-    let scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
     let user = User(tempfile::tempdir().expect("a temporary directory"));
     user.rejects("context add prod", "--bootstrap");
     user.succeeds(&format!("context add prod --bootstrap {at} --production"));
@@ -77,14 +77,14 @@ async fn a_context_names_the_cluster_and_in_production_nothing_is_deleted_withou
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shell_completes_names_of_the_cluster_and_gets_no_error_if_it_does_not_respond() {
-    let scene = Scene::new().await;
+    let fixture = Fixture::new().await;
     let user = User(tempfile::tempdir().expect("a temporary directory"));
     let beginning = &TOPIC[..2];
     let complete = |bootstrap: &str| {
         let variables = [("HIGHWATER_COMPLETE", "bash"), ("_CLAP_COMPLETE_INDEX", "5")];
         user.run(&format!("-- highwater topic --bootstrap {bootstrap} describe {beginning}"), &variables)
     };
-    assert_eq!(complete(&scene.cluster.bootstrap()), (Some(0), TOPIC.to_owned()));
+    assert_eq!(complete(&fixture.cluster.bootstrap()), (Some(0), TOPIC.to_owned()));
     assert_eq!(complete("127.0.0.1:1"), (Some(0), String::new()));
     for shell in ["bash", "zsh", "fish"] {
         assert!(user.succeeds(&format!("completions {shell}")).contains("HIGHWATER_COMPLETE"), "{shell}");

@@ -7,67 +7,68 @@ use highwater_testkit::local_cluster::{SmallDisk, report_skip};
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::{LocalClusterConfig, NodeId};
 
-use crate::common::{SOON, Scene, broker};
+use crate::common::{Fixture, SOON, broker};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_works_with_two_of_three_controllers_whichever_dies() {
-    let mut scene = Scene::new().await;
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(200).await;
+    let mut fixture = Fixture::new().await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(200).await;
     for round in 0..3 {
-        let active = scene.cluster.active_controller(None, SOON).await.unwrap_or_else(|error| panic!("{error}"));
-        scene.kill(active);
-        let next = scene.cluster.active_controller(Some(active), SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        let active = fixture.cluster.active_controller(None, SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.kill(active);
+        let next =
+            fixture.cluster.active_controller(Some(active), SOON).await.unwrap_or_else(|error| panic!("{error}"));
         assert_ne!(next, active);
         // The new active controller can decide: it creates a topic, and replaces a leader.
         let topic = NewTopic::new(format!("after-{round}"), 2, 3);
-        scene.client.admin().create_topic(topic).await.unwrap_or_else(|error| panic!("{error}"));
-        let dead = scene.leader(0);
-        scene.kill(broker(dead));
-        scene.wait_acknowledged(200).await;
-        scene.start(broker(dead));
-        scene.start(active);
-        scene.wait_all_in_sync().await;
-        scene.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.client.admin().create_topic(topic).await.unwrap_or_else(|error| panic!("{error}"));
+        let dead = fixture.leader(0);
+        fixture.kill(broker(dead));
+        fixture.wait_acknowledged(200).await;
+        fixture.start(broker(dead));
+        fixture.start(active);
+        fixture.wait_all_in_sync().await;
+        fixture.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
     }
     writers.stop().await;
-    let topics = scene.client.admin().list_topics().await.expect("a list");
+    let topics = fixture.client.admin().list_topics().await.expect("a list");
     let names: Vec<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
     for round in 0..3 {
         assert!(names.contains(&format!("after-{round}").as_str()), "{names:?}");
     }
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_controller_is_added_and_an_initial_voter_removed_while_records_are_written() {
-    let mut scene = Scene::new().await;
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(100).await;
-    let new = scene.cluster.start_new_controller().await.unwrap_or_else(|error| panic!("{error}"));
-    scene.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    let mut fixture = Fixture::new().await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(100).await;
+    let new = fixture.cluster.start_new_controller().await.unwrap_or_else(|error| panic!("{error}"));
+    fixture.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
     let NodeId::Controller(id) = new else { panic!("{new} is no controller") };
-    let port = scene.cluster.node(new).expect("it is there").port();
+    let port = fixture.cluster.node(new).expect("it is there").port();
     let address = HostPort { host: "127.0.0.1".to_owned(), port };
-    scene.client.admin().add_controller(id, address).await.unwrap_or_else(|error| panic!("{error}"));
-    let voters = scene.voters().await;
+    fixture.client.admin().add_controller(id, address).await.unwrap_or_else(|error| panic!("{error}"));
+    let voters = fixture.voters().await;
     assert_eq!(voters, [1, 2, 3, 4].map(ControllerId::new));
 
     let removed = ControllerId::new(1);
-    scene.client.admin().remove_controller(removed).await.unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(scene.voters().await, [2, 3, 4].map(ControllerId::new));
-    scene.kill(NodeId::Controller(removed));
+    fixture.client.admin().remove_controller(removed).await.unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(fixture.voters().await, [2, 3, 4].map(ControllerId::new));
+    fixture.kill(NodeId::Controller(removed));
     // Three controllers are left, with the new one. They can lose one more.
-    let active = scene.cluster.active_controller(Some(NodeId::Controller(removed)), SOON).await;
+    let active = fixture.cluster.active_controller(Some(NodeId::Controller(removed)), SOON).await;
     let active = active.unwrap_or_else(|error| panic!("{error}"));
-    scene.kill(active);
-    let dead = scene.leader(0);
-    scene.kill(broker(dead));
-    scene.wait_acknowledged(200).await;
-    scene.start(broker(dead));
-    scene.wait_all_in_sync().await;
+    fixture.kill(active);
+    let dead = fixture.leader(0);
+    fixture.kill(broker(dead));
+    fixture.wait_acknowledged(200).await;
+    fixture.start(broker(dead));
+    fixture.wait_all_in_sync().await;
     writers.stop().await;
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 /// Controllers keep some space on their disks in reserve, so that they can start when these are full. Here the disks
@@ -83,21 +84,26 @@ async fn controllers_start_on_full_disks_and_decide() {
         config.small_disks.extend(controllers.map(|id| (id, 80 << 20)));
         config
     };
-    let mut scene = Scene::with(config, |topic| topic).await;
+    let mut fixture = Fixture::with(config, |topic| topic).await;
     for round in 0..2 {
         let topic = format!("before-{round}");
-        scene.client.admin().create_topic(NewTopic::new(&topic, 2, 3)).await.unwrap_or_else(|error| panic!("{error}"));
-        controllers.into_iter().for_each(|id| scene.kill(id));
+        fixture
+            .client
+            .admin()
+            .create_topic(NewTopic::new(&topic, 2, 3))
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
+        controllers.into_iter().for_each(|id| fixture.kill(id));
         for id in controllers {
-            scene.cluster.disk(id).expect("it has a small one").fill(0).expect("root may");
+            fixture.cluster.disk(id).expect("it has a small one").fill(0).expect("root may");
         }
-        controllers.into_iter().for_each(|id| scene.start(id));
-        scene.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
-        scene.client.admin().delete_topic(&topic).await.unwrap_or_else(|error| panic!("{error}"));
+        controllers.into_iter().for_each(|id| fixture.start(id));
+        fixture.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.client.admin().delete_topic(&topic).await.unwrap_or_else(|error| panic!("{error}"));
     }
 }
 
-impl Scene {
+impl Fixture {
     async fn voters(&self) -> Vec<ControllerId> {
         let cluster = tokio::time::timeout(Duration::from_secs(10), self.client.admin().describe_cluster()).await;
         let cluster = cluster.expect("a response").unwrap_or_else(|error| panic!("{error}"));

@@ -13,12 +13,12 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{fails, succeeds};
-use crate::common::{PARTITIONS, SOON, Scene, TOPIC, broker};
+use crate::common::{Fixture, PARTITIONS, SOON, TOPIC, broker};
 use crate::kafka::{Kafka, name};
 
 /// Writes a second data dir into the configuration of a broker, as for a new disk. Returns its path.
-fn add_data_dir(scene: &Scene, id: BrokerId) -> String {
-    let node = scene.cluster.node(broker(id)).expect("a node");
+fn add_data_dir(fixture: &Fixture, id: BrokerId) -> String {
+    let node = fixture.cluster.node(broker(id)).expect("a node");
     let first = node.data_dir();
     let second = first.with_file_name("second").display().to_string();
     let list = |dirs: &str| format!("data_dirs = [{dirs}]");
@@ -51,23 +51,23 @@ async fn used_in(kafka: &mut Kafka, dir: &str) -> Vec<i32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written() {
-    let mut scene = Scene::new().await;
-    let at = scene.cluster.bootstrap();
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(100).await;
-    let id = scene.partition(0).replicas[0];
-    let new_dir = add_data_dir(&scene, id);
-    scene.cluster.stop(broker(id), SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    scene.start(broker(id));
-    scene.wait_all_in_sync().await;
+    let mut fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(100).await;
+    let id = fixture.partition(0).replicas[0];
+    let new_dir = add_data_dir(&fixture, id);
+    fixture.cluster.stop(broker(id), SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    fixture.start(broker(id));
+    fixture.wait_all_in_sync().await;
     succeeds(&at, &format!("topic elect-leaders {TOPIC}"), "");
-    scene.wait_partitions("the broker leads again", |all| all[0].leader == Some(id)).await;
+    fixture.wait_partitions("the broker leads again", |all| all[0].leader == Some(id)).await;
 
     // It leads partition 0, and follows others in the rest.
     succeeds(&at, &format!("topic move-dir {TOPIC} --partition 0 --broker {id} --to {new_dir}"), "");
     let unknown = format!("topic move-dir {TOPIC} --partition 0 --broker {id} --to /nowhere");
     assert!(fails(&at, &unknown, "", 1).contains(&new_dir), "the message has the data dirs that there are");
-    let mut kafka = Kafka::connect(&scene, id).await;
+    let mut kafka = Kafka::connect(&fixture, id).await;
     assert_eq!(used_in(&mut kafka, &new_dir).await, [0]);
     for version in 1..=2 {
         let unknown = [ResponseError::LogDirNotFound.code()];
@@ -83,13 +83,13 @@ async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written()
     }
 
     // The logs go on in their new place, also after a crash.
-    scene.wait_acknowledged(100).await;
-    scene.wait_all_in_sync().await;
-    scene.kill(broker(id));
-    scene.start(broker(id));
-    scene.wait_acknowledged(100).await;
-    scene.wait_all_in_sync().await;
-    let mut kafka = Kafka::connect(&scene, id).await;
+    fixture.wait_acknowledged(100).await;
+    fixture.wait_all_in_sync().await;
+    fixture.kill(broker(id));
+    fixture.start(broker(id));
+    fixture.wait_acknowledged(100).await;
+    fixture.wait_all_in_sync().await;
+    let mut kafka = Kafka::connect(&fixture, id).await;
     assert_eq!(used_in(&mut kafka, &new_dir).await, [0, 1, 2]);
 
     // A single command empties the disk, which then gets no logs until it is uncordoned.
@@ -99,7 +99,7 @@ async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written()
     assert_eq!(alter(&mut kafka, 2, &new_dir, vec![0]).await, [ResponseError::InvalidReplicaAssignment.code()]);
     succeeds(&at, &format!("cluster uncordon {id} {new_dir}"), "");
     succeeds(&at, &format!("topic move-dir {TOPIC} --partition 0 --broker {id} --to {new_dir}"), "");
-    scene.wait_acknowledged(100).await;
+    fixture.wait_acknowledged(100).await;
     writers.stop().await;
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }

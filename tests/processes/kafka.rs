@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use highwater_client::{BrokerId, ErrorCode};
 use highwater_env::{BoxedIo, Net, TcpNet};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::{BatchBuilder, Compression, split};
 use highwater_types::TimestampMs;
 use kafka_protocol::error::ResponseError;
@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use v1::records_client::RecordsClient;
 
-use crate::common::{SOON, Scene, TOPIC, broker};
+use crate::common::{Fixture, SOON, TOPIC, broker};
 
 /// A Kafka client that is connected to one broker.
 pub(crate) struct Kafka {
@@ -30,8 +30,8 @@ pub(crate) struct Kafka {
 }
 
 impl Kafka {
-    pub(crate) async fn connect(scene: &Scene, id: BrokerId) -> Self {
-        let port = scene.cluster.node(broker(id)).expect("a node").port();
+    pub(crate) async fn connect(fixture: &Fixture, id: BrokerId) -> Self {
+        let port = fixture.cluster.node(broker(id)).expect("a node").port();
         Self::connect_by(&TcpNet, port).await
     }
 
@@ -40,10 +40,10 @@ impl Kafka {
     }
 
     /// Connects to the leader of the topic's first partition. Waits until that broker knows that it leads.
-    pub(crate) async fn of_leader(scene: &Scene) -> (BrokerId, Self) {
-        scene.wait_all_in_sync().await;
-        let leader = scene.leader(0);
-        let mut kafka = Self::connect(scene, leader).await;
+    pub(crate) async fn of_leader(fixture: &Fixture) -> (BrokerId, Self) {
+        fixture.wait_all_in_sync().await;
+        let leader = fixture.leader(0);
+        let mut kafka = Self::connect(fixture, leader).await;
         let leads = async {
             loop {
                 let response = kafka.call(12, &fetch(12, uuid::Uuid::nil(), 0, 0).with_session_epoch(-1)).await;
@@ -164,8 +164,8 @@ pub(crate) fn values_of(records: &Bytes) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_written_through_one_protocol_can_be_read_through_the_other_in_every_version() {
-    let scene = Scene::new().await;
-    let (leader, mut kafka) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::new().await;
+    let (leader, mut kafka) = Kafka::of_leader(&fixture).await;
 
     let versions = kafka
         .call(
@@ -182,7 +182,7 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         let asked = MetadataRequestTopic::default().with_name(Some(name(TOPIC)));
         let metadata = kafka.call(version, &MetadataRequest::default().with_topics(Some(vec![asked]))).await;
         assert_eq!(metadata.brokers.len(), 3, "version {version}");
-        let port = scene.cluster.node(broker(leader)).expect("there").port();
+        let port = fixture.cluster.node(broker(leader)).expect("there").port();
         let described =
             metadata.brokers.iter().find(|broker| broker.node_id.0 as u32 == leader.get()).expect("the leader");
         assert_eq!((&*described.host, described.port), ("127.0.0.1", i32::from(port)));
@@ -227,7 +227,7 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
     }
 
     // The same topic is written through gRPC.
-    let grpc = scene.cluster.node(broker(leader)).expect("there").port();
+    let grpc = fixture.cluster.node(broker(leader)).expect("there").port();
     let mut thin = RecordsClient::connect(format!("http://127.0.0.1:{grpc}")).await.expect("it listens");
     let record = |value: u32| v1::PublishRecord {
         value: Some(value.to_string().into()),
@@ -291,9 +291,9 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only_changes() {
-    let scene = Scene::new().await;
-    let (leader, mut writer) = Kafka::of_leader(&scene).await;
-    let mut reader = Kafka::connect(&scene, leader).await;
+    let fixture = Fixture::new().await;
+    let (leader, mut writer) = Kafka::of_leader(&fixture).await;
+    let mut reader = Kafka::connect(&fixture, leader).await;
 
     let first = reader.call(12, &fetch(12, uuid::Uuid::nil(), 0, 0).with_session_epoch(0)).await;
     assert!(first.session_id > 0, "a session begins");
@@ -315,8 +315,8 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
     assert_eq!(stale.error_code, 71, "the epoch was used");
 
     // A broker that does not lead the partition says which one does.
-    let other = scene.cluster.broker_ids().into_iter().find(|id| *id != leader).expect("three brokers");
-    let mut other = Kafka::connect(&scene, other).await;
+    let other = fixture.cluster.broker_ids().into_iter().find(|id| *id != leader).expect("three brokers");
+    let mut other = Kafka::connect(&fixture, other).await;
     let knows = async {
         loop {
             let rejected = other.call(12, &produce(-1, batch(0..1))).await;
@@ -342,8 +342,8 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_requests_close_their_connection_and_other_clients_are_not_affected() {
-    let scene = Scene::new().await;
-    let (leader, mut good) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::new().await;
+    let (leader, mut good) = Kafka::of_leader(&fixture).await;
     let bytes = |frame: &[u8]| [&(frame.len() as i32).to_be_bytes()[..], frame].concat();
     let nonsense: [(&str, Vec<u8>); 5] = [
         ("a negative length", vec![0xff; 64]),
@@ -353,14 +353,14 @@ async fn invalid_requests_close_their_connection_and_other_clients_are_not_affec
         ("154 GB of topics", bytes(&[0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff])),
     ];
     for (what, frame) in nonsense {
-        let mut outsider = Kafka::connect(&scene, leader).await;
+        let mut outsider = Kafka::connect(&fixture, leader).await;
         outsider.io.write_all(&frame).await.expect("it is taken");
         assert!(outsider.is_closed().await, "{what}");
     }
     // Clients that send slowly take little memory, and hold up no other client.
     let mut slow = Vec::new();
     for _ in 0..64 {
-        let mut one = Kafka::connect(&scene, leader).await;
+        let mut one = Kafka::connect(&fixture, leader).await;
         one.io.write_all(&[&(90_i32 << 20).to_be_bytes()[..], &[0, 0, 0, 9]].concat()).await.expect("it is taken");
         slow.push(one);
     }

@@ -19,7 +19,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
-use crate::common::{SOON, Scene, TOPIC, broker, wait_until};
+use crate::common::{Fixture, SOON, TOPIC, broker, wait_until};
 use crate::kafka::{Kafka, batch, name, produce, produce_to};
 
 const TIMEOUT_MS: i32 = 20_000;
@@ -75,9 +75,9 @@ async fn store(writer: &mut Kafka) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_are_created_extended_and_deleted_in_every_version() {
-    let scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let mut kafka = Kafka::connect(&scene, scene.cluster.broker_ids()[0]).await;
+    let fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let mut kafka = Kafka::connect(&fixture, fixture.cluster.broker_ids()[0]).await;
     for version in 2..=7 {
         let topic = format!("made-{version}");
         let new = creatable(&topic, 2, 3).with_configs(vec![config("retention.ms", "5")]);
@@ -201,11 +201,11 @@ async fn partitions_of(kafka: &mut Kafka, topic: &str) -> Result<usize, i16> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_one_broker_was_asked_for_is_visible_on_all_brokers() {
-    let scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
+    let fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
     let mut brokers = Vec::new();
-    for id in scene.cluster.broker_ids() {
-        brokers.push((id, Kafka::connect(&scene, id).await));
+    for id in fixture.cluster.broker_ids() {
+        brokers.push((id, Kafka::connect(&fixture, id).await));
     }
     for round in 0..8 {
         let topic = format!("told-{round}");
@@ -256,10 +256,10 @@ async fn a_change_that_one_broker_was_asked_for_is_visible_on_all_brokers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn configs_are_described_and_changed_in_every_version() {
-    let scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let me = scene.cluster.broker_ids()[1];
-    let mut kafka = Kafka::connect(&scene, me).await;
+    let fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let me = fixture.cluster.broker_ids()[1];
+    let mut kafka = Kafka::connect(&fixture, me).await;
     assert_eq!(config_of(&mut kafka, TOPIC, "retention.ms").await, ("604800000".to_owned(), 5));
     for version in 0..=1 {
         let change = |changes: &[(i8, &str, Option<&str>)]| {
@@ -365,13 +365,13 @@ async fn check_group_configs(kafka: &mut Kafka) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_deleted_disks_described_and_leaders_elected_in_every_version() {
-    let mut scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let leader = scene.leader(0);
-    let mut writer = Kafka::connect(&scene, leader).await;
+    let mut fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let leader = fixture.leader(0);
+    let mut writer = Kafka::connect(&fixture, leader).await;
     store(&mut writer).await;
-    let other = scene.cluster.broker_ids().into_iter().find(|id| *id != leader).expect("three brokers");
-    let mut kafka = Kafka::connect(&scene, other).await;
+    let other = fixture.cluster.broker_ids().into_iter().find(|id| *id != leader).expect("three brokers");
+    let mut kafka = Kafka::connect(&fixture, other).await;
     for version in 0..=2 {
         let delete = |topic: &str, index, offset| {
             let partition = DeleteRecordsPartition::default().with_partition_index(index).with_offset(offset);
@@ -402,11 +402,11 @@ async fn records_are_deleted_disks_described_and_leaders_elected_in_every_versio
     }
 
     // The preferred leader of partition 0 is killed, and comes back.
-    let preferred = scene.partition(0).replicas[0];
-    scene.kill(broker(preferred));
-    scene.wait_partitions("another leads", |all| all[0].leader.is_some_and(|leader| leader != preferred)).await;
-    let asked = scene.leader(0);
-    let mut kafka = Kafka::connect(&scene, asked).await;
+    let preferred = fixture.partition(0).replicas[0];
+    fixture.kill(broker(preferred));
+    fixture.wait_partitions("another leads", |all| all[0].leader.is_some_and(|leader| leader != preferred)).await;
+    let asked = fixture.leader(0);
+    let mut kafka = Kafka::connect(&fixture, asked).await;
     let elect = |version: i16, partitions: Vec<i32>| {
         let topic = TopicPartitions::default().with_topic(name(TOPIC)).with_partitions(partitions);
         let request = ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]));
@@ -427,13 +427,13 @@ async fn records_are_deleted_disks_described_and_leaders_elected_in_every_versio
         ];
         assert_eq!(told, expected, "version {version}");
     }
-    scene.start(broker(preferred));
-    scene.wait_all_in_sync().await;
+    fixture.start(broker(preferred));
+    fixture.wait_all_in_sync().await;
     let elected = kafka.call(2, &elect(2, vec![0])).await;
     let code = elected.replica_election_results[0].partition_result[0].error_code;
     let may = [0, ResponseError::ElectionNotNeeded.code()];
     assert!(may.contains(&code), "elected, or the controller was faster: {elected:?}");
-    wait_until("the preferred replica leads", || scene.partition(0).leader == Some(preferred)).await;
+    wait_until("the preferred replica leads", || fixture.partition(0).leader == Some(preferred)).await;
     let all =
         kafka.call(2, &ElectLeadersRequest::default().with_topic_partitions(None).with_timeout_ms(TIMEOUT_MS)).await;
     assert_eq!((all.error_code, all.replica_election_results.len()), (0, 0), "nothing is left to do");

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use highwater_client::{BrokerId, ProducerRecord, TransactionalConfig};
-use highwater_protocol::v1;
-use highwater_protocol::v1::coordinator_client::CoordinatorClient;
+use highwater_proto::v1;
+use highwater_proto::v1::coordinator_client::CoordinatorClient;
 use highwater_record::split;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -12,7 +12,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use tonic::transport::Channel;
 
-use crate::common::{SOON, Scene, TOPIC, broker};
+use crate::common::{Fixture, SOON, TOPIC, broker};
 use crate::kafka::{Kafka, fetch, name, values_of};
 
 /// Reads a partition as a Kafka client with isolation level `read_committed` does. Returns the values up to the last
@@ -53,9 +53,9 @@ pub(crate) async fn read_committed(kafka: &mut Kafka) -> (Vec<u32>, bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kafka_clients_read_transactions_written_through_grpc_once_they_are_committed() {
-    let scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let mut producer = scene.client.transactional_producer(TransactionalConfig::new("native")).await.expect("a name");
+    let fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let mut producer = fixture.client.transactional_producer(TransactionalConfig::new("native")).await.expect("a name");
     for (values, commits) in [(0..5, false), (5..10, true), (10..12, false), (12..15, true)] {
         let transaction = producer.begin().await.expect("the one before is ended");
         for value in values {
@@ -67,7 +67,7 @@ async fn kafka_clients_read_transactions_written_through_grpc_once_they_are_comm
     }
     let open = producer.begin().await.expect("the one before is ended");
     open.send(ProducerRecord::new(TOPIC).partition(0).value("15")).await.expect("room").await.expect("stored");
-    let mut kafka = Kafka::connect(&scene, scene.leader(0)).await;
+    let mut kafka = Kafka::connect(&fixture, fixture.leader(0)).await;
     let committed: Vec<u32> = (5..10).chain(12..15).collect();
     assert_eq!(read_committed(&mut kafka).await, (committed.clone(), false), "the open one holds readers up");
     open.commit().await.expect("a commit");
@@ -92,31 +92,31 @@ fn text(text: &str) -> StrBytes {
 }
 
 /// The broker that coordinates the group, through both protocols.
-async fn coordinator(scene: &Scene) -> (CoordinatorClient<Channel>, Kafka) {
+async fn coordinator(fixture: &Fixture) -> (CoordinatorClient<Channel>, Kafka) {
     let client = |id: BrokerId| {
-        let port = scene.cluster.node(broker(id)).expect("there").port();
+        let port = fixture.cluster.node(broker(id)).expect("there").port();
         CoordinatorClient::connect(format!("http://127.0.0.1:{port}"))
     };
     let kind = v1::CoordinatorKind::Group.into();
     let asked = v1::FindCoordinatorRequest { kind, key: GROUP.to_owned() };
     let deadline = tokio::time::Instant::now() + SOON;
     let found = loop {
-        let mut any = client(scene.leader(0)).await.expect("it listens");
+        let mut any = client(fixture.leader(0)).await.expect("it listens");
         match any.find_coordinator(asked.clone()).await {
             Ok(found) => break BrokerId::new(found.into_inner().broker_id),
             Err(status) => assert!(tokio::time::Instant::now() < deadline, "{status}"),
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     };
-    (client(found).await.expect("it listens"), Kafka::connect(scene, found).await)
+    (client(found).await.expect("it listens"), Kafka::connect(fixture, found).await)
 }
 
 /// KafkaJS resets a group by committing -1 or -2, which are Kafka's names for the end and the beginning of a log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_negative_committed_offset_is_returned_as_it_is_and_ignored_by_members() {
-    let scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let (mut native, mut kafka) = coordinator(&scene).await;
+    let fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let (mut native, mut kafka) = coordinator(&fixture).await;
     let stated = [(0, -2), (1, -1), (2, 7)];
     let partition = |(index, offset)| {
         let partition = OffsetCommitRequestPartition::default().with_partition_index(index);
@@ -149,6 +149,6 @@ async fn a_negative_committed_offset_is_returned_as_it_is_and_ignored_by_members
     let found = native.fetch_offsets(asked).await.expect("a response").into_inner().offsets;
     assert_eq!(found.iter().map(|it| it.offset).collect::<Vec<_>>(), [-2, -1, 7]);
     // For members and for the computation of the lag, only the real offset counts.
-    let offsets = scene.client.admin().group_offsets(GROUP).await.expect("a response");
+    let offsets = fixture.client.admin().group_offsets(GROUP).await.expect("a response");
     assert_eq!(offsets.iter().map(|offset| offset.position.offset.get()).collect::<Vec<_>>(), [7]);
 }

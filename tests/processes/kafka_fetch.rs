@@ -6,7 +6,7 @@ use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, ForgottenTopic};
 use tokio::time::timeout;
 
-use crate::common::{SOON, Scene, TOPIC, broker};
+use crate::common::{Fixture, SOON, TOPIC, broker};
 use crate::kafka::{Kafka, batch, fetch, name, produce_to, values_of};
 use crate::metrics::scrape;
 
@@ -14,7 +14,7 @@ const PARTITIONS: i32 = 20;
 
 /// A consumer's connection to the only broker.
 struct Consumer {
-    scene: Scene,
+    fixture: Fixture,
     kafka: Kafka,
 }
 
@@ -27,18 +27,18 @@ impl Consumer {
             LocalClusterConfig { controllers: 1, brokers: 1, ..config }
                 .setting("node.metrics_listen", "\"127.0.0.1:0\"")
         };
-        let scene = Scene::with(config, |_| NewTopic::new(TOPIC, PARTITIONS as u32, 1)).await;
-        let mut writer = Kafka::connect(&scene, scene.cluster.broker_ids()[0]).await;
+        let fixture = Fixture::with(config, |_| NewTopic::new(TOPIC, PARTITIONS as u32, 1)).await;
+        let mut writer = Kafka::connect(&fixture, fixture.cluster.broker_ids()[0]).await;
         let all = request((0..PARTITIONS).map(|index| (index, 0)), 5);
         let is_served = async {
             while writer.call(12, &all).await.responses[0].partitions.iter().any(|found| found.error_code != 0) {}
         };
         timeout(SOON, is_served).await.expect("the broker leads all partitions");
-        Self { kafka: Kafka::connect(&scene, scene.cluster.broker_ids()[0]).await, scene }
+        Self { kafka: Kafka::connect(&fixture, fixture.cluster.broker_ids()[0]).await, fixture }
     }
 
     async fn reads(&self) -> f64 {
-        let scraped = scrape(&self.scene, broker(self.scene.cluster.broker_ids()[0])).await;
+        let scraped = scrape(&self.fixture, broker(self.fixture.cluster.broker_ids()[0])).await;
         scraped.value("highwater_fetch_partition_reads_total", &[]).expect("the counter")
     }
 

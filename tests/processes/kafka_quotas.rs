@@ -8,7 +8,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use tokio::time::Instant;
 
-use crate::common::Scene;
+use crate::common::Fixture;
 use crate::kafka::{Kafka, batch, produce};
 
 /// The client id of [`Kafka`].
@@ -16,9 +16,9 @@ const CLIENT_ID: &str = "test";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_has_used_up_its_quota_is_told_so_and_is_served_no_more_until_then() {
-    let scene = Scene::new().await;
-    let (leader, mut kafka) = Kafka::of_leader(&scene).await;
-    let mut other = Kafka::connect(&scene, leader).await;
+    let fixture = Fixture::new().await;
+    let (leader, mut kafka) = Kafka::of_leader(&fixture).await;
+    let mut other = Kafka::connect(&fixture, leader).await;
 
     let text = StrBytes::from_static_str;
     let entity = EntityData::default().with_entity_type(text("client-id")).with_entity_name(Some(text(CLIENT_ID)));
@@ -53,14 +53,14 @@ async fn a_client_that_has_used_up_its_quota_is_told_so_and_is_served_no_more_un
     // The response to a small request tells the client's debt. A new connection has paid the old debt before its request
     // is stored, so it owes for that request alone.
     let large = kafka.call(9, &produce(-1, batch(100..150))).await.throttle_time_ms;
-    let small = Kafka::connect(&scene, leader).await.call(9, &produce(-1, batch(150..151))).await.throttle_time_ms;
+    let small = Kafka::connect(&fixture, leader).await.call(9, &produce(-1, batch(150..151))).await.throttle_time_ms;
     assert!(small < large, "the new connection owes {small} ms, after a debt of {large} ms");
 
     // librdkafka gives up a heartbeat after one interval, which is a second.
     let op = OpData::default().with_key(text("request_percentage")).with_value(1e-9);
     let entity = EntityData::default().with_entity_type(text("client-id")).with_entity_name(Some(text(CLIENT_ID)));
     let entry = EntryData::default().with_entity(vec![entity]).with_ops(vec![op]);
-    let mut member = Kafka::connect(&scene, leader).await;
+    let mut member = Kafka::connect(&fixture, leader).await;
     member.call(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).await;
     let heartbeat = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text("group")));
     assert_eq!(member.call(1, &heartbeat).await.throttle_time_ms, 250);

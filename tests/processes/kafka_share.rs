@@ -13,7 +13,7 @@ use kafka_protocol::protocol::{Decodable, Request};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use crate::common::{SOON, Scene, TOPIC};
+use crate::common::{Fixture, SOON, TOPIC};
 use crate::kafka::{Kafka, batch, name, produce, values_of};
 use crate::kafka_versions::text;
 
@@ -128,9 +128,9 @@ struct Member {
 }
 
 impl Member {
-    async fn connect(scene: &Scene, broker: BrokerId, id: &'static str) -> Self {
-        let topic = Uuid::from_bytes(*scene.client.metadata().topic(TOPIC).expect("it exists").id.as_bytes());
-        Self { kafka: Kafka::connect(scene, broker).await, id, topic, epoch: 0 }
+    async fn connect(fixture: &Fixture, broker: BrokerId, id: &'static str) -> Self {
+        let topic = Uuid::from_bytes(*fixture.client.metadata().topic(TOPIC).expect("it exists").id.as_bytes());
+        Self { kafka: Kafka::connect(fixture, broker).await, id, topic, epoch: 0 }
     }
 
     /// Returns a fetch in the next epoch.
@@ -178,7 +178,8 @@ impl Member {
 
     /// Renews the lock of one record by ShareAcknowledge 2. Returns the error of the partition.
     async fn renew(&mut self, offset: i64, is_renew_ack: bool) -> Option<ResponseError> {
-        let (request, position) = (self.next_acknowledge(&[(offset, offset, RENEW)]), self.head_bytes());
+        let request = self.next_acknowledge(&[(offset, offset, RENEW)]);
+        let position = self.head_bytes();
         let body = call_newer(&mut self.kafka, &request, position, &[is_renew_ack.into()]).await;
         // `AcquisitionLockTimeoutMs` follows the throttle time, the error code and a null message.
         assert_eq!(body.slice(7..).get_i32(), 30_000);
@@ -189,12 +190,12 @@ impl Member {
 }
 
 /// Connects to the coordinator of a group, once that has loaded its groups.
-async fn coordinator(scene: &Scene, group: &str) -> Kafka {
-    let mut any = Kafka::connect(scene, scene.leader(0)).await;
+async fn coordinator(fixture: &Fixture, group: &str) -> Kafka {
+    let mut any = Kafka::connect(fixture, fixture.leader(0)).await;
     eventually(async || {
         let found = any.call(3, &FindCoordinatorRequest::default().with_key(text(group))).await;
         let id = BrokerId::new(u32::try_from(found.node_id.0).ok()?);
-        let mut kafka = Kafka::connect(scene, id).await;
+        let mut kafka = Kafka::connect(fixture, id).await;
         (kafka.call(0, &describe_offsets(group, TOPIC, 0)).await.groups[0].error_code == 0).then_some(kafka)
     })
     .await
@@ -213,36 +214,37 @@ async fn position(coordinator: &mut Kafka) -> (i64, i64) {
 /// All checks share one cluster and one group, so their order matters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn share_groups_respond_to_edge_cases_as_in_kafka() {
-    let scene = Scene::with(|config| config.setting("limits.share_sessions_max", SESSIONS_MAX), |topic| topic).await;
-    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    let fixture =
+        Fixture::with(|config| config.setting("limits.share_sessions_max", SESSIONS_MAX), |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&fixture).await;
     let produced = producer.call(9, &produce(-1, batch(0..RECORDS))).await;
     assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
-    let mut coordinator = coordinator(&scene, GROUP).await;
+    let mut coordinator = coordinator(&fixture, GROUP).await;
     an_unknown_group_is_created_by_altering_its_offsets(&mut coordinator).await;
     wrong_heartbeats_are_rejected(&mut coordinator).await;
-    a_group_has_one_type(&scene, &mut coordinator).await;
-    let mut member = Member::connect(&scene, leader, "first").await;
+    a_group_has_one_type(&fixture, &mut coordinator).await;
+    let mut member = Member::connect(&fixture, leader, "first").await;
     a_rejected_request_does_not_advance_the_session(&mut member).await;
     wrong_acknowledgements_change_nothing(&mut member).await;
     assert_eq!(position(&mut coordinator).await, (4, i64::from(RECORDS) - 4));
-    records_are_released_when_the_session_ends(&scene, member).await;
-    errors_of_partitions_are_those_that_clients_handle(&scene).await;
-    renewal_can_be_switched_off(&scene, &mut coordinator).await;
-    a_client_without_quota_can_still_acknowledge(&scene).await;
-    a_session_beyond_the_limit_is_rejected_after_the_wait(&scene).await;
+    records_are_released_when_the_session_ends(&fixture, member).await;
+    errors_of_partitions_are_those_that_clients_handle(&fixture).await;
+    renewal_can_be_switched_off(&fixture, &mut coordinator).await;
+    a_client_without_quota_can_still_acknowledge(&fixture).await;
+    a_session_beyond_the_limit_is_rejected_after_the_wait(&fixture).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_limits_its_share_partitions_and_describes_a_repeated_group_once() {
-    let scene = Scene::with(|config| config.setting("limits.share_partitions_max", 1), |topic| topic).await;
-    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::with(|config| config.setting("limits.share_partitions_max", 1), |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&fixture).await;
     producer.call(9, &produce(-1, batch(0..RECORDS))).await;
-    let mut coordinator = coordinator(&scene, GROUP).await;
+    let mut coordinator = coordinator(&fixture, GROUP).await;
     an_unknown_group_is_created_by_altering_its_offsets(&mut coordinator).await;
-    let mut member = Member::connect(&scene, leader, "first").await;
+    let mut member = Member::connect(&fixture, leader, "first").await;
     member.acquire().await;
 
-    let mut other = Member::connect(&scene, leader, "unused").await;
+    let mut other = Member::connect(&fixture, leader, "unused").await;
     let response = other.kafka.call(1, &fetch("another", "second", 0, other.topic)).await;
     let partition = &response.responses[0].partitions[0];
     assert_eq!(error(partition.error_code), Some(NotLeaderOrFollower));
@@ -289,7 +291,7 @@ async fn wrong_heartbeats_are_rejected(kafka: &mut Kafka) {
     assert_eq!(error(kafka.call(0, &delete_offsets(GROUP, TOPIC)).await.error_code), Some(NonEmptyGroup));
 }
 
-async fn a_group_has_one_type(scene: &Scene, kafka: &mut Kafka) {
+async fn a_group_has_one_type(fixture: &Fixture, kafka: &mut Kafka) {
     let join = |group| {
         let request = ConsumerGroupHeartbeatRequest::default().with_group_id(text(group).into());
         let request = request.with_member_id(text("m")).with_subscribed_topic_names(Some(vec![name(TOPIC)]));
@@ -301,13 +303,14 @@ async fn a_group_has_one_type(scene: &Scene, kafka: &mut Kafka) {
     let classic = classic.with_protocol_type(text("consumer")).with_session_timeout_ms(30_000);
     assert_eq!(error(kafka.call(0, &classic).await.error_code), Some(InconsistentGroupProtocol));
 
-    let mut kafka = coordinator(scene, "consumers").await;
+    let mut kafka = coordinator(fixture, "consumers").await;
     assert_eq!(error(kafka.call(1, &join("consumers")).await.error_code), None);
     assert_eq!(error(kafka.call(1, &heartbeat("consumers", "s", 0, &[TOPIC])).await.error_code), Some(GroupIdNotFound));
 }
 
 async fn a_rejected_request_does_not_advance_the_session(member: &mut Member) {
-    let (id, topic) = (member.id, member.topic);
+    let id = member.id;
+    let topic = member.topic;
     let kafka = &mut member.kafka;
     for (request, expected) in [
         (fetch(GROUP, id, 1, topic), ShareSessionNotFound),
@@ -366,18 +369,18 @@ async fn wrong_acknowledgements_change_nothing(member: &mut Member) {
     assert_eq!(member.acknowledge(&[(2, 3, ACCEPT)]).await, None);
 }
 
-async fn records_are_released_when_the_session_ends(scene: &Scene, mut first: Member) {
+async fn records_are_released_when_the_session_ends(fixture: &Fixture, mut first: Member) {
     assert_eq!(first.acquire().await, (4, 1));
     first.epoch = -1;
     assert_eq!(first.acknowledge(&[(4, 4, ACCEPT)]).await, None);
     let after_closing = first.kafka.call(1, &fetch(GROUP, first.id, 1, first.topic)).await;
     assert_eq!(error(after_closing.error_code), Some(ShareSessionNotFound));
-    let mut second = Member::connect(scene, scene.leader(0), "second").await;
+    let mut second = Member::connect(fixture, fixture.leader(0), "second").await;
     assert_eq!(second.acquire().await, (5, 2));
     drop(second);
     // The broker notices the lost connection a moment later. Until then, each session gets and releases other records.
     eventually(async || {
-        let mut third = Member::connect(scene, scene.leader(0), "third").await;
+        let mut third = Member::connect(fixture, fixture.leader(0), "third").await;
         let acquired = third.acquire().await;
         third.epoch = -1;
         third.acknowledge(&[]).await;
@@ -386,9 +389,9 @@ async fn records_are_released_when_the_session_ends(scene: &Scene, mut first: Me
     .await;
 }
 
-async fn errors_of_partitions_are_those_that_clients_handle(scene: &Scene) {
-    let leader = scene.leader(0);
-    let mut member = Member::connect(scene, leader, "lost").await;
+async fn errors_of_partitions_are_those_that_clients_handle(fixture: &Fixture) {
+    let leader = fixture.leader(0);
+    let mut member = Member::connect(fixture, leader, "lost").await;
     for (group, topic, expected) in
         [(GROUP, Uuid::from_u128(7), UnknownTopicId), ("unknown", member.topic, UnknownTopicOrPartition)]
     {
@@ -398,11 +401,12 @@ async fn errors_of_partitions_are_those_that_clients_handle(scene: &Scene) {
             eventually(async || member.kafka.call(1, &request).await.responses.pop()?.partitions.pop()).await;
         assert_eq!((error(partition.error_code), partition.current_leader.leader_id), (Some(expected), -1));
     }
-    let follower = scene.partition(0).replicas.into_iter().find(|id| *id != leader).expect("three replicas");
-    let mut member = Member::connect(scene, follower, "lost").await;
+    let follower = fixture.partition(0).replicas.into_iter().find(|id| *id != leader).expect("three replicas");
+    let mut member = Member::connect(fixture, follower, "lost").await;
     let request = member.next_fetch();
     let response = member.kafka.call(1, &request).await;
-    let (partition, endpoint) = (&response.responses[0].partitions[0], &response.node_endpoints[0]);
+    let partition = &response.responses[0].partitions[0];
+    let endpoint = &response.node_endpoints[0];
     assert_eq!(error(partition.error_code), Some(NotLeaderOrFollower));
     assert_eq!([partition.current_leader.leader_id, endpoint.node_id.0], [leader.get() as i32; 2]);
     assert_eq!(member.acknowledge(&[(5, 5, ACCEPT)]).await, Some(NotLeaderOrFollower));
@@ -413,7 +417,7 @@ async fn errors_of_partitions_are_those_that_clients_handle(scene: &Scene) {
     assert_eq!((error(response.error_code), response.responses), (None, Vec::new()));
 }
 
-async fn renewal_can_be_switched_off(scene: &Scene, any: &mut Kafka) {
+async fn renewal_can_be_switched_off(fixture: &Fixture, any: &mut Kafka) {
     use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
     const GROUP_CONFIGS: i8 = 32;
     let config = AlterableConfig::default().with_name(text("share.renew.acknowledge.enable"));
@@ -421,20 +425,20 @@ async fn renewal_can_be_switched_off(scene: &Scene, any: &mut Kafka) {
     let resources = vec![group.with_configs(vec![config.with_value(Some(text("false")))])];
     let altered = any.call(1, &IncrementalAlterConfigsRequest::default().with_resources(resources)).await;
     assert_eq!(error(altered.responses[0].error_code), None);
-    let mut member = Member::connect(scene, scene.leader(0), "renewing").await;
+    let mut member = Member::connect(fixture, fixture.leader(0), "renewing").await;
     let (held, _) = member.acquire().await;
     eventually(async || (member.renew(held, true).await == Some(InvalidRecordState)).then_some(())).await;
     assert_eq!(member.acknowledge(&[(held, held, ACCEPT)]).await, None, "the member still has the lock");
 }
 
-async fn a_client_without_quota_can_still_acknowledge(scene: &Scene) {
+async fn a_client_without_quota_can_still_acknowledge(fixture: &Fixture) {
     use highwater_client::{QuotaEntity, QuotaKey};
-    let mut idle = Member::connect(scene, scene.leader(0), "idle").await;
+    let mut idle = Member::connect(fixture, fixture.leader(0), "idle").await;
     let (held, _) = idle.acquire().await;
     // The client may use the quota of 10 s at once, which is less than one batch.
     let quota = [(QuotaKey::ConsumerByteRate, Some(1.0))];
-    scene.client.admin().alter_quotas(&QuotaEntity::ClientId(None), &quota).await.expect("a valid quota");
-    let mut busy = Member::connect(scene, scene.leader(0), "busy").await;
+    fixture.client.admin().alter_quotas(&QuotaEntity::ClientId(None), &quota).await.expect("a valid quota");
+    let mut busy = Member::connect(fixture, fixture.leader(0), "busy").await;
     eventually(async || {
         let request = busy.next_fetch();
         (busy.kafka.call(1, &request).await.throttle_time_ms > 0).then_some(())
@@ -447,10 +451,10 @@ async fn a_client_without_quota_can_still_acknowledge(scene: &Scene) {
     assert_eq!((error(partition.acknowledge_error_code), partition.acquired_records.len()), (None, 0));
 }
 
-async fn a_session_beyond_the_limit_is_rejected_after_the_wait(scene: &Scene) {
+async fn a_session_beyond_the_limit_is_rejected_after_the_wait(fixture: &Fixture) {
     let mut connections = Vec::new();
     for number in 0..=SESSIONS_MAX {
-        let mut member = Member::connect(scene, scene.leader(0), "unused").await;
+        let mut member = Member::connect(fixture, fixture.leader(0), "unused").await;
         let request = fetch(GROUP, &number.to_string(), 0, member.topic).with_max_records(0).with_max_wait_ms(200);
         let began = Instant::now();
         if let Some(rejection) = error(member.kafka.call(1, &request).await.error_code) {

@@ -26,7 +26,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{SOON, Scene, TOPIC};
+use crate::common::{Fixture, SOON, TOPIC};
 use crate::kafka::{Kafka, name, produce};
 use crate::kafka_both_protocols::read_committed;
 
@@ -54,8 +54,8 @@ async fn ask_each<R: Request + Default>(kafka: &mut Kafka, versions: &Versions, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_version_that_a_broker_lists_gets_a_response() {
-    let scene = Scene::new().await;
-    let (_, mut kafka) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::new().await;
+    let (_, mut kafka) = Kafka::of_leader(&fixture).await;
     let versions = versions(&mut kafka).await;
     // An empty produce request asks for no acknowledgement, so it has no response. `kafka.rs` tests that API.
     // SaslAuthenticate closes a connection that has chosen no mechanism.
@@ -144,8 +144,8 @@ impl Aged {
     }
 
     /// Asks any broker for the coordinator, until the coordinator is available.
-    async fn coordinator(&self, scene: &Scene, kind: i8, key: &str) -> Kafka {
-        let mut any = Kafka::connect(scene, scene.leader(0)).await;
+    async fn coordinator(&self, fixture: &Fixture, kind: i8, key: &str) -> Kafka {
+        let mut any = Kafka::connect(fixture, fixture.leader(0)).await;
         // The oldest version of this API finds only coordinators of groups.
         let version = self.version::<FindCoordinatorRequest>().max(i16::from(kind));
         let deadline = Instant::now() + SOON;
@@ -165,7 +165,7 @@ impl Aged {
                     let message =
                         response.coordinators.first().map_or(&response.error_message, |found| &found.error_message);
                     assert!(version == 0 || message.is_none(), "a success has the error message {message:?}");
-                    return Kafka::connect(scene, BrokerId::new(id.0 as u32)).await;
+                    return Kafka::connect(fixture, BrokerId::new(id.0 as u32)).await;
                 }
                 Some(error) => assert!(error.is_retriable() && Instant::now() < deadline, "{error:?}"),
             }
@@ -201,14 +201,14 @@ const KIND: &str = "consumer";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn classic_groups_work_in_every_version() {
-    let scene = Scene::new().await;
-    let (_, mut any) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::new().await;
+    let (_, mut any) = Kafka::of_leader(&fixture).await;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     for age in 0..=9 {
         aged.age = age;
         let group = format!("classic-{age}");
         let id: GroupId = text(&group).into();
-        let mut kafka = aged.coordinator(&scene, GROUP, &group).await;
+        let mut kafka = aged.coordinator(&fixture, GROUP, &group).await;
         let join_version = aged.version::<JoinGroupRequest>();
         let instance = (join_version >= 5).then(|| text("instance"));
         let join = |member: &StrBytes| {
@@ -364,8 +364,8 @@ async fn classic_groups_work_in_every_version() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_of_the_new_protocol_work_in_every_version() {
-    let scene = Scene::new().await;
-    let (_, mut any) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::new().await;
+    let (_, mut any) = Kafka::of_leader(&fixture).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
     let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it is there").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
@@ -373,7 +373,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
         aged.age = age;
         let group = format!("new-{age}");
         let id: GroupId = text(&group).into();
-        let mut kafka = aged.coordinator(&scene, GROUP, &group).await;
+        let mut kafka = aged.coordinator(&fixture, GROUP, &group).await;
         let join = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(id.clone())
             // From version 1 on, members choose their id themselves.
@@ -600,8 +600,8 @@ async fn read_to_the_end(leader: &mut Kafka) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_of_its_own() {
-    let scene = Scene::new().await;
-    let (_, mut any) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::new().await;
+    let (_, mut any) = Kafka::of_leader(&fixture).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
     let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it is there").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
@@ -611,7 +611,7 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
         aged.age = age;
         let id = format!("of-age-{age}");
         let group = format!("group-of-age-{age}");
-        let mut coordinator = aged.coordinator(&scene, TRANSACTION, &id).await;
+        let mut coordinator = aged.coordinator(&fixture, TRANSACTION, &id).await;
         let init = InitProducerIdRequest::default()
             .with_transactional_id(Some(text(&id).into()))
             .with_transaction_timeout_ms(60_000);
@@ -623,8 +623,8 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
         let mut writer = Writer {
             aged: &aged,
             coordinator,
-            of_group: aged.coordinator(&scene, GROUP, &group).await,
-            leader: Kafka::connect(&scene, scene.leader(0)).await,
+            of_group: aged.coordinator(&fixture, GROUP, &group).await,
+            leader: Kafka::connect(&fixture, fixture.leader(0)).await,
             id: text(&id).into(),
             group: text(&group).into(),
             topic_id,

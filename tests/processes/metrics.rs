@@ -14,12 +14,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::common::{SOON, Scene, broker, wait_until};
+use crate::common::{Fixture, SOON, broker, wait_until};
 use crate::kafka::{Kafka, batch, produce};
 
 /// Sends a request to the node's metrics port. Returns the head and the body of the response.
-pub async fn ask(scene: &Scene, node: NodeId, what: &str) -> (String, String) {
-    let log = scene.cluster.node(node).expect("the node is there").log_path();
+pub async fn ask(fixture: &Fixture, node: NodeId, what: &str) -> (String, String) {
+    let log = fixture.cluster.node(node).expect("the node is there").log_path();
     // The node was given port 0. Its log says which port it uses.
     let port = || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
@@ -39,8 +39,8 @@ pub async fn ask(scene: &Scene, node: NodeId, what: &str) -> (String, String) {
     (head.to_owned(), body.to_owned())
 }
 
-pub async fn scrape(scene: &Scene, node: NodeId) -> Exposition {
-    let (head, body) = ask(scene, node, "GET /metrics").await;
+pub async fn scrape(fixture: &Fixture, node: NodeId) -> Exposition {
+    let (head, body) = ask(fixture, node, "GET /metrics").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/plain; version=0.0.4"), "{head}");
     Exposition::parse(&body).unwrap_or_else(|error| panic!("{node}: {error}"))
 }
@@ -89,23 +89,23 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
             .setting("security.certificate", format!("{:?}", own.certificate))
             .setting("security.certificate_key", format!("{:?}", own.key))
     };
-    let mut scene = Scene::with(with_metrics, |topic| topic).await;
-    scene.wait_all_in_sync().await;
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(200).await;
+    let mut fixture = Fixture::with(with_metrics, |topic| topic).await;
+    fixture.wait_all_in_sync().await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(200).await;
     // A counter of errors appears with the first error, so this causes one: it writes to a partition that does not
     // exist.
-    let mut kafka = Kafka::connect(&scene, scene.leader(0)).await;
+    let mut kafka = Kafka::connect(&fixture, fixture.leader(0)).await;
     let mut beyond = produce(-1, batch(0..1));
     beyond.topic_data[0].partition_data[0].index = 99;
     assert_ne!(kafka.call(9, &beyond).await.responses[0].partition_responses[0].error_code, 0);
-    let mut nodes: Vec<NodeId> = scene.cluster.nodes().map(|(id, _)| id).collect();
+    let mut nodes: Vec<NodeId> = fixture.cluster.nodes().map(|(id, _)| id).collect();
     let mut active = 0.0;
     let mut produced = 0.0;
     let mut led = 0.0;
     let mut names = BTreeSet::new();
     for node in &nodes {
-        let found = scrape(&scene, *node).await;
+        let found = scrape(&fixture, *node).await;
         active += found.sum("highwater_controller_active").unwrap_or(0.0);
         produced += found.value("highwater_topic_records_in_total", &[("topic", "events")]).unwrap_or(0.0);
         led += found.sum("highwater_partitions_led").unwrap_or(0.0);
@@ -135,11 +135,11 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
     let missing: Vec<_> = asked.difference(&names).collect();
     assert!(missing.is_empty(), "asked for, and in no scrape: {missing:?}");
 
-    let dead = scene.partition(0).replicas.into_iter().find(|id| *id != scene.leader(0)).expect("three replicas");
-    scene.kill(broker(dead));
+    let dead = fixture.partition(0).replicas.into_iter().find(|id| *id != fixture.leader(0)).expect("three replicas");
+    fixture.kill(broker(dead));
     let gone = |partition: &PartitionMetadata| !partition.isr.contains(&dead);
-    scene.wait_partitions("a smaller ISR", |partitions| partitions.iter().all(gone)).await;
-    scene.wait_acknowledged(100).await;
+    fixture.wait_partitions("a smaller ISR", |partitions| partitions.iter().all(gone)).await;
+    fixture.wait_acknowledged(100).await;
     writers.stop().await;
     nodes.retain(|node| *node != broker(dead));
     let deadline = tokio::time::Instant::now() + SOON;
@@ -149,7 +149,7 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
         let mut shrinks = 0.0;
         let mut fenced = 0.0_f64;
         for node in &nodes {
-            let found = scrape(&scene, *node).await;
+            let found = scrape(&fixture, *node).await;
             under_replicated += found.sum("highwater_partitions_under_replicated").unwrap_or(0.0);
             shrinks += found.sum("highwater_isr_shrinks_total").unwrap_or(0.0);
             let here = found.value("highwater_cluster_brokers", &[("state", "fenced")]).unwrap_or(0.0);
@@ -163,7 +163,7 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
     }
 
     for (what, status) in [("GET /healthz", "200"), ("GET /", "404"), ("POST /metrics", "405")] {
-        let (head, _) = ask(&scene, nodes[0], what).await;
+        let (head, _) = ask(&fixture, nodes[0], what).await;
         assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{what}: {head}");
     }
 }

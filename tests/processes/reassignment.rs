@@ -10,7 +10,7 @@ use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use tempfile::NamedTempFile;
 
 use crate::cli::{fails, json, succeeds};
-use crate::common::{BINARY, SOON, Scene, TOPIC, broker, cluster_permit, wait_until};
+use crate::common::{BINARY, Fixture, SOON, TOPIC, broker, cluster_permit, wait_until};
 
 /// Formats broker ids as arguments, as in `4,1,2`.
 fn list(brokers: &[BrokerId]) -> String {
@@ -71,7 +71,7 @@ fn four_brokers(mut config: LocalClusterConfig, auto_balance: bool) -> LocalClus
 }
 
 /// Starts a cluster whose topic is on the brokers 1, 2 and 3. Broker 4 is configured, and has never run.
-async fn before_broker_4_joins(auto_balance: bool) -> Scene {
+async fn before_broker_4_joins(auto_balance: bool) -> Fixture {
     let permit = cluster_permit().await;
     let config = four_brokers(LocalClusterConfig { controllers: 1, ..LocalClusterConfig::new(BINARY) }, auto_balance);
     let mut cluster = LocalCluster::prepare(config).unwrap_or_else(|error| panic!("{error}"));
@@ -79,22 +79,22 @@ async fn before_broker_4_joins(auto_balance: bool) -> Scene {
         cluster.start_node(node).expect("the binary starts");
     }
     cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    Scene::of(cluster, permit, |topic| topic).await
+    Fixture::of(cluster, permit, |topic| topic).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     // No replica may move unless this test moves it.
-    let mut scene = Scene::with(|config| four_brokers(config, false), |topic| topic).await;
-    let at = scene.cluster.bootstrap();
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(100).await;
+    let mut fixture = Fixture::with(|config| four_brokers(config, false), |topic| topic).await;
+    let at = fixture.cluster.bootstrap();
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(100).await;
 
     // Partition 0 has to move to the broker that has no replica of it. That one is down, so the move waits.
-    let before = scene.partition(0).replicas;
-    let new = scene.cluster.broker_ids().into_iter().find(|id| !before.contains(id)).expect("four brokers");
+    let before = fixture.partition(0).replicas;
+    let new = fixture.cluster.broker_ids().into_iter().find(|id| !before.contains(id)).expect("four brokers");
     let target = vec![new, before[0], before[1]];
-    scene.kill(broker(new));
+    fixture.kill(broker(new));
     succeeds(&at, &format!("topic move {TOPIC} --partition 0 --to {}", list(&target)), "");
     let moves = json(&succeeds(&at, "cluster moves -o json", ""));
     assert_eq!(moves[0]["catching_up"], serde_json::json!([new.get()]), "{moves}");
@@ -105,40 +105,40 @@ async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     assert!(described["replication_factor"] == 3 && first["move"]["reason"] == "requested", "{described}");
     assert!(succeeds(&at, &format!("cluster moves --cancel {TOPIC}"), "").contains("1 move(s) cancelled"));
     assert!(succeeds(&at, "cluster moves", "").contains("no replicas are being moved"));
-    scene.wait_partitions("the replicas of before", |all| all[0].replicas == before).await;
+    fixture.wait_partitions("the replicas of before", |all| all[0].replicas == before).await;
 
-    scene.start(broker(new));
+    fixture.start(broker(new));
     succeeds(&at, &format!("topic move {TOPIC} --partition 0 --to {}", list(&target)), "");
     let is_moved = |partition: &PartitionMetadata| partition.replicas == target && partition.isr.len() == 3;
-    scene.wait_partitions("partition 0 on its new replicas", |all| is_moved(&all[0])).await;
+    fixture.wait_partitions("partition 0 on its new replicas", |all| is_moved(&all[0])).await;
     assert!(fails(&at, &format!("topic move {TOPIC} --to 1,1,2"), "", 1).contains(&format!("{TOPIC}-0")));
 
     // Other brokers lead while a broker is drained, and it keeps its replicas.
-    let drained = scene.leader(0);
+    let drained = fixture.leader(0);
     succeeds(&at, &format!("cluster drain {drained}"), "");
-    scene
+    fixture
         .wait_partitions("other leaders", |all| {
             all.iter().all(|partition| partition.leader.is_some_and(|id| id != drained))
         })
         .await;
-    assert!(scene.partition(0).replicas == target, "{:?}", scene.partition(0));
+    assert!(fixture.partition(0).replicas == target, "{:?}", fixture.partition(0));
     succeeds(&at, &format!("cluster undrain {drained}"), "");
 
     // All replicas leave a broker, which then stops and is forgotten.
     let leaving = before[0];
     let plan = succeeds(&at, &format!("cluster remove-broker {leaving} --dry-run"), "");
-    assert!(plan.contains("would be moved") && scene.partition(0).replicas == target, "{plan}");
+    assert!(plan.contains("would be moved") && fixture.partition(0).replicas == target, "{plan}");
     assert!(plan.contains("a broker is being removed"), "{plan}");
     let removal = RunningCommand::start(&at, &format!("cluster remove-broker {leaving}"));
     wait_until("the end of the moves", || removal.printed().contains("can be stopped now")).await;
     let without =
         |partition: &PartitionMetadata| !partition.replicas.contains(&leaving) && partition.replicas.len() == 3;
-    scene.wait_partitions("no replica on the broker", |all| all.iter().all(without)).await;
+    fixture.wait_partitions("no replica on the broker", |all| all.iter().all(without)).await;
     assert!(
         succeeds(&at, &format!("cluster remove-broker {leaving} --no-wait"), "").contains("run this command again")
     );
-    scene.wait_acknowledged(100).await;
-    scene.cluster.stop(broker(leaving), SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    fixture.wait_acknowledged(100).await;
+    fixture.cluster.stop(broker(leaving), SOON).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(removal.ends_with(0).await.contains("is removed"));
     let cluster = json(&succeeds(&at, "cluster describe -o json", ""));
     assert_eq!(cluster["brokers"].as_array().map(Vec::len), Some(3), "{cluster}");
@@ -146,21 +146,21 @@ async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     fails(&at, "cluster balance --now --dry-run", "", 2);
 
     // Each partition needs three brokers now.
-    let needed = scene.leader(0);
+    let needed = fixture.leader(0);
     assert!(fails(&at, &format!("cluster remove-broker {needed}"), "", 1).contains("start another broker"));
-    let check = scene.client.admin().check_cluster().await.unwrap_or_else(|error| panic!("{error}"));
+    let check = fixture.client.admin().check_cluster().await.unwrap_or_else(|error| panic!("{error}"));
     assert!(check.brokers.iter().all(|broker| !broker.is_drained), "the broker goes on as before: {check:?}");
-    scene.wait_acknowledged(100).await;
+    fixture.wait_acknowledged(100).await;
     writers.stop().await;
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained() {
-    let mut scene = before_broker_4_joins(false).await;
-    let at = scene.cluster.bootstrap();
-    scene.start(NodeId::broker(4));
-    scene.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    let mut fixture = before_broker_4_joins(false).await;
+    let at = fixture.cluster.bootstrap();
+    fixture.start(NodeId::broker(4));
+    fixture.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
 
     let removal = RunningCommand::start(&at, "cluster remove-broker 4");
     wait_until("the wait for the broker", || removal.printed().contains("can be stopped now")).await;
@@ -168,59 +168,59 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
     assert!(removal.ends_with(1).await.contains("somebody has undrained it"));
 
     // No move can end without a leader. Broker 1 is unfenced, and can't lead because it has left the ISR first.
-    scene.kill(NodeId::broker(1));
-    scene.wait_partitions("broker 1 out of sync", |all| all.iter().all(|partition| partition.isr.len() == 2)).await;
-    scene.kill(NodeId::broker(2));
-    scene.kill(NodeId::broker(3));
-    scene.wait_partitions("no leaders", |all| all.iter().all(|partition| partition.leader.is_none())).await;
-    scene.start(NodeId::broker(1));
-    let is_back = || scene.client.metadata().broker(BrokerId::new(1)).is_some_and(|broker| !broker.fenced);
+    fixture.kill(NodeId::broker(1));
+    fixture.wait_partitions("broker 1 out of sync", |all| all.iter().all(|partition| partition.isr.len() == 2)).await;
+    fixture.kill(NodeId::broker(2));
+    fixture.kill(NodeId::broker(3));
+    fixture.wait_partitions("no leaders", |all| all.iter().all(|partition| partition.leader.is_none())).await;
+    fixture.start(NodeId::broker(1));
+    let is_back = || fixture.client.metadata().broker(BrokerId::new(1)).is_some_and(|broker| !broker.fenced);
     wait_until("broker 1 online", is_back).await;
     wait_until_all_brokers_know(&at);
     for (command, reason) in [("balance", "uneven numbers of replicas"), ("remove-broker 1", "is being removed")] {
         let running = RunningCommand::start(&at, &format!("cluster {command} --at-once 1"));
-        scene.wait_partitions("a move", |all| all.iter().any(PartitionMetadata::is_moving)).await;
+        fixture.wait_partitions("a move", |all| all.iter().any(PartitionMetadata::is_moving)).await;
         wait_until_all_brokers_know(&at);
         assert!(succeeds(&at, "cluster moves", "").contains(reason));
         assert!(succeeds(&at, "cluster moves --cancel", "").contains("1 move(s) cancelled"));
         assert!(running.ends_with(1).await.contains("were cancelled"));
         assert!(succeeds(&at, "cluster moves", "").contains("no replicas are being moved"));
-        scene.wait_partitions("no move", |all| !all.iter().any(PartitionMetadata::is_moving)).await;
+        fixture.wait_partitions("no move", |all| !all.iter().any(PartitionMetadata::is_moving)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_broker_gets_its_share_without_a_command_and_replaces_one_that_dies_for_good() {
-    let mut scene = before_broker_4_joins(true).await;
-    let at = scene.cluster.bootstrap();
-    let writers = scene.start_writers();
-    let reader = scene.start_reader();
-    scene.wait_acknowledged(100).await;
+    let mut fixture = before_broker_4_joins(true).await;
+    let at = fixture.cluster.bootstrap();
+    let writers = fixture.start_writers();
+    let reader = fixture.start_reader();
+    fixture.wait_acknowledged(100).await;
 
     // Nine replicas on four brokers are at least two for each.
-    scene.start(NodeId::broker(4));
+    fixture.start(NodeId::broker(4));
     let is_even = |all: &[PartitionMetadata]| {
         let replicas_of = |id| all.iter().filter(|partition| partition.isr.contains(&BrokerId::new(id))).count();
         (1..=4).all(|id| replicas_of(id) >= 2) && !all.iter().any(PartitionMetadata::is_moving)
     };
-    scene.wait_partitions("an even spread of the replicas", is_even).await;
+    fixture.wait_partitions("an even spread of the replicas", is_even).await;
     let events = succeeds(&at, "events", "");
     assert!(events.contains("to broker 4, because brokers had uneven numbers of replicas"), "{events}");
-    scene.wait_acknowledged(100).await;
+    fixture.wait_acknowledged(100).await;
 
-    let dead = scene.partition(0).replicas.into_iter().find(|id| id.get() != 4).expect("three replicas");
-    scene.kill(broker(dead));
+    let dead = fixture.partition(0).replicas.into_iter().find(|id| id.get() != 4).expect("three replicas");
+    fixture.kill(broker(dead));
     let removal = RunningCommand::start(&at, &format!("cluster remove-broker {dead}"));
     assert!(removal.ends_with(0).await.contains("is removed"));
     let is_whole = |partition: &PartitionMetadata| {
         partition.replicas.len() == 3 && partition.isr.len() == 3 && !partition.isr.contains(&dead)
     };
-    scene.wait_partitions("three replicas in sync on the other brokers", |all| all.iter().all(is_whole)).await;
+    fixture.wait_partitions("three replicas in sync on the other brokers", |all| all.iter().all(is_whole)).await;
     let events = succeeds(&at, "events", "");
     assert!(events.contains("because a broker is being removed"), "{events}");
     assert!(events.contains(&format!("broker {dead} was removed from the cluster")), "{events}");
-    scene.wait_acknowledged(100).await;
+    fixture.wait_acknowledged(100).await;
     writers.stop().await;
     reader.stop().await.expect("the reader has seen no error");
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }

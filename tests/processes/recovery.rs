@@ -7,69 +7,69 @@ use highwater_storage::RealDisk;
 use highwater_storage::dump::{self, DumpItem};
 use highwater_testkit::oracle::Expectations;
 
-use crate::common::{PARTITIONS, Scene, TOPIC, broker, wait_until};
+use crate::common::{Fixture, PARTITIONS, TOPIC, broker, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_of_all_brokers_in_the_middle_of_a_load_loses_nothing_acknowledged() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     for round in 0..3 {
-        let writers = scene.start_writers_from(1 + 10 * round);
-        scene.wait_acknowledged(300).await;
-        let brokers = scene.cluster.broker_ids();
+        let writers = fixture.start_writers_from(1 + 10 * round);
+        fixture.wait_acknowledged(300).await;
+        let brokers = fixture.cluster.broker_ids();
         for dead in &brokers {
-            scene.kill(broker(*dead));
+            fixture.kill(broker(*dead));
         }
         for dead in brokers {
-            scene.start(broker(dead));
+            fixture.start(broker(dead));
         }
-        scene.cluster.wait_ready(Duration::from_secs(30)).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.cluster.wait_ready(Duration::from_secs(30)).await.unwrap_or_else(|error| panic!("{error}"));
         // These writers were started before the kill, and continue by themselves.
-        scene.wait_acknowledged(300).await;
+        fixture.wait_acknowledged(300).await;
         writers.stop().await;
-        scene.wait_all_in_sync().await;
+        fixture.wait_all_in_sync().await;
     }
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_of_every_process_in_the_middle_of_a_load_loses_nothing_acknowledged() {
-    let mut scene = Scene::new().await;
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(300).await;
-    for node in scene.cluster.running() {
-        scene.kill(node);
+    let mut fixture = Fixture::new().await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(300).await;
+    for node in fixture.cluster.running() {
+        fixture.kill(node);
     }
-    scene.cluster.start_all().expect("the binary starts");
-    scene.cluster.wait_ready(Duration::from_secs(30)).await.unwrap_or_else(|error| panic!("{error}"));
-    scene.wait_acknowledged(300).await;
+    fixture.cluster.start_all().expect("the binary starts");
+    fixture.cluster.wait_ready(Duration::from_secs(30)).await.unwrap_or_else(|error| panic!("{error}"));
+    fixture.wait_acknowledged(300).await;
     writers.stop().await;
-    scene.wait_all_in_sync().await;
-    scene.check(&Expectations::default()).await;
+    fixture.wait_all_in_sync().await;
+    fixture.check(&Expectations::default()).await;
 }
 
 /// A flipped bit on one replica must not lose data (T43, NATS #7549). The corruption is found when the batch is read,
 /// at the latest, and the batch is fetched from another replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
-    let mut scene = Scene::new().await;
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(1000).await;
+    let mut fixture = Fixture::new().await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(1000).await;
     writers.stop().await;
-    scene.wait_all_in_sync().await;
+    fixture.wait_all_in_sync().await;
     // This broker is the preferred leader, so it can be made to lead and to serve what is on its disk.
-    let corrupt = scene.partition(0).replicas[0];
-    scene.kill(broker(corrupt));
-    let topic = scene.client.metadata().topic(TOPIC).expect("the topic is there").id;
-    let data = scene.cluster.node(broker(corrupt)).expect("it is there").data_dir();
+    let corrupt = fixture.partition(0).replicas[0];
+    fixture.kill(broker(corrupt));
+    let topic = fixture.client.metadata().topic(TOPIC).expect("the topic is there").id;
+    let data = fixture.cluster.node(broker(corrupt)).expect("it is there").data_dir();
     for partition in 0..PARTITIONS {
         flip_a_bit(&data.join(format!("{topic}-{partition}")));
     }
-    scene.start(broker(corrupt));
-    scene.wait_all_in_sync().await;
-    let moved = scene.client.admin().elect_preferred_leaders(&[TOPIC]).await;
+    fixture.start(broker(corrupt));
+    fixture.wait_all_in_sync().await;
+    let moved = fixture.client.admin().elect_preferred_leaders(&[TOPIC]).await;
     moved.unwrap_or_else(|error| panic!("{error}"));
-    scene.wait_partitions("the preferred leader", |partitions| partitions[0].leader == Some(corrupt)).await;
-    let report = scene.check(&Expectations::default()).await;
+    fixture.wait_partitions("the preferred leader", |partitions| partitions[0].leader == Some(corrupt)).await;
+    let report = fixture.check(&Expectations::default()).await;
     assert!(report.read >= 1000, "{report}");
     let served = data.join(format!("{topic}-0"));
     wait_until("a sound log on that disk", || is_sound(&served)).await;

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use highwater_client::{BrokerId, Client, ControllerId, ErrorCode, NewTopic, OffsetAt, ProducerConfig, ProducerRecord};
 use highwater_env::{Env, Net, TcpNet, channel};
-use highwater_protocol::internal::broker_message::Message as FromBroker;
-use highwater_protocol::internal::controller_client::ControllerClient;
-use highwater_protocol::internal::controller_message::Message as ToBroker;
-use highwater_protocol::internal::raft_client::RaftClient;
-use highwater_protocol::internal::replication_client::ReplicationClient;
-use highwater_protocol::internal::share_partitions_client::SharePartitionsClient;
-use highwater_protocol::internal::transaction_markers_client::TransactionMarkersClient;
-use highwater_protocol::internal::{
+use highwater_proto::internal::broker_message::Message as FromBroker;
+use highwater_proto::internal::controller_client::ControllerClient;
+use highwater_proto::internal::controller_message::Message as ToBroker;
+use highwater_proto::internal::raft_client::RaftClient;
+use highwater_proto::internal::replication_client::ReplicationClient;
+use highwater_proto::internal::share_partitions_client::SharePartitionsClient;
+use highwater_proto::internal::transaction_markers_client::TransactionMarkersClient;
+use highwater_proto::internal::{
     AlterPartitionsRequest, BrokerMessage, ExecuteRequest, RaftMessage, RegisterBroker, ReplicaFetchPartition,
     ReplicaFetchRequest, ReplicaFetchResponse, SaveSharePartitionRequest, WriteMarkersRequest,
 };
-use highwater_protocol::{error_from_status, topic_id_bytes, v1};
+use highwater_proto::{error_from_status, topic_id_bytes, v1};
 use highwater_testkit::local_cluster::free_port;
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use highwater_tls::{Authority, CertificateFiles, ClientTls, IssueError, IssuedCertificate, TlsNet};
@@ -267,7 +267,8 @@ async fn clients_and_outsiders_reach_no_service_of_nodes_on_any_port() {
     let before = secure.describe().await;
 
     // The ports for clients do not have these services, whoever asks.
-    let (open, with_login) = (secure.port(NodeId::broker(1)), secure.port(NodeId::broker(2)));
+    let open = secure.port(NodeId::broker(1));
+    let with_login = secure.port(NodeId::broker(2));
     for (port, user, expected) in [
         (open, None, Code::Unimplemented),
         (open, Some("alice"), Code::Unimplemented),
@@ -357,7 +358,8 @@ async fn a_node_speaks_only_for_itself_and_only_in_a_broker_epoch_that_it_was_gi
     let secure = SecureCluster::start().await;
     let certificates = &secure.certificates;
     secure.write(1).await;
-    let (controller, leader) = (secure.port(NodeId::controller(1)), secure.ports_for_nodes[0]);
+    let controller = secure.port(NodeId::controller(1));
+    let leader = secure.ports_for_nodes[0];
     let topic = secure.client.topic(TOPIC).await.expect("it was created");
     let leader_epoch = topic.partitions[0].leader_epoch.get();
     let fetch = |broker_id, broker_epoch| {
@@ -483,7 +485,10 @@ async fn neither_logs_nor_commands_show_passwords_or_private_keys() {
     std::fs::write(&no_key, PASSWORD).expect("the directory is writable");
     let config = secure.cluster.node(NodeId::broker(1)).expect("it is in the cluster").config_path();
     let show = |path: &Path| path.display().to_string();
-    let (ca, certificate, no_key, config) = (show(&ca), show(&own.certificate), show(&no_key), show(&config));
+    let ca = show(&ca);
+    let certificate = show(&own.certificate);
+    let no_key = show(&no_key);
+    let config = show(&config);
     let at = format!("127.0.0.1:{port}");
     let connect = ["topic", "list", "--bootstrap", &at, "--tls-ca", &ca];
     // The server needs its certificate, so it ends when it finds no key.

@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use highwater_client::{BrokerId, ErrorCode};
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use v1::records_client::RecordsClient;
 
-use crate::common::{SOON, Scene, TOPIC, broker, wait_until};
+use crate::common::{Fixture, SOON, TOPIC, broker, wait_until};
 
-async fn connect(scene: &Scene, id: BrokerId) -> RecordsClient<Channel> {
-    let port = scene.cluster.node(broker(id)).expect("it is one of the nodes").port();
+async fn connect(fixture: &Fixture, id: BrokerId) -> RecordsClient<Channel> {
+    let port = fixture.cluster.node(broker(id)).expect("it is one of the nodes").port();
     RecordsClient::connect(format!("http://127.0.0.1:{port}")).await.expect("it listens")
 }
 
@@ -47,17 +47,17 @@ async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() {
-    let mut scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let leader = scene.leader(0);
-    let others: Vec<_> = scene.cluster.broker_ids().into_iter().filter(|id| *id != leader).collect();
-    let mut one = connect(&scene, others[0]).await;
-    let mut other = connect(&scene, others[1]).await;
+    let mut fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let leader = fixture.leader(0);
+    let others: Vec<_> = fixture.cluster.broker_ids().into_iter().filter(|id| *id != leader).collect();
+    let mut one = connect(&fixture, others[0]).await;
+    let mut other = connect(&fixture, others[1]).await;
     publish(&mut one, 0..50).await;
 
     let follow = v1::ReadRequest { topic: TOPIC.to_owned(), follow: true, ..Default::default() };
     let mut following = other.read(follow).await.expect("the topic is there").into_inner();
-    scene.kill(broker(leader));
+    fixture.kill(broker(leader));
     publish(&mut one, 50..100).await;
     assert_eq!(read(&mut other).await, (0..100).collect::<Vec<_>>());
     let mut followed = 0;
@@ -67,9 +67,9 @@ async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() 
     }
 
     // A broker that shuts down tells its clients so. Another broker can still be used.
-    scene.start(broker(leader));
-    scene.wait_all_in_sync().await;
-    scene.cluster.stop(broker(others[1]), SOON).await.expect("it ends");
+    fixture.start(broker(leader));
+    fixture.wait_all_in_sync().await;
+    fixture.cluster.stop(broker(others[1]), SOON).await.expect("it ends");
     let ended = loop {
         match timeout(SOON, following.message()).await.expect("an end") {
             Ok(Some(_)) => {}
@@ -85,8 +85,8 @@ async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_is_stored_only_as_a_whole_or_the_thin_client_is_told() {
-    let scene = Scene::with(|config| config, |topic| topic.config("max.message.bytes", "2000")).await;
-    let mut client = connect(&scene, scene.leader(0)).await;
+    let fixture = Fixture::with(|config| config, |topic| topic.config("max.message.bytes", "2000")).await;
+    let mut client = connect(&fixture, fixture.leader(0)).await;
     let mut mixed = request(0..3);
     mixed.records[1].value = Some(vec![0; 5000].into());
     let status = timeout(SOON, client.publish(mixed)).await.expect("a response").expect_err("one is too large");
@@ -126,11 +126,11 @@ async fn publish_numbered(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p3_a_numbered_request_that_is_repeated_through_another_broker_is_stored_once() {
-    let scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let brokers = scene.cluster.broker_ids();
-    let mut one = connect(&scene, brokers[0]).await;
-    let mut other = connect(&scene, brokers[1]).await;
+    let fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let brokers = fixture.cluster.broker_ids();
+    let mut one = connect(&fixture, brokers[0]).await;
+    let mut other = connect(&fixture, brokers[1]).await;
     let first = publish_numbered(&mut one, 1, 0..5).await.expect("stored");
     assert_eq!(publish_numbered(&mut one, 1, 0..5).await.expect("known"), first);
     assert_eq!(publish_numbered(&mut other, 1, 0..5).await.expect("known there too"), first);
@@ -151,19 +151,19 @@ async fn p3_a_numbered_request_that_is_repeated_through_another_broker_is_stored
 async fn p3_numbered_requests_are_stored_once_and_in_order_although_brokers_die() {
     const REQUESTS: u64 = 60;
     const RECORDS: u32 = 3;
-    let mut scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let brokers = scene.cluster.broker_ids();
+    let mut fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let brokers = fixture.cluster.broker_ids();
     let mut turn = 0;
     for sequence in 1..=REQUESTS {
         if sequence % 20 == 10 {
             let victim = brokers[(sequence / 20) as usize % brokers.len()];
-            scene.kill(broker(victim));
+            fixture.kill(broker(victim));
         }
         if sequence % 20 == 0 {
             let victim = brokers[(sequence / 20 - 1) as usize % brokers.len()];
-            scene.start(broker(victim));
-            scene.wait_all_in_sync().await;
+            fixture.start(broker(victim));
+            fixture.wait_all_in_sync().await;
         }
         let start = (sequence as u32 - 1) * RECORDS;
         // Does what clients do: sends the same request to the next broker until one says that it is stored.
@@ -171,7 +171,7 @@ async fn p3_numbered_requests_are_stored_once_and_in_order_although_brokers_die(
             loop {
                 turn += 1;
                 let id = brokers[turn % brokers.len()];
-                let port = scene.cluster.node(broker(id)).expect("it is one of the nodes").port();
+                let port = fixture.cluster.node(broker(id)).expect("it is one of the nodes").port();
                 let Ok(mut through) = RecordsClient::connect(format!("http://127.0.0.1:{port}")).await else {
                     continue;
                 };
@@ -186,7 +186,7 @@ async fn p3_numbered_requests_are_stored_once_and_in_order_although_brokers_die(
         };
         timeout(SOON * 3, stored).await.expect("some broker stores it");
     }
-    let mut reader = connect(&scene, brokers[0]).await;
+    let mut reader = connect(&fixture, brokers[0]).await;
     let all = REQUESTS as u32 * RECORDS;
     assert_eq!(read_committed(&mut reader, all as usize).await, (0..all).collect::<Vec<_>>());
 }
@@ -228,10 +228,10 @@ async fn publish_all(ports: Vec<u16>, asked: Arc<AtomicUsize>, stored: Arc<Atomi
 async fn p3_each_request_is_stored_once_although_its_broker_dies_and_responses_are_lost() {
     const REQUESTS: u64 = 240;
     const RECORDS: u32 = 3;
-    let mut scene = Scene::new().await;
-    scene.wait_all_in_sync().await;
-    let brokers = scene.cluster.broker_ids();
-    let port = |id: &BrokerId| scene.cluster.node(broker(*id)).expect("it is one of the nodes").port();
+    let mut fixture = Fixture::new().await;
+    fixture.wait_all_in_sync().await;
+    let brokers = fixture.cluster.broker_ids();
+    let port = |id: &BrokerId| fixture.cluster.node(broker(*id)).expect("it is one of the nodes").port();
     let ports: Vec<u16> = brokers.iter().map(port).collect();
     let asked = Arc::new(AtomicUsize::new(0));
     let stored = Arc::new(AtomicU64::new(0));
@@ -239,16 +239,17 @@ async fn p3_each_request_is_stored_once_although_its_broker_dies_and_responses_a
     let so_far = || stored.load(Ordering::Relaxed);
     for round in 0..4 {
         wait_until("requests are stored", || so_far() >= 20 + round * 50).await;
-        let victim = if round == 3 { scene.leader(0) } else { brokers[asked.load(Ordering::Relaxed) % brokers.len()] };
+        let victim =
+            if round == 3 { fixture.leader(0) } else { brokers[asked.load(Ordering::Relaxed) % brokers.len()] };
         let before = so_far();
-        scene.kill(broker(victim));
+        fixture.kill(broker(victim));
         wait_until("others go on", || so_far() >= before + 10).await;
-        scene.start(broker(victim));
-        scene.wait_all_in_sync().await;
+        fixture.start(broker(victim));
+        fixture.wait_all_in_sync().await;
         assert!(so_far() < REQUESTS, "the publisher was still at work");
     }
     publishing.await.expect("all are stored");
-    let mut reader = connect(&scene, brokers[0]).await;
+    let mut reader = connect(&fixture, brokers[0]).await;
     let all = REQUESTS as u32 * RECORDS;
     assert_eq!(read_committed(&mut reader, all as usize).await, (0..all).collect::<Vec<_>>());
 }

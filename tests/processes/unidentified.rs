@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use highwater_testkit::oracle::Expectations;
 
-use crate::common::Scene;
+use crate::common::Fixture;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_half_open_connections_and_oversized_frames_do_not_affect_other_clients() {
-    let mut scene = Scene::new().await;
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(100).await;
-    let ports: Vec<u16> = scene.cluster.nodes().map(|(_, node)| node.port()).collect();
+    let mut fixture = Fixture::new().await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(100).await;
+    let ports: Vec<u16> = fixture.cluster.nodes().map(|(_, node)| node.port()).collect();
     let mut held = Vec::new();
     for port in &ports {
         let connect = || TcpStream::connect(("127.0.0.1", *port)).expect("the port is open");
@@ -43,9 +43,9 @@ async fn garbage_half_open_connections_and_oversized_frames_do_not_affect_other_
             drop(connect());
         }
     }
-    scene.wait_acknowledged(300).await;
-    scene.cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
+    fixture.wait_acknowledged(300).await;
+    fixture.cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
     writers.stop().await;
     drop(held);
-    scene.check(&Expectations::default()).await;
+    fixture.check(&Expectations::default()).await;
 }

@@ -21,9 +21,9 @@ use highwater_testkit::workloads::{PAUSE, retry};
 use highwater_types::{TopicId, is_internal_topic};
 use tokio::time::{sleep, timeout};
 
-use crate::dice::Dice;
+use crate::event_log::EventLog;
 use crate::faults::{Fault, Kind};
-use crate::story::Story;
+use crate::rng::Rng;
 use crate::workloads::permissions::certificate_of;
 use crate::workloads::{Fallible, PATIENCE, boxed, connect_with};
 use crate::world::World;
@@ -52,13 +52,13 @@ pub enum TopicChange {
 }
 
 impl TopicChange {
-    pub fn draw(dice: &Dice) -> Self {
-        match dice.below(9) {
+    pub fn draw(rng: &Rng) -> Self {
+        match rng.below(9) {
             0..3 => Self::Recreate,
-            3..6 => Self::Deny(dice.pick(&[Operation::All, Operation::All, Operation::Read, Operation::Write])),
+            3..6 => Self::Deny(rng.pick(&[Operation::All, Operation::All, Operation::Read, Operation::Write])),
             6 => Self::AddPartition,
-            7 => Self::DeleteRecords { draw: dice.below(60), percent: dice.pick(&[50, 100]) },
-            _ => dice.pick(&[
+            7 => Self::DeleteRecords { draw: rng.below(60), percent: rng.pick(&[50, 100]) },
+            _ => rng.pick(&[
                 Self::SetConfig("segment.bytes", "65536"),
                 Self::SetConfig("segment.ms", "1000"),
                 Self::SetConfig("index.interval.bytes", "2048"),
@@ -79,7 +79,7 @@ pub struct Administrator(Rc<Inner>);
 struct Inner {
     world: World,
     history: History,
-    story: Story,
+    event_log: EventLog,
     /// The changes that are not complete, each with its topic and with the time until it is undone.
     changes: RefCell<VecDeque<(String, TopicChange, Duration)>>,
     topics: RefCell<BTreeMap<Arc<str>, KnownTopic>>,
@@ -100,12 +100,12 @@ struct KnownTopic {
 
 impl Administrator {
     /// Registers the administrator's host. Returns `None` in a run without this kind of fault.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, story: &Story) -> Option<Self> {
+    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, event_log: &EventLog) -> Option<Self> {
         world.swarm.has(Kind::Administration).then(|| {
             let administrator = Self(Rc::new(Inner {
                 world: world.clone(),
                 history: history.clone(),
-                story: story.clone(),
+                event_log: event_log.clone(),
                 changes: RefCell::default(),
                 topics: RefCell::default(),
                 served: RefCell::default(),
@@ -136,7 +136,8 @@ impl Administrator {
     pub fn observe(&self, now: Duration) {
         let Inner { world, history, topics, served, changes, busy_at, .. } = &*self.0;
         let image = world.metadata.newest();
-        let (mut topics, mut served) = (topics.borrow_mut(), served.borrow_mut());
+        let mut topics = topics.borrow_mut();
+        let mut served = served.borrow_mut();
         for topic in image.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str())) {
             if !topics.contains_key(topic.name.as_str()) {
                 let replicas = topic.partitions[0].replication_factor() as u32;
@@ -185,7 +186,7 @@ impl Inner {
                 next.clone().filter(|(topic, change, _)| self.is_possible(topic, *change))
             {
                 let result = timeout(CHANGE_MAX, self.apply(&admin, &topic, change)).await;
-                self.story.tell(format!("{change:?} of {topic}: {result:?}"));
+                self.event_log.add(format!("{change:?} of {topic}: {result:?}"));
                 if matches!(change, TopicChange::Recreate | TopicChange::Deny(_)) {
                     sleep(lasts).await;
                 }
@@ -261,7 +262,7 @@ impl Inner {
             let new = NewTopic::new(old.name.as_str(), old.partitions.len() as u32, replicas);
             match admin.create_topic(old.configs.iter().fold(new, |new, (key, value)| new.config(key, value))).await {
                 Err(error) if error.code != ErrorCode::TopicAlreadyExists => return Err(error),
-                _ => self.story.tell(format!("{} exists again", old.name)),
+                _ => self.event_log.add(format!("{} exists again", old.name)),
             }
         }
         let denials =
@@ -269,7 +270,7 @@ impl Inner {
         if image.access.acls.iter().any(|acl| denials.matches(acl)) {
             admin.delete_acls(&[denials]).await?;
             self.busy_at.set(self.history.now());
-            self.story.tell("access is granted again");
+            self.event_log.add("access is granted again");
         }
         Ok(())
     }

@@ -17,13 +17,13 @@ pub const FAILED: u8 = 1;
 
 /// Runs a simulated cluster under faults that follow from a seed, and checks that it keeps its guarantees.
 ///
-/// Exit code 0: every seed passed. 1: a seed failed; its story is printed, with the fewest faults that make it fail
+/// Exit code 0: every seed passed. 1: a seed failed; its event log is printed, with the fewest faults that make it fail
 /// and the command to run it again. 2: the simulation could not be run.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "highwater-sim", version)]
 #[command(after_help = "\
 Examples:
-  highwater-sim --seed 7                         # one seed, and its story
+  highwater-sim --seed 7                         # one seed, and its event_log
   highwater-sim --seed 7 --only 3,17             # with those of its faults alone
   highwater-sim --seed 7 --faults crash,network  # with faults of these kinds
   highwater-sim --for 5m                         # fresh seeds for five minutes, on all cores
@@ -56,7 +56,7 @@ pub struct Args {
     /// drawn-untiered let the seed decide all but that.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
-    /// Injects only these faults of the seed, by the numbers that its story gives them. Without numbers, none.
+    /// Injects only these faults of the seed, by the numbers that its event log gives them. Without numbers, none.
     #[arg(
         long, value_delimiter = ',', num_args = 0..=1,
         value_name = "NUMBERS", conflicts_with_all = ["seeds", "for_time", "regressions"]
@@ -71,7 +71,7 @@ pub struct Args {
     /// Prints what the seed, or each of --seeds, has chosen, and runs nothing.
     #[arg(long, conflicts_with_all = ["for_time", "regressions"])]
     pub plan: bool,
-    /// Prints one line for a seed that passed, and not its story.
+    /// Prints one line for a seed that passed, and not its event log.
     #[arg(long)]
     pub brief: bool,
     /// Lists the marked branches of the product that few seeds or none have reached. For one seed, lists those that it

@@ -132,7 +132,8 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
     if id > world.swarm.brokers {
         node.switch.end_use();
     }
-    let (plain, swarm) = (BrokerConfig::default(), &world.swarm);
+    let plain = BrokerConfig::default();
+    let swarm = &world.swarm;
     let mix = &swarm.mix;
     let has_retention = !mix
         .is_disjoint(&[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue, Workload::Tiered].into());

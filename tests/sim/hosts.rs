@@ -1,9 +1,9 @@
 //! The controllers and clients that a run has. Each host costs time in every simulated millisecond, even if it is idle.
 
 use crate::cluster::{CONTROLLERS, controller_host};
-use crate::dice::Dice;
 use crate::faults::Kind;
 use crate::operator;
+use crate::rng::Rng;
 use crate::size::Size;
 use crate::swarm::Swarm;
 use crate::workloads::mix::Workload;
@@ -19,7 +19,7 @@ impl Swarm {
             || self.has(Kind::ControllerDisks)
             || self.has(Kind::Restore)
             || self.mix.contains(&Workload::Permissions)
-            || Dice::new(self.seed, "quorum").chance(QUORUM_PERCENT);
+            || Rng::new(self.seed, "quorum").chance(QUORUM_PERCENT);
         if has_quorum { CONTROLLERS } else { 1 }
     }
 

@@ -18,6 +18,7 @@ mod budget;
 mod cluster;
 mod committed;
 mod disks;
+mod event_log;
 mod faults;
 mod hosts;
 mod mutation;
@@ -33,7 +34,6 @@ mod run;
 mod scaler;
 mod shrink;
 mod size;
-mod story;
 mod swarm;
 mod tier;
 mod timeline;
@@ -43,7 +43,7 @@ mod world;
 use std::process::ExitCode;
 
 use clap::Parser;
-use highwater_testkit::dice;
+use highwater_testkit::rng;
 
 use crate::args::Args;
 

@@ -225,7 +225,8 @@ mod tests {
     fn simulate(after_response: impl FnOnce(&Connections)) {
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();
-        let (server, client) = (connections.net_for("server"), connections.net_for("client"));
+        let server = connections.net_for("server");
+        let client = connections.net_for("client");
         sim.host("server", move || {
             let server = server.clone();
             async move {
@@ -275,7 +276,8 @@ mod tests {
     fn a_node_shows_its_certificate_to_nodes_only() {
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();
-        let (controller, broker) = (connections.net_for("controller-1"), connections.net_for("broker-7"));
+        let controller = connections.net_for("controller-1");
+        let broker = connections.net_for("broker-7");
         sim.client("controller-1", async move {
             let mut for_nodes = controller.bind(ListenerRole::Nodes, "controller-1", 1).await?;
             let mut for_clients = controller.bind(ListenerRole::Clients("DEFAULT"), "controller-1", 2).await?;
@@ -298,7 +300,8 @@ mod tests {
     fn a_client_shows_the_certificate_that_its_network_has() {
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();
-        let (server, client) = (connections.net_for("server"), connections.net_for("client"));
+        let server = connections.net_for("server");
+        let client = connections.net_for("client");
         sim.client("server", async move {
             let mut listener = server.bind(ListenerRole::Clients("DEFAULT"), "server", 1).await?;
             let mut subjects = Vec::new();
@@ -331,7 +334,8 @@ mod tests {
     fn a_connection_that_ended_is_not_counted_by_a_reset() {
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();
-        let (server, client) = (connections.net_for("server"), connections.net_for("client"));
+        let server = connections.net_for("server");
+        let client = connections.net_for("client");
         sim.host("server", move || {
             let server = server.clone();
             async move {

@@ -1,4 +1,4 @@
-//! Runs one seed in this process, and prints its story. After a failure, looks for the fewest faults that make the
+//! Runs one seed in this process, and prints its event log. After a failure, looks for the fewest faults that make the
 //! seed fail.
 
 use std::any::Any;
@@ -36,7 +36,7 @@ pub fn run(args: &Args) -> io::Result<bool> {
         Ok(outcome) if outcome.report.acknowledged == 0 => "nothing was acknowledged".to_owned(),
         Ok(outcome) => {
             if !args.brief {
-                progress.story.print();
+                progress.event_log.print();
             }
             println!("seed {seed} passed: {}; {faults} faults; {simulated}", outcome.report);
             if let Some(file) = &args.history {
@@ -49,13 +49,13 @@ pub fn run(args: &Args) -> io::Result<bool> {
     let violations = violations_so_far(&progress);
     let symptom = symptom(&violations, &why);
     for (at, line) in timeline::lines(&progress.history.events(), &violations) {
-        progress.story.tell_at(at, line);
+        progress.event_log.add_at(at, line);
     }
     println!("seed {seed} FAILED with {faults} faults; {simulated}: {why}");
     println!("{SYMPTOM}{symptom}");
     println!("run it again with: highwater-sim {}", args.to_repeat(seed, task.only.as_ref()).join(" "));
     if args.no_shrink || !print_smallest_run(&task, args, &symptom)? {
-        progress.story.print();
+        progress.event_log.print();
     }
     Ok(false)
 }

@@ -14,12 +14,12 @@ use highwater_types::TopicPartition;
 use tokio::time::Instant;
 
 use crate::cluster::{DATA_DIRS, PORT, controller_host};
-use crate::dice::Dice;
 use crate::disks::SharedDiskWatch;
+use crate::event_log::EventLog;
 use crate::faults::Fault;
 use crate::rescuer::Rescuer;
+use crate::rng::Rng;
 use crate::scaler::Scaler;
-use crate::story::Story;
 use crate::workloads::{Fallible, PATIENCE, boxed, connect};
 use crate::world::World;
 
@@ -47,7 +47,7 @@ impl Operator {
     pub fn start(
         sim: &mut turmoil::Sim<'_>,
         world: &World,
-        story: &Story,
+        event_log: &EventLog,
         scaler: Option<Scaler>,
         watch: &SharedDiskWatch,
     ) -> Self {
@@ -55,25 +55,25 @@ impl Operator {
         let rescuer = Rescuer {
             watch: watch.clone(),
             metadata: world.metadata.clone(),
-            story: story.clone(),
+            event_log: event_log.clone(),
             are_faults_over: Rc::clone(&operator.are_faults_over),
         };
         let it = operator.clone();
         let world = world.clone();
-        let story = story.clone();
+        let event_log = event_log.clone();
         sim.host(HOST, move || {
             let it = it.clone();
             let rescuer = rescuer.clone();
             let world = world.clone();
-            let story = story.clone();
+            let event_log = event_log.clone();
             async move {
                 let client = connect(&world, HOST, PATIENCE).await.map_err(boxed)?;
-                tokio::task::spawn_local(report_leaders(client.clone(), story.clone()));
+                tokio::task::spawn_local(report_leaders(client.clone(), event_log.clone()));
                 tokio::task::spawn_local(rescuer.run(client.admin()));
                 if let Some(scaler) = it.scaler.clone() {
                     tokio::task::spawn_local(scaler.run(client.admin()));
                 }
-                it.make_changes(&client, &story).await.map_err(boxed)
+                it.make_changes(&client, &event_log).await.map_err(boxed)
             }
         });
         operator
@@ -130,7 +130,7 @@ impl Operator {
         }
     }
 
-    async fn make_changes(&self, client: &Client, story: &Story) -> Fallible<()> {
+    async fn make_changes(&self, client: &Client, event_log: &EventLog) -> Fallible<()> {
         loop {
             let next = self.changes.borrow().front().cloned();
             self.is_busy.set(next.is_some());
@@ -140,11 +140,11 @@ impl Operator {
             };
             match self.apply(client, &change).await {
                 Ok(()) => {
-                    story.tell(format!("done: {change}"));
+                    event_log.add(format!("done: {change}"));
                     self.changes.borrow_mut().pop_front();
                 }
                 Err(error) => {
-                    story.tell(format!("not yet: {error}"));
+                    event_log.add(format!("not yet: {error}"));
                     tokio::time::sleep(Duration::from_millis(500)).await;
                 }
             }
@@ -174,8 +174,8 @@ impl Operator {
                 .await
             }
             Fault::MoveAmong { brokers, draw } => {
-                let dice = Dice::new(*draw, "targets");
-                move_replicas(client, |_| Some(dice.shuffled(brokers.iter().copied().map(BrokerId::new)))).await
+                let rng = Rng::new(*draw, "targets");
+                move_replicas(client, |_| Some(rng.shuffled(brokers.iter().copied().map(BrokerId::new)))).await
             }
             Fault::CancelMoves => {
                 let moving = admin.moving_partitions().await?;
@@ -215,11 +215,12 @@ async fn move_replicas(
 
 /// Draws a data dir for each replica. All logs begin to move at once.
 async fn move_logs(client: &Client, draw: u64) -> Result<(), AdminError> {
-    let dice = Dice::new(draw, "data dirs");
+    let rng = Rng::new(draw, "data dirs");
     for topic in client.admin().list_topics().await? {
         for partition in &topic.partitions {
             for broker in partition.replicas.iter().copied() {
-                let (admin, data_dir) = (client.admin(), dice.pick(&DATA_DIRS));
+                let admin = client.admin();
+                let data_dir = rng.pick(&DATA_DIRS);
                 let replica = TopicPartition::new(topic.id, partition.id);
                 // The broker may be down, or may not have the replica any more. Others move all the same.
                 tokio::task::spawn_local(async move {
@@ -231,8 +232,8 @@ async fn move_logs(client: &Client, draw: u64) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// Adds every change of a leader or of the active controller to the story.
-async fn report_leaders(client: Client, story: Story) {
+/// Adds every change of a leader or of the active controller to the event log.
+async fn report_leaders(client: Client, event_log: EventLog) {
     let mut leaders = BTreeMap::new();
     let mut active = None;
     loop {
@@ -240,7 +241,7 @@ async fn report_leaders(client: Client, story: Story) {
             && cluster.active_controller != active
         {
             active = cluster.active_controller;
-            story.tell(match active {
+            event_log.add(match active {
                 Some(id) => format!("controller {id} is active"),
                 None => "no controller is active".to_owned(),
             });
@@ -256,7 +257,7 @@ async fn report_leaders(client: Client, story: Story) {
                     let name = &topic.name;
                     let id = partition.id;
                     let epoch = partition.leader_epoch;
-                    story.tell(match partition.leader {
+                    event_log.add(match partition.leader {
                         Some(broker) => format!("broker {broker} leads {name}/{id}, in epoch {epoch}"),
                         None => format!("nobody leads {name}/{id}, in epoch {epoch}"),
                     });

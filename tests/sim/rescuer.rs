@@ -13,7 +13,7 @@ use highwater_types::UncleanElection;
 
 use crate::committed::CommittedMetadata;
 use crate::disks::SharedDiskWatch;
-use crate::story::Story;
+use crate::event_log::EventLog;
 
 /// The pause between two looks at the cluster. All brokers must have been unfenced at two looks in a row.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const HANGING_AFTER: Duration = Duration::from_secs(2);
 pub struct Rescuer {
     pub watch: SharedDiskWatch,
     pub metadata: CommittedMetadata,
-    pub story: Story,
+    pub event_log: EventLog,
     pub are_faults_over: Rc<Cell<bool>>,
 }
 
@@ -38,7 +38,7 @@ impl Rescuer {
                 && is_settled
                 && let Err(error) = self.rescue(&admin).await
             {
-                self.story.tell(format!("not yet: {error}"));
+                self.event_log.add(format!("not yet: {error}"));
             }
         }
     }
@@ -46,18 +46,18 @@ impl Rescuer {
     async fn rescue(&self, admin: &Admin) -> Result<(), AdminError> {
         for topic in self.metadata.newest().topics.values().filter(|topic| self.needs_unclean_election(topic)) {
             let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
-            self.story.tell(format!("done: {elected} unclean elections in {}", topic.name));
+            self.event_log.add(format!("done: {elected} unclean elections in {}", topic.name));
         }
         for topic in self.metadata.newest().topics.values().filter(|topic| self.waits_for_destroyed_disk(topic)) {
             let proactive = TopicAlteration::new().set("unclean.leader.election", "proactive");
             admin.alter_topic(topic.name.as_str(), proactive).await?;
-            self.story.tell(format!("done: {} waits for no missing disk any more", topic.name));
+            self.event_log.add(format!("done: {} waits for no missing disk any more", topic.name));
         }
         // A transaction hangs if its marker was destroyed, or its coordinator's record of it.
         if self.watch.borrow().has_given_up_records() {
             for hanging in admin.find_hanging_transactions(None, HANGING_AFTER).await? {
                 admin.abort_hanging_transaction(&hanging).await?;
-                self.story.tell(format!("done: a hanging transaction in {} is aborted", hanging.topic));
+                self.event_log.add(format!("done: a hanging transaction in {} is aborted", hanging.topic));
             }
         }
         Ok(())

@@ -24,9 +24,9 @@ use highwater_types::{BrokerId, ControllerId, HostPort, Offset, TopicId, is_inte
 use tokio::task::JoinSet;
 
 use crate::cluster::{DATA_DIRS, Nodes, PORT, broker_host, controller_host};
-use crate::dice::Dice;
 use crate::disks::SharedDiskWatch;
-use crate::story::Story;
+use crate::event_log::EventLog;
+use crate::rng::Rng;
 use crate::workloads::{self, Fallible, PATIENCE, boxed};
 use crate::world::World;
 
@@ -44,7 +44,7 @@ pub struct Restore {
     world: World,
     old_nodes: Vec<String>,
     watch: SharedDiskWatch,
-    story: Story,
+    event_log: EventLog,
     /// The earliest time of the copy.
     copy_at: Duration,
     /// The keys of the catalogs that may be older than the topics.
@@ -71,15 +71,21 @@ impl BucketCopy {
 
 impl Restore {
     /// Call this when the load begins.
-    pub fn draw(world: &World, nodes: &Nodes, watch: &SharedDiskWatch, story: &Story, load: Range<Duration>) -> Self {
-        let dice = Dice::new(world.seed(), "restore");
-        let during_load = dice.millis(((load.start + load.end) / 2).as_millis() as u64..load.end.as_millis() as u64);
+    pub fn draw(
+        world: &World,
+        nodes: &Nodes,
+        watch: &SharedDiskWatch,
+        event_log: &EventLog,
+        load: Range<Duration>,
+    ) -> Self {
+        let rng = Rng::new(world.seed(), "restore");
+        let during_load = rng.millis(((load.start + load.end) / 2).as_millis() as u64..load.end.as_millis() as u64);
         Self {
             world: world.clone(),
             old_nodes: nodes.keys().cloned().collect(),
             watch: watch.clone(),
-            story: story.clone(),
-            copy_at: if dice.chance(DURING_LOAD_PERCENT) { during_load } else { Duration::MAX },
+            event_log: event_log.clone(),
+            copy_at: if rng.chance(DURING_LOAD_PERCENT) { during_load } else { Duration::MAX },
             early_catalogs: keys_in(&world.bucket, CATALOGS),
             copy: None,
         }
@@ -107,10 +113,11 @@ impl Restore {
 
     fn copy_bucket(&self, now: Duration) -> BucketCopy {
         let objects = self.world.bucket.with_objects(|objects| objects.clone());
-        self.story.tell_at(now, format!("the bucket is copied for the restore, with {} objects", objects.len()));
+        self.event_log.add_at(now, format!("the bucket is copied for the restore, with {} objects", objects.len()));
         let bucket = SimulatedBucket::new(self.world.seed());
         bucket.with_objects(|copied| *copied = objects);
-        let (image, mut tiers) = (self.world.metadata.newest(), self.watch.borrow().tiers());
+        let image = self.world.metadata.newest();
+        let mut tiers = self.watch.borrow().tiers();
         let deleted = image.deleted_topics.values().copied().collect();
         let mut copy = BucketCopy { bucket, topics: BTreeSet::new(), uploaded: BTreeMap::new(), deleted };
         for topic in image.topics.values() {
@@ -166,7 +173,11 @@ impl Restore {
         {
             return Err(format!("the restore has only {topics:?} of {:?}: {:?}", copy.topics, restored.failures).into());
         }
-        self.story.tell(format!("a new cluster has restored {} topics and {} groups", topics.len(), restored.groups));
+        self.event_log.add(format!(
+            "a new cluster has restored {} topics and {} groups",
+            topics.len(),
+            restored.groups
+        ));
         let mut groups: BTreeMap<PartitionName, Vec<(Arc<str>, Offset)>> = BTreeMap::new();
         for group in retry(PATIENCE, || admin.list_groups()).await? {
             for committed in retry(PATIENCE, || admin.group_offsets(&group.group_id)).await? {
@@ -209,7 +220,9 @@ impl Restore {
 
 /// Reads a restored topic with both isolation levels. Fails unless each partition then takes a record at its end.
 async fn read_and_continue(client: Client, topic: String) -> Fallible<Vec<RestoredPartition>> {
-    let (reads, of_all, of_committed) = (History::new(), Reader::of_all(0), Reader::of_committed(1));
+    let reads = History::new();
+    let of_all = Reader::of_all(0);
+    let of_committed = Reader::of_committed(1);
     for reader in [of_all, of_committed] {
         read_whole_as(&client, &reads, reader, &topic, PATIENCE).await?;
     }
@@ -232,7 +245,8 @@ async fn read_and_continue(client: Client, topic: String) -> Fallible<Vec<Restor
     let producer = client.producer(ProducerConfig::default())?;
     for (name, restored) in &partitions {
         let record = ProducerRecord::new(topic.as_str()).partition(name.partition).key("restored").value("yes");
-        let (offset, end) = (producer.send(record).await?.await?.offset, restored.offsets.end);
+        let offset = producer.send(record).await?.await?.offset;
+        let end = restored.offsets.end;
         if offset != Some(end) {
             return Err(format!("{name} is restored up to {end}, and its next record has got {offset:?}").into());
         }

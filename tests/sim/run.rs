@@ -13,11 +13,11 @@ use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
 use crate::administration::Administrator;
 use crate::cluster;
 use crate::disks::{DiskWatch, SharedDiskWatch};
+use crate::event_log::EventLog;
 use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan};
 use crate::operator::Operator;
 use crate::restore::Restore;
 use crate::scaler::Scaler;
-use crate::story::Story;
 use crate::workloads::Workloads;
 use crate::workloads::mix::Workload;
 use crate::world::World;
@@ -43,7 +43,7 @@ pub struct Outcome {
 /// What others see of a run while it is under way, or after it has failed. Clones belong to the same run.
 #[derive(Clone)]
 pub struct Progress {
-    pub story: Story,
+    pub event_log: EventLog,
     pub history: History,
     /// The expectations of the last check. Set once the run has reached its end.
     expectations: Arc<OnceLock<Expectations>>,
@@ -54,7 +54,7 @@ pub struct Progress {
 impl Default for Progress {
     fn default() -> Self {
         let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
-        Self { story: Story::default(), history, expectations: Arc::default(), simulated: Arc::default() }
+        Self { event_log: EventLog::default(), history, expectations: Arc::default(), simulated: Arc::default() }
     }
 }
 
@@ -77,30 +77,31 @@ impl Progress {
 /// # Panics
 /// If a guarantee is broken, or the cluster does not work again after the faults.
 pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
-    let story = progress.story.clone();
+    let event_log = progress.event_log.clone();
     let mut sim = new_simulation(task);
     let world = World::new(task.plan.swarm.clone());
     let schedule = task.plan.draw();
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
-    let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
+    let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &event_log));
     let watch = DiskWatch::start(&nodes, &world, &history);
-    let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
+    let operator = Operator::start(&mut sim, &world, &event_log, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &history, &operator);
-    let administrator = Administrator::start(&mut sim, &world, &history, &story);
+    let administrator = Administrator::start(&mut sim, &world, &history, &event_log);
     while !work.is_ready() {
         step(&mut sim, progress, &history);
     }
     let start = sim.elapsed();
-    story.tell_at(start, format!("the load begins, with {}", world.swarm));
+    event_log.add_at(start, format!("the load begins, with {}", world.swarm));
     let mut restore = world
         .swarm
         .mix
         .contains(&Workload::Tiered)
-        .then(|| Restore::draw(&world, &nodes, &watch, &story, start..start + task.plan.lasts));
+        .then(|| Restore::draw(&world, &nodes, &watch, &event_log, start..start + task.plan.lasts));
     let mut injector = FaultInjector::new(world.clone(), nodes, watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
-    let (mut is_over, mut last_fault) = (false, start);
+    let mut is_over = false;
+    let mut last_fault = start;
     let mut wrong_clocks = BTreeSet::new();
     loop {
         let now = sim.elapsed();
@@ -113,10 +114,10 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         change.iter().for_each(|change| agenda.on_change(now - start, change));
         while let Some((number, fault)) = agenda.next_due(now - start, || injector.stage(&world.swarm)) {
             if let Err(why) = injector.apply(&mut sim, &fault) {
-                story.tell_at(now, format!("[{number}] left out, because {why}: {fault}"));
+                event_log.add_at(now, format!("[{number}] left out, because {why}: {fault}"));
                 continue;
             }
-            story.tell_at(now, format!("[{number}] {fault}"));
+            event_log.add_at(now, format!("[{number}] {fault}"));
             record_fault(&history, &world.swarm.clients(), now, &fault, &mut wrong_clocks);
             if let Fault::Crash { host, .. } = &fault {
                 work.on_crash(host, now);
@@ -129,14 +130,14 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             injector.remove_controller(&mut sim, removed);
         }
         for reported in injector.advance(&mut sim) {
-            story.tell_at(sim.elapsed(), reported);
+            event_log.add_at(sim.elapsed(), reported);
         }
         // Some faults end after the load should. The checks of recovery begin only after the last fault.
         if !is_over && sim.elapsed() >= start + task.plan.lasts && agenda.is_empty() {
             operator.end_faults();
             is_over = administrator.as_ref().is_none_or(|administrator| administrator.is_done(now, last_fault));
             if is_over {
-                story.tell_at(now, "the load ends");
+                event_log.add_at(now, "the load ends");
                 work.stop();
                 // The checks of recovery begin now, so their time counts from here.
                 history.record_at(now, Event::Healed);
@@ -148,7 +149,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             break;
         }
     }
-    story.tell_at(sim.elapsed(), "everything works again, and all records were read back");
+    event_log.add_at(sim.elapsed(), "everything works again, and all records were read back");
     watch.borrow_mut().check_replicas(world.swarm.scrubs);
     if let Some(restore) = restore {
         run_restore(&mut sim, progress, restore, &world, &watch);
@@ -168,7 +169,8 @@ fn run_restore(
     world: &World,
     watch: &SharedDiskWatch,
 ) {
-    let (history, deadline) = (&progress.history, sim.elapsed() + RECOVERY);
+    let history = &progress.history;
+    let deadline = sim.elapsed() + RECOVERY;
     let log_ends = watch.borrow().tiered_log_ends();
     loop {
         let change = world.metadata.record_changes(history, sim.elapsed());

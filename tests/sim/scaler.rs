@@ -16,9 +16,9 @@ use highwater_metadata::ClusterImage;
 
 use crate::cluster::{ALL_BROKERS, BROKERS, Nodes, balances_itself, broker_host};
 use crate::committed::CommittedMetadata;
+use crate::event_log::EventLog;
 use crate::faults::{BrokerChange, Fault};
 use crate::node::Switch;
-use crate::story::Story;
 use crate::world::World;
 
 /// The pause between two looks at the metadata.
@@ -76,17 +76,22 @@ pub struct Scaler {
     wishes: Rc<RefCell<DesiredState>>,
     switches: BTreeMap<BrokerId, Switch>,
     metadata: CommittedMetadata,
-    story: Story,
+    event_log: EventLog,
 }
 
 impl Scaler {
-    pub fn new(world: &World, nodes: &Nodes, story: &Story) -> Self {
+    pub fn new(world: &World, nodes: &Nodes, event_log: &EventLog) -> Self {
         let staying = (1..=world.swarm.brokers).map(BrokerId::new).collect();
         let wishes =
             DesiredState { staying, trusts_auto_balance: balances_itself(world.seed()), ..DesiredState::default() };
         let switches =
             (1..=ALL_BROKERS).map(|id| (BrokerId::new(id), nodes[&broker_host(id)].switch.clone())).collect();
-        Self { wishes: Rc::new(RefCell::new(wishes)), switches, metadata: world.metadata.clone(), story: story.clone() }
+        Self {
+            wishes: Rc::new(RefCell::new(wishes)),
+            switches,
+            metadata: world.metadata.clone(),
+            event_log: event_log.clone(),
+        }
     }
 
     /// Notes what a fault asks for.
@@ -119,8 +124,11 @@ impl Scaler {
 
     /// Describes what is still to be done. Returns `None` if the cluster is as the administrator wants it.
     pub fn unfinished(&self) -> Option<String> {
-        let (wishes, image) = (self.wishes.borrow(), self.metadata.newest());
-        let (absent, leaving, drains) = (wishes.absent(&image), wishes.leaving(&image), wishes.drains(&image));
+        let wishes = self.wishes.borrow();
+        let image = self.metadata.newest();
+        let absent = wishes.absent(&image);
+        let leaving = wishes.leaving(&image);
+        let drains = wishes.drains(&image);
         let is_done = absent.is_empty() && leaving.is_empty() && drains.is_empty() && !wishes.lacks_balance(&image);
         (!is_done).then(|| {
             let counts: BTreeMap<_, _> =
@@ -133,7 +141,7 @@ impl Scaler {
     pub async fn run(self, admin: Admin) {
         loop {
             if let Err(error) = self.take_next_steps(&admin).await {
-                self.story.tell(format!("not yet: {error}"));
+                self.event_log.add(format!("not yet: {error}"));
             }
             tokio::time::sleep(INTERVAL).await;
         }
@@ -149,7 +157,7 @@ impl Scaler {
         let drains = wishes.drains(&image);
         for (id, drained) in &drains {
             admin.set_broker_drained(*id, *drained).await?;
-            self.story.tell(format!("done: broker {id} is {}", if *drained { "drained" } else { "undrained" }));
+            self.event_log.add(format!("done: broker {id} is {}", if *drained { "drained" } else { "undrained" }));
         }
         if !drains.is_empty() {
             return Ok(());
@@ -168,7 +176,7 @@ impl Scaler {
         // The administrator also tries to unregister brokers that still have replicas. The cluster must reject that.
         for id in leaving.iter().filter(|id| image.broker(**id).is_some_and(|broker| broker.fenced)) {
             if admin.unregister_broker(*id).await.is_ok() {
-                self.story.tell(format!("done: broker {id} is removed"));
+                self.event_log.add(format!("done: broker {id} is removed"));
                 return Ok(());
             }
         }
@@ -184,7 +192,7 @@ impl Scaler {
         moves.truncate(MOVES_MAX);
         if !moves.is_empty() {
             let begun = admin.move_as_planned(&moves).await?.iter().flatten().count();
-            self.story.tell(format!("{begun} of {} partitions begin to move {why}", moves.len()));
+            self.event_log.add(format!("{begun} of {} partitions begin to move {why}", moves.len()));
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The chance that a seed is large.
 const LARGE_PERCENT: u64 = 5;
@@ -23,7 +23,7 @@ pub enum Size {
 
 impl Size {
     pub fn draw(seed: u64) -> Self {
-        if Dice::new(seed, "size").chance(LARGE_PERCENT) { Self::Large } else { Self::Small }
+        if Rng::new(seed, "size").chance(LARGE_PERCENT) { Self::Large } else { Self::Small }
     }
 
     /// The length of the load, unless `--minutes` sets it.

@@ -9,8 +9,8 @@ use std::fmt;
 use highwater_client::NewTopic;
 
 use crate::cluster::BROKERS;
-use crate::dice::Dice;
 use crate::faults::Kind;
+use crate::rng::Rng;
 use crate::size::Size;
 use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::{REPLICAS, TOPICS_WITHOUT_COORDINATORS};
@@ -73,8 +73,8 @@ impl TopicShape {
 impl Swarm {
     /// Draws a subset of the kinds if `asked` is [`Kind::swarm`], and otherwise takes all that are asked for.
     pub fn draw(seed: u64, size: Size, asked: &BTreeSet<Kind>) -> Self {
-        let dice = Dice::new(seed, "swarm");
-        let mut kinds = if *asked == Kind::swarm() { draw_kinds(seed, size, &dice) } else { asked.clone() };
+        let rng = Rng::new(seed, "swarm");
+        let mut kinds = if *asked == Kind::swarm() { draw_kinds(seed, size, &rng) } else { asked.clone() };
         // The guides cover lost disks of controllers only for a quorum that does not change at the same time.
         if kinds.contains(&Kind::ControllerDisks) || kinds.contains(&Kind::Restore) {
             kinds.remove(&Kind::Membership);
@@ -92,17 +92,15 @@ impl Swarm {
             tier_scenario: (*asked == Kind::swarm()).then(|| draw_tier_scenario(seed, &kinds)).flatten(),
             // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
             is_reckless: has(Kind::DivergedFromTier)
-                || (kinds.iter().any(|kind| kind.destroys_disks())
-                    && !has(Kind::Bits)
-                    && dice.chance(RECKLESS_PERCENT)),
-            brokers: if is_shaped { dice.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
-            data_dirs: if has(Kind::LogMoves) || (is_shaped && dice.chance(15)) { 2 } else { 1 },
+                || (kinds.iter().any(|kind| kind.destroys_disks()) && !has(Kind::Bits) && rng.chance(RECKLESS_PERCENT)),
+            brokers: if is_shaped { rng.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
+            data_dirs: if has(Kind::LogMoves) || (is_shaped && rng.chance(15)) { 2 } else { 1 },
             internal_partitions: (*asked == Kind::swarm() || is_shaped || size == Size::Small)
-                .then(|| dice.pick(&[1, 2, 3, 5])),
-            checkpoint_interval_ms: is_shaped.then(|| dice.pick(&[500, 1_000, 5_000])),
-            journal_bytes: dice.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
-            creates_in_bulk: Dice::new(seed, "bulk-creation").chance(50),
-            scrubs: *asked == Kind::swarm() && Dice::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),
+                .then(|| rng.pick(&[1, 2, 3, 5])),
+            checkpoint_interval_ms: is_shaped.then(|| rng.pick(&[500, 1_000, 5_000])),
+            journal_bytes: rng.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
+            creates_in_bulk: Rng::new(seed, "bulk-creation").chance(50),
+            scrubs: *asked == Kind::swarm() && Rng::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),
             kinds,
         }
     }
@@ -129,7 +127,7 @@ impl Swarm {
 
     /// Draws the settings of a topic. The same name gives the same settings.
     pub fn topic(&self, name: &str) -> TopicShape {
-        let dice = Dice::new(self.seed, name);
+        let rng = Rng::new(self.seed, name);
         let mut shape =
             TopicShape { replicas: REPLICAS, is_replicated: false, segment_bytes: 32_768, configs: Vec::new() };
         if !self.has(Kind::Configs) {
@@ -140,19 +138,19 @@ impl Swarm {
             || has_any(&[Kind::Scaling, Kind::BucketOutage, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
         // With one copy in one topic, most faults of disks would have to be left out.
         let needs_copies = !self.is_reckless && (loses_disks || has_any(&[Kind::Bits, Kind::RemovedFiles]));
-        shape.replicas = dice.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
-        let min_insync = dice.pick(if needs_copies { &["2", "2", "2", "3"] } else { &["1", "2", "2", "3"] });
-        shape.segment_bytes = dice.pick(&[32_768, 32_768, 131_072, 4 << 20]);
+        shape.replicas = rng.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
+        let min_insync = rng.pick(if needs_copies { &["2", "2", "2", "3"] } else { &["1", "2", "2", "3"] });
+        shape.segment_bytes = rng.pick(&[32_768, 32_768, 131_072, 4 << 20]);
         shape.configs =
-            vec![("min.insync.replicas", min_insync), ("index.interval.bytes", dice.pick(&["1024", "4096"]))];
-        if dice.chance(20) {
+            vec![("min.insync.replicas", min_insync), ("index.interval.bytes", rng.pick(&["1024", "4096"]))];
+        if rng.chance(20) {
             shape.configs.push(("segment.ms", "2000"));
         }
         // A loss in a topic of groups or transactions would excuse them for the whole run.
         let is_plain = TOPICS_WITHOUT_COORDINATORS.contains(&name);
         let may_lose = loses_disks || has_any(&[Kind::Power, Kind::Disk, Kind::Unmounted]);
-        if (is_plain || !may_lose) && dice.chance(40) {
-            let policy = if is_plain && dice.chance(25) { "none" } else { "balanced" };
+        if (is_plain || !may_lose) && rng.chance(40) {
+            let policy = if is_plain && rng.chance(25) { "none" } else { "balanced" };
             shape.configs.extend([("durability", "replicated"), ("unclean.leader.election", policy)]);
             shape.is_replicated = true;
         }
@@ -160,18 +158,18 @@ impl Swarm {
     }
 }
 
-fn draw_kinds(seed: u64, size: Size, dice: &Dice) -> BTreeSet<Kind> {
-    let density = dice.pick(&size.densities());
+fn draw_kinds(seed: u64, size: Size, rng: &Rng) -> BTreeSet<Kind> {
+    let density = rng.pick(&size.densities());
     let is_common = |kind: &Kind| matches!(kind, Kind::Moves | Kind::Configs);
     loop {
-        let is_drawn = |kind: &Kind| dice.chance(if is_common(kind) { COMMON_PERCENT } else { density });
+        let is_drawn = |kind: &Kind| rng.chance(if is_common(kind) { COMMON_PERCENT } else { density });
         let mut kinds: BTreeSet<Kind> =
             Kind::swarm().into_iter().filter(|kind| !Kind::INDEPENDENT.contains(kind)).filter(is_drawn).collect();
         if !kinds.iter().all(is_common) {
-            kinds.extend(Dice::new(seed, "bucket").chance(BUCKET_PERCENT).then_some(Kind::Bucket));
+            kinds.extend(Rng::new(seed, "bucket").chance(BUCKET_PERCENT).then_some(Kind::Bucket));
             // Most large runs keep their topics, for the bugs that need a long history.
             let percent = if size == Size::Small { ADMINISTRATION_PERCENT } else { ADMINISTRATION_PERCENT / 2 };
-            let is_administered = Dice::new(seed, "administration").chance(percent);
+            let is_administered = Rng::new(seed, "administration").chance(percent);
             kinds.extend(is_administered.then_some(Kind::Administration));
             return kinds;
         }
@@ -179,12 +177,11 @@ fn draw_kinds(seed: u64, size: Size, dice: &Dice) -> BTreeSet<Kind> {
 }
 
 fn draw_tier_scenario(seed: u64, kinds: &BTreeSet<Kind>) -> Option<Kind> {
-    let dice = Dice::new(seed, "tier scenario");
-    let scenario =
-        dice.pick(&[Kind::BucketOutage, Kind::DeposedUploader, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
+    let rng = Rng::new(seed, "tier scenario");
+    let scenario = rng.pick(&[Kind::BucketOutage, Kind::DeposedUploader, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
     // This scenario destroys last copies, which no seed with flipped bits does.
     let is_possible = scenario != Kind::DivergedFromTier || !kinds.contains(&Kind::Bits);
-    (is_possible && dice.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
+    (is_possible && rng.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
 }
 
 impl fmt::Display for Swarm {

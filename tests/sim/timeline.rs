@@ -10,7 +10,7 @@ use highwater_testkit::oracle::Violation;
 /// The most partitions whose leaders and replicas a timeline shows.
 const PARTITIONS_MAX: usize = 3;
 
-/// Returns the lines that `events` and `violations` add to the story of a run, each with its time.
+/// Returns the lines that `events` and `violations` add to the event log of a run, each with its time.
 pub fn lines(events: &[Timed], violations: &[Violation]) -> Vec<(Duration, String)> {
     let mut kinds = BTreeSet::new();
     let firsts: Vec<&Violation> = violations.iter().filter(|violation| kinds.insert(violation.anomaly)).collect();

@@ -18,7 +18,7 @@ mod topic_permissions;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use highwater_findings::ClientErrorKind;
+use highwater_diagnostics::ClientErrorKind;
 use highwater_metadata::{Access, ClusterImage, DEFAULT_LISTENER, TopicState};
 use highwater_security::{Acl, AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, ResourceType};
 use highwater_types::mutation::{self, Mutation};

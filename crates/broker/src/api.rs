@@ -1,4 +1,4 @@
-//! Access to the broker for the protocols, which are in other crates: `highwater-grpc`, `highwater-kafka` and
+//! Access to the broker for the protocols, which are in other crates: `highwater-grpc`, `highwater-kafka-server` and
 //! `highwater-console`.
 
 use std::sync::Arc;

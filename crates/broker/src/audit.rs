@@ -56,7 +56,9 @@ impl AuditLimiter {
     /// Logs that `caller` is not authorized for `action` on a resource. `exists`: the metadata has the resource.
     pub(crate) fn log_rejection(&self, caller: &Caller, action: &str, resource: &str, exists: bool) {
         let write = {
-            let (caller, action, resource) = (caller.clone(), action.to_owned(), truncate(resource));
+            let caller = caller.clone();
+            let action = action.to_owned();
+            let resource = truncate(resource);
             move |held_back: u64| {
                 let Who { principal, address, listener } = Who::new(&caller);
                 let outcome = "denied";
@@ -73,7 +75,8 @@ impl AuditLimiter {
     /// names share them. Returns whether the line was written at once.
     pub(crate) fn log_failed_login(&self, user: &str, exists: bool, address: Option<IpAddr>, why: &str) -> bool {
         let write = {
-            let (user, why) = (truncate(user), why.to_owned());
+            let user = truncate(user);
+            let why = why.to_owned();
             move |held_back: u64| {
                 let address = address.map(|address| address.to_string());
                 tracing::warn!(target: "audit", user, address, held_back, "authentication failed: {why}");
@@ -86,7 +89,8 @@ impl AuditLimiter {
     /// Notes a commit of a client that is not a member of `group`. If it is to be logged, returns the number of such
     /// commits that were not.
     pub fn admit_outside_commit(&self, caller: &Caller, group: &str) -> Option<u64> {
-        let (sender, resource) = (caller.clone(), truncate(group));
+        let sender = caller.clone();
+        let resource = truncate(group);
         let write_later = move |held_back: u64| {
             let Who { principal, address, listener } = Who::new(&sender);
             let outcome = "unknown";
@@ -156,7 +160,8 @@ impl<'a> AdminChange<'a> {
         }
         let Who { principal, address, listener } = Who::new(self.caller);
         let Description { action, resource, details } = &self.description;
-        let (resource, details) = (resource.as_str(), details.as_deref());
+        let resource = resource.as_str();
+        let details = details.as_deref();
         tracing::info!(
             target: "audit",
             principal, address, listener, resource, details, outcome, reason,

@@ -1,7 +1,7 @@
 //! Finds out which user a client is: by a password, by a token, by the certificate of its TLS connection, or none.
 //!
 //! A user is the same principal in both protocols, so the same ACLs apply. Kafka clients authenticate by SASL, which
-//! `highwater-kafka` speaks. gRPC clients send the header `authorization` with each call (`LoginLayer`).
+//! `highwater-kafka-server` speaks. gRPC clients send the header `authorization` with each call (`LoginLayer`).
 //!
 //! **Invariants**
 //! - The response to a failed authentication does not show whether the user exists, and comes after a pause.
@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use highwater_diagnostics::ClientErrorKind;
 use highwater_env::{Entropy, Env, Peer, WallClock};
-use highwater_findings::ClientErrorKind;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};

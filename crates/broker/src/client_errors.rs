@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use highwater_findings::{ClientErrorKind, ClientErrorReport};
+use highwater_diagnostics::{ClientErrorKind, ClientErrorReport};
 use highwater_security::Principal;
 use highwater_types::TimestampMs;
 use parking_lot::Mutex;

@@ -303,7 +303,8 @@ fn available_bytes(from: &FetchFrom, bounds: ReadBounds<'_>, read: &PartitionRea
 
 impl From<CaughtUp> for Fetched {
     fn from(CaughtUp { high_watermark, last_stable, log_start, leader_epoch }: CaughtUp) -> Self {
-        let (aborted, records) = (Vec::new(), Vec::new());
+        let aborted = Vec::new();
+        let records = Vec::new();
         Self { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred: None }
     }
 }

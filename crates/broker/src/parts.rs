@@ -117,7 +117,8 @@ impl BrokerParts {
 
     /// Starts the tasks that need no controller. [`join_cluster`](Self::join_cluster) calls this.
     pub fn start_local_tasks(&self) {
-        let (metrics, replica_metrics) = (Arc::clone(&self.metrics), Arc::clone(&self.replicas.metrics));
+        let metrics = Arc::clone(&self.metrics);
+        let replica_metrics = Arc::clone(&self.replicas.metrics);
         let budget = self.records.produce_budget.clone();
         let producer_load = move || ProducerLoad {
             responded: metrics.produce_took.count(),
@@ -161,7 +162,9 @@ impl BrokerParts {
             env.entropy.clone(),
         );
         let authentication = Authentication::new(access.clone(), config.security.clone(), tokens, env);
-        let (records, entropy, limits) = (self.records.clone(), env.entropy.clone(), config.limits.clone());
+        let records = self.records.clone();
+        let entropy = env.entropy.clone();
+        let limits = config.limits.clone();
         let shares = ShareRequests::new(records, link.clone(), clock.clone(), tasks.clone(), entropy, limits);
         let api = BrokerApi {
             config: config.clone(),
@@ -207,7 +210,8 @@ impl BrokerParts {
     fn connect_replicas(&self, link: &ClusterLink, events: ReplicaEvents, env: &Env) -> Arc<dyn Verifier> {
         let Replicas { partitions, clock, throttles, tasks, .. } = &self.replicas;
         self.access.follow(link.subscribe(), partitions.images());
-        let (quotas, fatal) = (self.quotas.clone(), self.fatal.clone());
+        let quotas = self.quotas.clone();
+        let fatal = self.fatal.clone();
         let stopping = tasks.stopping.clone();
         tasks.tracker.spawn(follow_metadata::run(
             partitions.clone(),
@@ -233,7 +237,9 @@ impl BrokerParts {
             TRANSACTIONS_TOPIC,
         ));
         partitions.set_verifier(verifier.clone());
-        let (registered, newest, reports) = (link.clone(), link.clone(), link.clone());
+        let registered = link.clone();
+        let newest = link.clone();
+        let reports = link.clone();
         let context = FollowerContext {
             partitions: partitions.clone(),
             peers: link.peers().clone(),
@@ -252,8 +258,10 @@ impl BrokerParts {
     /// Starts the tasks for catalogs and snapshots. Returns `None` if the broker has no bucket.
     fn start_backups(&self, link: &ClusterLink, env: &Env) -> Option<BackupContext> {
         let Replicas { partitions, clock, tasks, .. } = self.replicas.clone();
-        let (tiering, status) = (partitions.tiering()?.clone(), self.observer.backups.clone());
-        let (link, entropy) = (link.clone(), env.entropy.clone());
+        let tiering = partitions.tiering()?.clone();
+        let status = self.observer.backups.clone();
+        let link = link.clone();
+        let entropy = env.entropy.clone();
         let context = BackupContext { tiering, partitions, link, clock, entropy, status };
         context.start_tasks(&tasks);
         Some(context)

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_findings::ClientErrorKind;
+use highwater_diagnostics::ClientErrorKind;
 use highwater_metadata::ClientQuotas;
 use highwater_replica::Clock;
 use highwater_security::{
@@ -349,7 +349,8 @@ mod tests {
         let meter = meter(&[(&[("user", None)], KEY, 100.0)]);
         let alice = meter.client(&user("alice"), "").unwrap();
         let delay = |gate: &mut QuotaGate, now| gate.delay(Some(&alice), KEY, seconds(now));
-        let (mut old, mut new) = (QuotaGate::default(), QuotaGate::default());
+        let mut old = QuotaGate::default();
+        let mut new = QuotaGate::default();
         assert_eq!(delay(&mut old, 0), Duration::ZERO);
         alice.charge(KEY, 1_200, seconds(0));
         assert_eq!(delay(&mut new, 0), seconds(2));

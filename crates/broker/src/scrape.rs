@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_coordination::{group, transaction};
-use highwater_findings::{Severity, find};
+use highwater_diagnostics::{Severity, find};
 use highwater_metrics::{Page, families as f};
 use highwater_replica::{Partitions, ReplicaMetrics, Throttles, TopicCounters, Topics};
 use highwater_transport::{Budget, ConnectionMetrics, TooSlow};

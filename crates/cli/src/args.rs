@@ -10,7 +10,7 @@ use highwater_client::{
     AdminError, Client, ClientBuilder, CommitError, ConnectError, ConsumeError, Offset, PartitionId, ProduceError,
 };
 use highwater_env::{Env, Net, TcpNet};
-use highwater_load::MeasurementError;
+use highwater_loadgen::MeasurementError;
 use highwater_server::EndSignal;
 use highwater_tls::{CertificateFiles, ClientTls, TlsNet};
 use highwater_types::units;
@@ -480,7 +480,8 @@ mod tests {
     fn an_offset_that_is_not_there_gets_a_list_of_those_that_are() {
         let failure = |start, end| {
             let [position, start, end] = [500, start, end].map(Offset::new);
-            let (topic, partition) = ("t".to_owned(), PartitionId::new(3));
+            let topic = "t".to_owned();
+            let partition = PartitionId::new(3);
             Failure::from(ConsumeError::OffsetOutOfRange { topic, partition, position, start, end }).to_string()
         };
         let asked = "read topic \"t\": offset 500 is not there; partition 3 has";

@@ -12,7 +12,7 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_m
 use futures::{Stream, StreamExt as _};
 use highwater_client::{Client, Partitioning, ProducerConfig, ProducerRecord, TopicRef};
 use highwater_env::{ListenerRole, Net as _, TcpNet, incoming};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tonic::{Request, Response, Status, Streaming};
 use v1::data_server::{Data, DataServer};
 use v1::metadata_server::{Metadata, MetadataServer};

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use highwater_env::{Backoff, TlsRejection};
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::{BrokerId, ErrorCode, Outcome, PartitionId};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Response, Status};

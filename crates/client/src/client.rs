@@ -454,7 +454,7 @@ impl ClientInner {
     }
 
     /// Applies the leader that `error` names, if it is news.
-    pub fn apply_leader_hint(&self, partition: highwater_types::TopicPartition, error: &highwater_protocol::v1::Error) {
+    pub fn apply_leader_hint(&self, partition: highwater_types::TopicPartition, error: &highwater_proto::v1::Error) {
         let Some(hint) = &error.leader else { return };
         self.image.send_if_modified(|image| match image.with_leader_hint(partition.topic, partition.partition, hint) {
             Some(next) => {

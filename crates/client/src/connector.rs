@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use highwater_env::{Env, channel};
-use highwater_protocol::CLIENT_ID_HEADER;
+use highwater_proto::CLIENT_ID_HEADER;
 use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::codegen::Service;

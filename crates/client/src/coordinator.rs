@@ -7,7 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{BrokerId, ErrorCode, Outcome};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};

@@ -1,6 +1,6 @@
 //! Look-ups in the leader epochs of a partition's log (KIP-320).
 
-use highwater_protocol::{status_from_error, topic_id_bytes, v1};
+use highwater_proto::{status_from_error, topic_id_bytes, v1};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 use v1::data_client::DataClient;
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_record::BatchError;
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, Outcome, PartitionId};
 
@@ -341,7 +341,8 @@ impl CommitError {
     pub(crate) fn partitions_lost(group: &str, outcome: Outcome) -> Self {
         let message = "this consumer has lost its partitions, and others may have them: poll again, and commit the \
                        offsets of the records that are returned then";
-        let (group, code) = (group.to_owned(), ErrorCode::UnknownMemberId);
+        let group = group.to_owned();
+        let code = ErrorCode::UnknownMemberId;
         Self { group, code, message: message.to_owned(), outcome }
     }
 

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::PartitionId;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_client::ConsumerRecord;
-use highwater_findings::{
+use highwater_diagnostics::{
     BrokerReport, ClusterReport, ControllerReport, DataDirReport, GroupPartition, GroupReport, GroupState,
     QueuePartition, QueueReport, TopicActivity,
 };
@@ -72,7 +72,7 @@ pub fn busy() -> ClusterReport {
         last_commit: Some(NOW),
         member: Some(("billing-1".to_owned(), "10.0.3.17".to_owned())),
         is_stalled: false,
-        backlog: highwater_findings::Backlog::default(),
+        backlog: highwater_diagnostics::Backlog::default(),
     };
     ClusterReport {
         image: Arc::new(image),

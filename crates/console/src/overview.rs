@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_findings::{BrokerReport, ClusterReport, Finding, GroupReport, GroupState, TopicActivity, TrafficSample};
+use highwater_diagnostics::{
+    BrokerReport, ClusterReport, Finding, GroupReport, GroupState, TopicActivity, TrafficSample,
+};
 use highwater_metadata::{BrokerState, BrokerStatus, TopicState};
 use highwater_types::{BrokerId, GroupId, HostPort, TimestampMs, TopicId, TopicName, is_internal_topic};
 
@@ -123,7 +125,7 @@ impl ClusterOverview {
             .collect();
         topics.sort_by(|one, other| one.name.cmp(&other.name));
         Self {
-            findings: highwater_findings::find(&report),
+            findings: highwater_diagnostics::find(&report),
             topics,
             brokers: summarize_brokers(&report),
             groups,
@@ -232,7 +234,8 @@ fn summarize_own(broker: &BrokerReport) -> BrokerReportSummary {
 }
 
 fn summarize_group(group: &GroupReport, report: &ClusterReport) -> GroupSummary {
-    let (lag, topics) = (group.lag(), group.topics());
+    let lag = group.lag();
+    let topics = group.topics();
     GroupSummary {
         id: group.group.clone(),
         state: group.state,

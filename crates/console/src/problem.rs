@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use axum::http::header::{HeaderValue, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
-use highwater_browse::ResetError;
 use highwater_client::{AdminError, ConnectError, ConsumeError};
+use highwater_record_tools::ResetError;
 use highwater_types::{ErrorCode, RequestError};
 use maud::html;
 

@@ -24,7 +24,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use highwater_env::{BoxedIo, NODE_AGENT, Peer};
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::{status_from_error, v1};
 use highwater_transport::{ConnectionSlot, Eviction, SlotPool};
 use highwater_types::ErrorCode;
 use tokio::io::{AsyncRead, ReadBuf};

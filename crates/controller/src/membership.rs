@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::NodeCommand;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{ControllerId, ErrorCode, HostPort};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};

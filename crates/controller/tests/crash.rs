@@ -10,8 +10,8 @@ use std::time::Duration;
 use common::{DEADLINE, FakeBroker, client_at, create_topic, eventually};
 use highwater_controller::{Controller, ControllerConfig, ControllerHandle, MemStore};
 use highwater_env::{Env, SeededEntropy};
-use highwater_protocol::internal::ExecuteRequest;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::internal::ExecuteRequest;
+use highwater_proto::{error_from_status, v1};
 use highwater_settings::{ControllerSettings, Voters};
 use highwater_types::ControllerId;
 

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use common::{DEADLINE, Quorum, eventually};
 use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet};
 use highwater_metadata::AdminCommand;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The network of one node, which a test can cut. Open connections then break at the next use, and no new ones

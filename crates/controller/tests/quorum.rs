@@ -12,8 +12,8 @@ use common::{DEADLINE, LiveBroker, Quorum, create_topic, eventually};
 use highwater_controller::{Controller, ControllerConfig, StartError, StoreError};
 use highwater_env::Env;
 use highwater_metadata::{AdminCommand, Command, CommandResponse};
-use highwater_protocol::internal::DescribeQuorumRequest;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::internal::DescribeQuorumRequest;
+use highwater_proto::{error_from_status, v1};
 use highwater_settings::Voters;
 use highwater_types::{ControllerId, HostPort};
 use tokio::time::Instant;
@@ -299,7 +299,7 @@ async fn many_commands_at_once_each_get_the_correct_response() {
         async move {
             // Each name is used twice, and one of the two commands is rejected.
             let command = Command::from(create_topic(&format!("topic-{}", n / 2), 1)).to_json().into();
-            client.execute(highwater_protocol::internal::ExecuteRequest { command }).await
+            client.execute(highwater_proto::internal::ExecuteRequest { command }).await
         }
     });
     let mut created = 0;

@@ -12,12 +12,12 @@ use common::{DEADLINE, FakeBroker, LiveBroker, Quorum, client_at, create_topic, 
 use highwater_controller::ControllerConfig;
 use highwater_env::Env;
 use highwater_metadata::{AdminCommand, ClusterImage, Command, CommandResponse, EventKind, FenceCause};
-use highwater_protocol::internal::controller_message::Message as ToBroker;
-use highwater_protocol::internal::raft_client::RaftClient;
-use highwater_protocol::internal::{
+use highwater_proto::internal::controller_message::Message as ToBroker;
+use highwater_proto::internal::raft_client::RaftClient;
+use highwater_proto::internal::{
     AlterPartition, AlterPartitionsRequest, BrokerMessage, ExecuteRequest, IsrMember, RaftMessage,
 };
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_types::{BrokerId, ControllerId, TopicPartition};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;

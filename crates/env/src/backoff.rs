@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_maximum_and_restart_after_a_success() {
-        let (first, max) = (Duration::from_millis(10), Duration::from_millis(80));
+        let first = Duration::from_millis(10);
+        let max = Duration::from_millis(80);
         check(Backoff::new(first, max), 80, 120);
         check(Backoff::with_half_jitter(first, max), 50, 100);
     }

@@ -4,7 +4,7 @@ use highwater_client::{
     AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, ErrorCode, InvalidSetting, Outcome,
     ProduceError, TransactionError,
 };
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::{status_from_error, v1};
 use tonic::Status;
 
 pub(crate) fn invalid(message: impl Into<String>) -> v1::Error {

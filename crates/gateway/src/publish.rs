@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, RecordMetadata, TopicRef};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 
 use crate::error::{IntoError as _, invalid};
 use crate::state::GatewayState;
@@ -47,7 +47,8 @@ pub(crate) async fn accept(
     }
     let producer = state.producer(wire::parse_acks(request.acks)?).await?;
     state.find_topic(&request.topic).await?;
-    let (client, topic) = (state.client().await?, TopicRef::from(request.topic.clone()));
+    let client = state.client().await?;
+    let topic = TopicRef::from(request.topic.clone());
     let mut out = Vec::with_capacity(request.records.len());
     // The producer waits a moment for a missing topic or partition. The other records do not wait again.
     let mut missing: Option<v1::Error> = None;

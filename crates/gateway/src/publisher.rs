@@ -34,7 +34,7 @@ use highwater_client::{
     Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, ProduceError,
     ProducerConfig, TopicId, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
 };
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
 use tokio::time::Instant;
 
@@ -88,7 +88,8 @@ impl Publishers {
     /// The slot for this publisher's session. If there are too many, the one that has been idle for longest makes
     /// room. Also closes the sessions that have been idle for [`IDLE_MAX`].
     fn slot(&self, key: &PublisherKey) -> Result<Arc<SessionSlot>, v1::Error> {
-        let (mut slots, now) = (self.slots.lock(), Instant::now());
+        let mut slots = self.slots.lock();
+        let now = Instant::now();
         if slots.searched_at.is_none_or(|at| now - at >= IDLE_MAX / 10) {
             slots.searched_at = Some(now);
             slots.of.retain(|_, slot| Arc::strong_count(slot) > 1 || now - slot.last_use() < IDLE_MAX);

@@ -7,7 +7,7 @@ use highwater_client::{
     BoundedRead, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, LeaderEpoch, Operation, PartitionId,
     Position, StartAt,
 };
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_security::QuotaKey;
 use tokio::time::timeout;
 

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 
 use futures::Stream;
 use highwater_client::ErrorCode;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -117,7 +117,7 @@ impl<T> Stream for ResponseStream<T> {
 #[cfg(test)]
 mod tests {
     use futures::StreamExt as _;
-    use highwater_protocol::error_from_status;
+    use highwater_proto::error_from_status;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use highwater_client::ErrorCode;
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::{status_from_error, v1};
 use prost::bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::codec::{Codec, DecodeBuf, Decoder};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use highwater_protocol::v1;
-use highwater_protocol::v1::records_server::Records;
+use highwater_proto::v1;
+use highwater_proto::v1::records_server::Records;
 use highwater_security::{Operation, QuotaKey};
 use highwater_types::ErrorCode;
 use tokio::sync::mpsc;

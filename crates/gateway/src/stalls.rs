@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_client::{AdminError, PartitionId, StalledPartition, TopicName};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tokio::time::Instant;
 
 /// A shorter stall is not reported, because a failover can take this long.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig, TopicId};
 use highwater_env::{Env, FairSlots, LogLimiter, Slot};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_security::{ClientIdentity, ShareOwner};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};

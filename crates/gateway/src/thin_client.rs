@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_security::{
     Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, ResourceType, UsageMeter,
 };

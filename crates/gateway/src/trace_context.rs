@@ -1,6 +1,6 @@
 //! Passes the context of a client's trace on to the records that the client publishes.
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::TraceParent;
 use tonic::metadata::MetadataMap;
 

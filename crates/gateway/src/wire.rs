@@ -3,7 +3,7 @@
 use highwater_client::{
     Acks, ConsumerRecord, Header, Offset, PartitionNumber, ProducerRecord, StartAt, TimestampMs, TopicId, TopicRef,
 };
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::IsolationLevel;
 use v1::read_start::At;
 

@@ -1,10 +1,10 @@
-//! Converts the requests about ACLs, users and quotas, and their results. `highwater-protocol` converts single ACLs.
+//! Converts the requests about ACLs, users and quotas, and their results. `highwater-proto` converts single ACLs.
 
 use std::collections::BTreeSet;
 
 use highwater_broker::requests::{DescribedCredential, DescribedUser};
 use highwater_metadata::{ClientQuotas, CredentialChange, QuotaChange};
-use highwater_protocol::{scram_credential, scram_mechanism, v1};
+use highwater_proto::{scram_credential, scram_mechanism, v1};
 use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaError, QuotaValue};
 use highwater_types::RequestError;
 

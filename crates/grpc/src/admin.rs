@@ -8,9 +8,9 @@ use highwater_broker::requests::{
     AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, PartitionQuota, TopicToDelete,
 };
 use highwater_metadata::Election;
-use highwater_protocol::v1::admin_server::Admin;
-use highwater_protocol::v1::*;
-use highwater_protocol::{PartitionKey, status_from_error, topic_id_bytes};
+use highwater_proto::v1::admin_server::Admin;
+use highwater_proto::v1::*;
+use highwater_proto::{PartitionKey, status_from_error, topic_id_bytes};
 use highwater_replica::Clock;
 use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, KafkaConfigError, Offset, PartitionId, RequestError,

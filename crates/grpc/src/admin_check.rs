@@ -2,9 +2,9 @@
 
 use highwater_broker::controller_link::voter;
 use highwater_broker::requests::Caller;
-use highwater_findings::{ClusterReport, ControllerReport, DataDirReport, Severity, find};
+use highwater_diagnostics::{ClusterReport, ControllerReport, DataDirReport, Severity, find};
 use highwater_metadata::{BrokerState, BrokerStatus, ClusterImage};
-use highwater_protocol::v1::{self, CheckClusterResponse, DescribeClusterResponse};
+use highwater_proto::v1::{self, CheckClusterResponse, DescribeClusterResponse};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{ErrorCode, RequestError, TimestampMs};
 
@@ -126,7 +126,7 @@ fn log_dir(report: &DataDirReport, is_cordoned: bool) -> v1::LogDir {
 mod tests {
     use std::sync::Arc;
 
-    use highwater_findings::BrokerReport;
+    use highwater_diagnostics::BrokerReport;
     use highwater_metadata::ClusterImage;
     use highwater_replica::testing::{broker, broker_state};
     use highwater_types::{BrokerId, ControllerId};

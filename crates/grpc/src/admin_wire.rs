@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use highwater_broker::requests::{BrokerLogDirs, DescribedPartition, DescribedReplica, LogDir};
 use highwater_metadata::ElectionOutcome;
-use highwater_protocol::{PartitionKey as _, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_replica::LogDirReplica;
 use highwater_types::{BrokerId, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition};
 

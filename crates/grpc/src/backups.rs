@@ -5,10 +5,10 @@ use std::sync::Arc;
 use highwater_broker::backup::{BackupRequests, RestoredAccess, RestoredGroups};
 use highwater_broker::coordinator::Coordinators;
 use highwater_metadata::CatalogGroup;
-use highwater_protocol::internal::group_backups_server::GroupBackups;
-use highwater_protocol::internal::uploads_server::Uploads;
-use highwater_protocol::v1::backups_server::Backups;
-use highwater_protocol::{internal, status_from_error, v1};
+use highwater_proto::internal::group_backups_server::GroupBackups;
+use highwater_proto::internal::uploads_server::Uploads;
+use highwater_proto::v1::backups_server::Backups;
+use highwater_proto::{internal, status_from_error, v1};
 use highwater_types::backup::TakeOverOptions;
 use highwater_types::{PartitionId, TimestampMs};
 use tonic::{Request, Response, Status};
@@ -22,7 +22,8 @@ pub(crate) struct BackupsService(pub Arc<BackupRequests>);
 #[tonic::async_trait]
 impl Backups for BackupsService {
     async fn list_backups(&self, request: Request<v1::ListBackupsRequest>) -> Reply<v1::ListBackupsResponse> {
-        let (caller, request) = (caller_of(&request), request.into_inner());
+        let caller = caller_of(&request);
+        let request = request.into_inner();
         let backups = self.0.list_backups(&caller, &request.from, request.before_ms.map(TimestampMs::new)).await;
         let backups = backups.map_err(status_from_error)?.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListBackupsResponse { backups }))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use highwater_broker::requests::Caller;
-use highwater_protocol::CLIENT_ID_HEADER;
+use highwater_proto::CLIENT_ID_HEADER;
 use highwater_security::{ClientIdentity, Principal};
 use highwater_transport::ConnectionInfo;
 use tonic::metadata::MetadataValue;

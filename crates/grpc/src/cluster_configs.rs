@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use highwater_broker::BrokerApi;
 use highwater_metadata::ClusterConfigChange;
-use highwater_protocol::v1::cluster_configs_server::ClusterConfigs;
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::v1::cluster_configs_server::ClusterConfigs;
+use highwater_proto::{status_from_error, v1};
 use highwater_types::cluster_config::LOG_LEVEL_KEY;
 use highwater_types::{RequestError, TimestampMs};
 use tonic::{Request, Response, Status};

@@ -9,9 +9,9 @@ use highwater_broker::requests::{
 };
 use highwater_coordination::ProducerIdentity;
 use highwater_coordination::group::{Heartbeat, HeartbeatReply, Hold, SubscriptionChange};
-use highwater_protocol::status_from_error;
-use highwater_protocol::v1::coordinator_server::Coordinator;
-use highwater_protocol::v1::*;
+use highwater_proto::status_from_error;
+use highwater_proto::v1::coordinator_server::Coordinator;
+use highwater_proto::v1::*;
 use highwater_record::TransactionResult;
 use highwater_types::{MemberEpoch, RequestError, TopicPartition};
 use tonic::{Request, Response, Status};

@@ -6,7 +6,7 @@ use highwater_broker::coordinator::{GroupLag, PartitionLag};
 use highwater_broker::requests::CommitResults;
 use highwater_coordination::group::{self, DescribedMember, GroupKind, ListedGroup, OffsetCommit};
 use highwater_coordination::transaction::TransactionDescription;
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_security::{ClientIdentity, Principal};
 use highwater_storage::ProducerDescription;
 use highwater_types::{LeaderEpoch, Offset, PartitionId, RequestError, TopicPartition};

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use highwater_broker::BrokerParts;
 use highwater_broker::access::Caller;
-use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, ProtocolError, topic_id_bytes, v1, vectored};
+use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, ProtocolError, topic_id_bytes, v1, vectored};
 use highwater_replica::partition::{OFFSET_SEARCHES_PARALLEL_MAX, PartitionError, SearchDeadline};
 use highwater_transport::{ConnectionInfo, ConnectionMemory};
 use highwater_types::{IsolationLevel, LeaderEpoch, OffsetAt, TimestampMs};
@@ -105,13 +105,13 @@ fn check_partition_count(data: &DataContext, asked: usize) -> Result<(), Status>
     let max = data.limits.partitions_per_request_max;
     if asked > max {
         let error = invalid(format!("{asked} partitions in one request; at most {max} are allowed"));
-        return Err(highwater_protocol::status_from_error(error));
+        return Err(highwater_proto::status_from_error(error));
     }
     Ok(())
 }
 
 fn malformed(error: ProtocolError) -> Status {
-    highwater_protocol::status_from_error(error)
+    highwater_proto::status_from_error(error)
 }
 
 async fn list_offsets(
@@ -121,7 +121,7 @@ async fn list_offsets(
 ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
     check_partition_count(&data, request.partitions.len())?;
     let isolation = fetch_session::isolation(request.isolation_level);
-    let isolation = isolation.map_err(highwater_protocol::status_from_error)?;
+    let isolation = isolation.map_err(highwater_proto::status_from_error)?;
     let deadline = SearchDeadline::from_now();
     let find = |index: usize| list_offset(&data, &caller, &request.partitions[index], isolation, deadline);
     let partitions = stream::iter(0..request.partitions.len())

@@ -1,7 +1,7 @@
 //! Encodes the failures of requests as protobuf.
 
 use highwater_metadata::ClusterImage;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::BatchError;
 use highwater_replica::partition::{PartitionError, partition_error};
 use highwater_types::RequestError;

@@ -19,8 +19,8 @@ use highwater_broker::access::Caller;
 use highwater_broker::clients::ClientConnection;
 use highwater_broker::fetch::{Attempt, FetchReply, FetchRequest, FetchSet, FetchedPartition, Reader};
 use highwater_broker::requests::Deadlines;
-use highwater_protocol::vectored::VectoredMessage;
-use highwater_protocol::{Inbound, PartitionKey, topic_id_bytes, v1};
+use highwater_proto::vectored::VectoredMessage;
+use highwater_proto::{Inbound, PartitionKey, topic_id_bytes, v1};
 use highwater_replica::partition::{FetchFrom, PartitionError};
 use highwater_security::QuotaKey;
 use highwater_transport::ConnectionMemory;
@@ -240,7 +240,8 @@ impl FetchSession {
             Ok(response) => return Some(self.encode_response(received, response)),
             Err(attempt) => attempt,
         };
-        let (data, memory) = (Arc::clone(&self.data), Arc::clone(&self.memory));
+        let data = Arc::clone(&self.data);
+        let memory = Arc::clone(&self.memory);
         let read = async move { (received, data.records.respond(&request, attempt, &memory).await) };
         self.reads.push(AbortOnDropHandle::new(tokio::spawn(read)));
         None
@@ -252,7 +253,7 @@ impl FetchSession {
         self.inbound = None;
         let error = PartitionError::ShuttingDown;
         let error = to_wire(&error, &self.data.partitions.image());
-        self.final_error = Some(highwater_protocol::status_from_error(error));
+        self.final_error = Some(highwater_proto::status_from_error(error));
         self.open.clear();
         self.deadlines = Deadlines::default();
         None

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_broker::requests::{DescribedPartition, LogDir, OtherBrokers, PartitionResults};
-use highwater_findings::{BrokerReport, CoordinatedGroups, JsonReport};
-use highwater_protocol::internal::reports_client::ReportsClient;
-use highwater_protocol::internal::{ReportBrokerRequest, ReportGroupsRequest};
-use highwater_protocol::v1::admin_client::AdminClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, request_error, topic_id_bytes, v1};
+use highwater_diagnostics::{BrokerReport, CoordinatedGroups, JsonReport};
+use highwater_proto::internal::reports_client::ReportsClient;
+use highwater_proto::internal::{ReportBrokerRequest, ReportGroupsRequest};
+use highwater_proto::v1::admin_client::AdminClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, request_error, topic_id_bytes, v1};
 use highwater_transport::Peers;
 use highwater_types::{BrokerId, ErrorCode, HostPort, Offset, PartitionId, RequestError, TopicId, TopicPartition};
 use tonic::transport::Channel;

@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use highwater_broker::requests::{Caller, InsightRequests, coordinator_of};
-use highwater_findings::{
+use highwater_diagnostics::{
     BrokerReport, ClientSummary, ClusterReport, Finding, GroupEvent, GroupReport, GroupState, Severity, Subject,
 };
 use highwater_metadata::{BrokerState, DEFAULT_LISTENER, Event, TopicState};
-use highwater_protocol::status_from_error;
-use highwater_protocol::v1::explain_request::Subject as Asked;
-use highwater_protocol::v1::insight_server::Insight;
-use highwater_protocol::v1::{
+use highwater_proto::status_from_error;
+use highwater_proto::v1::explain_request::Subject as Asked;
+use highwater_proto::v1::insight_server::Insight;
+use highwater_proto::v1::{
     self, BrokerActivity, ClusterEvent, DescribeActivityRequest, DescribeActivityResponse, ExplainRequest,
     ExplainResponse, GroupActivity, ListEventsRequest, ListEventsResponse,
 };
@@ -50,7 +50,7 @@ impl Insight for InsightService {
             brokers: report.image.brokers.values().map(|broker| broker_activity(&report, broker)).collect(),
             topics: report.image.topics.values().map(|topic| topic_activity(&report, topic)).collect(),
             groups: report.groups.iter().map(|group| group_activity(&report, group)).collect(),
-            clients: highwater_findings::clients(&report).into_iter().map(client_activity).collect(),
+            clients: highwater_diagnostics::clients(&report).into_iter().map(client_activity).collect(),
         }))
     }
 }
@@ -59,12 +59,12 @@ impl InsightService {
     async fn explain_subject(&self, caller: &Caller, asked: Option<Asked>) -> Result<ExplainResponse, RequestError> {
         let report = self.0.report(caller).await?;
         let subject = find_subject(&report, asked)?;
-        let findings = highwater_findings::find(&report);
-        let findings = highwater_findings::about(&findings, &subject, &report);
+        let findings = highwater_diagnostics::find(&report);
+        let findings = highwater_diagnostics::about(&findings, &subject, &report);
         Ok(ExplainResponse {
-            summary: highwater_findings::summary(&findings, &subject, &report),
-            facts: highwater_findings::facts(&report, &subject),
-            findings: highwater_findings::condense(findings).into_iter().map(finding).collect(),
+            summary: highwater_diagnostics::summary(&findings, &subject, &report),
+            facts: highwater_diagnostics::facts(&report, &subject),
+            findings: highwater_diagnostics::condense(findings).into_iter().map(finding).collect(),
         })
     }
 
@@ -91,7 +91,7 @@ impl InsightService {
                 event.at.get() >= since_ms && topic.as_ref().is_none_or(|name| reads_topic(event, name))
             };
             events.extend(
-                highwater_findings::group_events(&report)
+                highwater_diagnostics::group_events(&report)
                     .into_iter()
                     .filter(is_wanted)
                     .take(GROUP_EVENTS_MAX)

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_broker::authentication::{Authentication, Session};
-use highwater_protocol::status_from_error;
+use highwater_proto::status_from_error;
 use highwater_security::{ClientIdentity, Principal};
 use highwater_transport::ConnectionInfo;
 use highwater_types::{ErrorCode, RequestError};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures::future::join_all;
 use highwater_broker::coordinator::Coordinators;
 use highwater_coordination::ProducerIdentity;
-use highwater_protocol::internal::transaction_markers_server::TransactionMarkers;
-use highwater_protocol::internal::{TransactionMarker, WriteMarkersRequest, WriteMarkersResponse, WrittenMarker};
-use highwater_protocol::status_from_error;
+use highwater_proto::internal::transaction_markers_server::TransactionMarkers;
+use highwater_proto::internal::{TransactionMarker, WriteMarkersRequest, WriteMarkersResponse, WrittenMarker};
+use highwater_proto::status_from_error;
 use highwater_record::{EndTransactionMarker, TransactionResult};
 use highwater_replica::partition::{EndedBy, TransactionEnd};
 use highwater_types::{PartitionId, ProducerEpoch, ProducerId, RequestError, TopicId, TopicPartition};
@@ -25,7 +25,7 @@ impl MarkersService {
 
     async fn write(&self, tp: TopicPartition, end: TransactionEnd) -> WrittenMarker {
         let error = self.coordinators.write_marker(tp, end).await.err().map(Into::into);
-        let topic_id = highwater_protocol::topic_id_bytes(tp.topic);
+        let topic_id = highwater_proto::topic_id_bytes(tp.topic);
         WrittenMarker { producer_id: end.producer.id.get(), topic_id, partition: tp.partition.get(), error }
     }
 }

@@ -15,11 +15,11 @@ use futures::Stream;
 use highwater_broker::access::{AccessControl, Caller};
 use highwater_broker::controller_link::{ClusterLink, ImageStep};
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, TopicState};
-use highwater_protocol::v1::metadata_server::Metadata;
-use highwater_protocol::v1::{
+use highwater_proto::v1::metadata_server::Metadata;
+use highwater_proto::v1::{
     BrokerInfo, GetMetadataRequest, MetadataUpdate, PartitionInfo, RemovedTopic, TopicInfo, WatchMetadataRequest,
 };
-use highwater_protocol::{status_from_error, topic_id_bytes, v1};
+use highwater_proto::{status_from_error, topic_id_bytes, v1};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::{BrokerId, ErrorCode, MetadataVersion, RequestError, TopicName};
 use tonic::{Request, Response, Status};
@@ -252,6 +252,6 @@ fn partition_info(partition: u32, state: &PartitionState) -> PartitionInfo {
         elr: numbers(&state.elr),
         adding: numbers(&state.adding),
         removing: numbers(&state.removing),
-        move_reason: highwater_protocol::v1::MoveReason::from(state.move_reason).into(),
+        move_reason: highwater_proto::v1::MoveReason::from(state.move_reason).into(),
     }
 }

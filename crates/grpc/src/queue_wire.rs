@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_broker::share::{PartitionAcknowledgements, ShareFetch, ShareFetchFrom};
-use highwater_protocol::{PartitionKey, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey, topic_id_bytes, v1};
 use highwater_settings::Limits;
 use highwater_types::share::{AcknowledgeType, Acknowledgement};
 use highwater_types::{Offset, RequestError, TopicPartition};
@@ -33,7 +33,8 @@ pub(super) enum NextStep {
 /// Decodes a whole request, so that a malformed one is rejected before any part of it is applied.
 pub(super) fn share_request(request: v1::ShareRequest, limits: &Limits) -> Result<ShareRequest, RequestError> {
     let fetched = request.fetch.as_ref().map_or(0, |fetch| fetch.partitions.len());
-    let (count, max) = (request.acknowledgements.len().max(fetched), limits.partitions_per_request_max);
+    let count = request.acknowledgements.len().max(fetched);
+    let max = limits.partitions_per_request_max;
     if count > max {
         return Err(RequestError::invalid(format!("{count} partitions in one request; at most {max} are allowed")));
     }

@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use highwater_broker::requests::{AdminRequests, AlterGroupConfigs, Caller, CoordinatorRequests, names};
 use highwater_broker::share::ShareRequests;
 use highwater_broker::{BrokerApi, BrokerParts};
-use highwater_protocol::queue::queue_partition;
-use highwater_protocol::{Inbound, PartitionKey, status_from_error, topic_id_bytes, v1, vectored};
+use highwater_proto::queue::queue_partition;
+use highwater_proto::{Inbound, PartitionKey, status_from_error, topic_id_bytes, v1, vectored};
 use highwater_types::share::{Intervention, describe_group_configs};
 use highwater_types::{Offset, RequestError, TopicPartition};
 use tonic::body::Body;
@@ -79,7 +79,8 @@ impl QueuesService {
     }
 
     fn share_fetch(&self, request: http::Request<Body>) -> HttpCall {
-        let (caller, software) = (caller_of_http(&request), software_of(&request));
+        let caller = caller_of_http(&request);
+        let software = software_of(&request);
         let client = ShareClient::new(Arc::clone(&self.data), caller, &software, memory_of(&request));
         let requests = Inbound::of_request(request.into_body(), SHARE_REQUEST_BYTES_MAX);
         let responses = share_session(Arc::clone(&self.shares), client, requests);
@@ -93,7 +94,8 @@ impl QueuesService {
         R: prost::Message + Send + 'static,
         F: Future<Output = Result<R, RequestError>> + Send + 'static,
     {
-        let (this, caller) = (self.clone(), caller_of_http(&request));
+        let this = self.clone();
+        let caller = caller_of_http(&request);
         let method = service_fn(move |request: Request<Q>| {
             let result = handle(this.clone(), caller.clone(), request.into_inner());
             async move { result.await.map(Response::new).map_err(status_from_error) }
@@ -160,7 +162,8 @@ impl QueuesService {
     }
 
     async fn redrive(self, caller: Caller, request: v1::RedriveRequest) -> Result<v1::RedriveResponse, RequestError> {
-        let (group, partition) = (names::group_id(&request.group_id)?, request.topic_partition()?);
+        let group = names::group_id(&request.group_id)?;
+        let partition = request.topic_partition()?;
         let offsets = request.offsets.into_iter().map(Offset::new).collect();
         let missing = self.shares.redrive(&caller, group, partition, offsets, request.stop_at_missing).await?;
         Ok(v1::RedriveResponse { missing_offsets: missing.into_iter().map(Offset::get).collect() })
@@ -171,7 +174,8 @@ impl QueuesService {
         caller: Caller,
         request: v1::InterveneRequest,
     ) -> Result<v1::InterveneResponse, RequestError> {
-        let (group, partition) = (names::group_id(&request.group_id)?, request.topic_partition()?);
+        let group = names::group_id(&request.group_id)?;
+        let partition = request.topic_partition()?;
         let intervention = match request.r#type() {
             v1::AcknowledgeType::Release => Intervention::Release,
             v1::AcknowledgeType::Reject => Intervention::Reject,

@@ -2,7 +2,7 @@
 
 use highwater_broker::requests::{MovingPartition, ReassignmentResults, ReplicaTargets};
 use highwater_metadata::{ClusterImage, PlanBasis, PlannedMove, ReassignmentPlan};
-use highwater_protocol::{PartitionKey as _, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, RequestError, TopicPartition};
 
 use super::admin_wire::replicas;

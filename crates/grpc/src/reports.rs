@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use highwater_broker::requests::SelfReport;
-use highwater_findings::{CoordinatedGroups, JsonReport};
-use highwater_protocol::internal::reports_server::Reports;
-use highwater_protocol::internal::{
+use highwater_diagnostics::{CoordinatedGroups, JsonReport};
+use highwater_proto::internal::reports_server::Reports;
+use highwater_proto::internal::{
     InspectPartitionsRequest, InspectPartitionsResponse, PingRequest, PingResponse, ReportBrokerRequest,
     ReportBrokerResponse, ReportGroupsRequest, ReportGroupsResponse,
 };

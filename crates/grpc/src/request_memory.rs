@@ -22,8 +22,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_protocol::status_from_error;
-use highwater_protocol::vectored::PREFIX_BYTES;
+use highwater_proto::status_from_error;
+use highwater_proto::vectored::PREFIX_BYTES;
 use highwater_transport::{ConnectionInfo, ConnectionMemory, RequestShare};
 use highwater_types::{ErrorCode, RequestError};
 use http_body::Frame;

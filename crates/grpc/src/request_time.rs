@@ -146,7 +146,8 @@ mod tests {
     /// Calls `path`, and returns whether the response comes at once. The client may use `percent` percent of a CPU.
     async fn completes_at_once(path: &str, percent: f64) -> bool {
         let mut image = ClusterImage::default();
-        let (entity, value) = (QuotaEntity::User(None), Some(QuotaValue::new(percent).unwrap()));
+        let entity = QuotaEntity::User(None);
+        let value = Some(QuotaValue::new(percent).unwrap());
         image.replay(&Record::QuotaChanged(QuotaChange { entity, key: QuotaKey::RequestPercentage, value })).unwrap();
         let layer = RequestTimeLayer { quotas: Arc::default(), clock: Clock::new(Env::real().clock) };
         layer.quotas.apply(&image.quotas);

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use highwater_broker::{BrokerApi, BrokerParts, JoinedBroker};
-use highwater_protocol::internal::group_backups_server::GroupBackupsServer;
-use highwater_protocol::internal::reports_server::ReportsServer;
-use highwater_protocol::internal::share_partitions_server::SharePartitionsServer;
-use highwater_protocol::internal::transaction_markers_server::TransactionMarkersServer;
-use highwater_protocol::internal::uploads_server::UploadsServer;
-use highwater_protocol::v1::admin_server::AdminServer;
-use highwater_protocol::v1::backups_server::BackupsServer;
-use highwater_protocol::v1::cluster_configs_server::ClusterConfigsServer;
-use highwater_protocol::v1::coordinator_server::CoordinatorServer;
-use highwater_protocol::v1::insight_server::InsightServer;
-use highwater_protocol::v1::metadata_server::MetadataServer;
-use highwater_protocol::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
+use highwater_proto::internal::group_backups_server::GroupBackupsServer;
+use highwater_proto::internal::reports_server::ReportsServer;
+use highwater_proto::internal::share_partitions_server::SharePartitionsServer;
+use highwater_proto::internal::transaction_markers_server::TransactionMarkersServer;
+use highwater_proto::internal::uploads_server::UploadsServer;
+use highwater_proto::v1::admin_server::AdminServer;
+use highwater_proto::v1::backups_server::BackupsServer;
+use highwater_proto::v1::cluster_configs_server::ClusterConfigsServer;
+use highwater_proto::v1::coordinator_server::CoordinatorServer;
+use highwater_proto::v1::insight_server::InsightServer;
+use highwater_proto::v1::metadata_server::MetadataServer;
+use highwater_proto::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
 use tonic::service::Routes;
 
 use super::admin::AdminService;

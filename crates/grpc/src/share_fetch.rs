@@ -7,8 +7,8 @@ use bytes::Bytes;
 use highwater_broker::clients::ClientConnection;
 use highwater_broker::requests::Caller;
 use highwater_broker::share::{AcquiredRecords, ShareFetch, ShareSession};
-use highwater_protocol::vectored::VectoredMessage;
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::vectored::VectoredMessage;
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_security::QuotaKey;
 use highwater_transport::ConnectionMemory;
 use highwater_types::share::AcquiredRange;
@@ -97,7 +97,8 @@ fn encode_partition(
     tp: TopicPartition,
     result: Result<AcquiredRecords, RequestError>,
 ) -> (v1::AcquiredPartition, Vec<Bytes>) {
-    let (topic_id, partition) = (topic_id_bytes(tp.topic), tp.partition.get());
+    let topic_id = topic_id_bytes(tp.topic);
+    let partition = tp.partition.get();
     let empty =
         v1::AcquiredPartition { topic_id, partition, leader_epoch: LeaderEpoch::NONE.get(), ..Default::default() };
     match result {

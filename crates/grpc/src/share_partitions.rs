@@ -1,8 +1,8 @@
 //! The SharePartitions service, by which the leaders of partitions and the coordinators of share groups call each other.
 
 use highwater_broker::share::NodeCalls;
-use highwater_protocol::internal::share_partitions_server::SharePartitions;
-use highwater_protocol::{internal as wire, status_from_error};
+use highwater_proto::internal::share_partitions_server::SharePartitions;
+use highwater_proto::{internal as wire, status_from_error};
 use highwater_types::RequestError;
 use tonic::{Request, Response, Status};
 

@@ -17,9 +17,9 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, Stream};
 use highwater_broker::requests::names;
 use highwater_broker::share::{PendingAcknowledgements, ShareFetch, ShareRequests, ShareSession};
-use highwater_protocol::v1::share_response::Result as ShareResult;
-use highwater_protocol::vectored::VectoredMessage;
-use highwater_protocol::{Inbound, status_from_error, v1};
+use highwater_proto::v1::share_response::Result as ShareResult;
+use highwater_proto::vectored::VectoredMessage;
+use highwater_proto::{Inbound, status_from_error, v1};
 use highwater_replica::partition::PartitionError;
 use highwater_types::{ErrorCode, RequestError};
 use tokio_util::task::AbortOnDropHandle;
@@ -177,7 +177,8 @@ impl ShareStream {
         match (&self.session, open) {
             (Some(session), None) => Ok(Arc::clone(session)),
             (None, Some(open)) => {
-                let (group, member) = (names::group_id(&open.group_id)?, names::member_id(&open.member_id)?);
+                let group = names::group_id(&open.group_id)?;
+                let member = names::member_id(&open.member_id)?;
                 let session = self.shares.open_session(&self.client.caller, group, member, open.number)?;
                 Ok(Arc::clone(self.session.insert(Arc::new(session))))
             }
@@ -240,7 +241,8 @@ impl ShareStream {
     fn end(&mut self) -> Option<VectoredMessage> {
         self.inbound = None;
         self.applying = None;
-        let (session, fetch) = (self.session.take()?, self.fetch.take()?);
+        let session = self.session.take()?;
+        let fetch = self.fetch.take()?;
         Some(fetch_response(&session, fetch.id, VectoredMessage::new()))
     }
 

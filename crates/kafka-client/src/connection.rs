@@ -179,7 +179,8 @@ impl Connection {
         R: Request + 'static,
     {
         let queued = self.encode(request, version).map(|(api, frame)| (api, self.socket.pipeline.push(frame)));
-        let (socket, elapsed) = (Arc::clone(&self.socket), tokio::time::sleep(limit));
+        let socket = Arc::clone(&self.socket);
+        let elapsed = tokio::time::sleep(limit);
         PendingResponse(Box::pin(async move {
             let (api, mut response) = queued?;
             let pipeline = &socket.pipeline;

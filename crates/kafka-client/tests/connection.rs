@@ -41,7 +41,8 @@ impl Broker {
     }
 
     async fn respond<M: Encodable + HeaderVersion>(&mut self, to: &RequestHeader, response: M) {
-        let (mut frame, version) = (BytesMut::new(), to.request_api_version);
+        let mut frame = BytesMut::new();
+        let version = to.request_api_version;
         let header = ResponseHeader::default().with_correlation_id(to.correlation_id);
         header.encode(&mut frame, M::header_version(version)).unwrap();
         response.encode(&mut frame, version).unwrap();
@@ -63,7 +64,8 @@ impl Broker {
 async fn connect(config: Config) -> (Connection, Broker) {
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     let env = Env { net: Arc::new(OneConnection(Mutex::new(Some(near)))), ..Env::real() };
-    let (address, mut broker) = (HostPort::new("broker", 9092), Broker(far));
+    let address = HostPort::new("broker", 9092);
+    let mut broker = Broker(far);
     let (connection, ()) = tokio::join!(Connection::open(&env, &address, &config), broker.negotiate());
     (connection.unwrap(), broker)
 }

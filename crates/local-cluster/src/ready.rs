@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{Net, TcpNet};
-use highwater_protocol::v1;
-use highwater_protocol::v1::admin_client::AdminClient;
-use highwater_protocol::v1::metadata_client::MetadataClient;
+use highwater_proto::v1;
+use highwater_proto::v1::admin_client::AdminClient;
+use highwater_proto::v1::metadata_client::MetadataClient;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ClusterError, LocalCluster, NodeId};

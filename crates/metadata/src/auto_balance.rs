@@ -290,7 +290,8 @@ fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<Balanc
     };
     let going_back = |(partition, state): (TopicPartition, &PartitionState)| {
         let broker = state.adding.iter().copied().find(|broker| lacks_space(state, *broker))?;
-        let (from, to) = (state.target_replicas(), state.original_replicas());
+        let from = state.target_replicas();
+        let to = state.original_replicas();
         let planned = PlannedMove { partition, from, to, reason: MoveReason::DiskSpace };
         Some(BalanceMove { planned, reason: format!("the disk of broker {broker} is full, so the move can't end") })
     };

@@ -249,7 +249,8 @@ impl<'a> Planner<'a> {
         let mut disks = DiskUse::new(image, disks);
         let mut partitions = Vec::new();
         let mut topics = Vec::with_capacity(image.topics.len());
-        let (mut all, mut leaders) = (Counts::default(), Counts::default());
+        let mut all = Counts::default();
+        let mut leaders = Counts::default();
         for (topic, state) in image.topics.values().enumerate() {
             let first = partitions.len();
             let mut of_topic = Counts::default();

@@ -177,7 +177,8 @@ impl Catalog {
         for topic in catalogs.iter().flat_map(|catalog| &catalog.topics) {
             newest.entry(topic.id).or_insert(&topic.configs);
         }
-        let (mut recoveries, mut unchanged) = (Vec::new(), old.topics.keys().copied().collect::<BTreeSet<_>>());
+        let mut recoveries = Vec::new();
+        let mut unchanged = old.topics.keys().copied().collect::<BTreeSet<_>>();
         for topic in old.topics.keys().filter_map(|id| image.topic(*id)) {
             let configs = newest.get(&topic.id).map(|configs| retention_configs(configs));
             if let Some(configs) = configs.filter(|configs| *configs != retention_configs(&topic.configs)) {
@@ -240,7 +241,8 @@ impl CatalogTopic {
 
     /// Returns the form in which the bucket has the topic's records.
     pub fn records(&self) -> BackedUpRecords {
-        let (name, configs) = (self.name.clone(), self.configs.clone());
+        let name = self.name.clone();
+        let configs = self.configs.clone();
         let tier = TopicState::new(self.id, name, Vec::new(), configs).config().tier;
         match (tier.is_enabled, tier.is_backed_up) {
             (true, _) => BackedUpRecords::Tiered,

@@ -157,13 +157,16 @@ mod tests {
 
     #[test]
     fn in_every_state_records_are_deleted_exactly_if_intact_replicas_have_fsynced_them() {
-        let (epoch, offset, broker) = (LeaderEpoch::new, Offset::new, BrokerId::new(2));
+        let epoch = LeaderEpoch::new;
+        let offset = Offset::new;
+        let broker = BrokerId::new(2);
         let causes = [Retirement::MovedAway, Retirement::Outdated, Retirement::Unassigned];
         for (cause, bits) in causes.into_iter().flat_map(|cause| (0..1 << CONDITIONS).map(move |bits| (cause, bits))) {
             let conditions: [bool; CONDITIONS as usize] = std::array::from_fn(|bit| bits >> bit & 1 == 1);
             let [has_leader, is_newer, is_intact, gave_up, is_open, has_responded, is_current, has_fsynced, is_empty] =
                 conditions;
-            let (is_empty, gave_up) = (is_empty && is_open, gave_up && is_newer);
+            let is_empty = is_empty && is_open;
+            let gave_up = gave_up && is_newer;
             let end = offset(if is_empty { 0 } else { 100 });
             let last_record_epoch = if is_empty || !is_open { LeaderEpoch::NONE } else { epoch(4) };
             let extent = LogExtent { latest_epoch: epoch(4), last_record_epoch, end: is_open.then_some(end) };

@@ -131,7 +131,8 @@ mod tests {
     fn equal_conditions_compare_as_equal_whatever_their_history() {
         let [one, two, three] = [1, 2, 3].map(BrokerId::new);
         let doubtful = ReplicaCondition { doubtful: true, ..ReplicaCondition::default() };
-        let (mut direct, mut roundabout) = (ReplicaConditions::default(), ReplicaConditions::default());
+        let mut direct = ReplicaConditions::default();
+        let mut roundabout = ReplicaConditions::default();
         [one, two].into_iter().for_each(|broker| direct.set(broker, doubtful));
         [three, two, one, two].into_iter().for_each(|broker| roundabout.set(broker, doubtful));
         roundabout.set(three, ReplicaCondition::default());

@@ -5,7 +5,7 @@
 //! - Metadata images are applied one after the other. Roles change before new logs are opened, so that a failover does
 //!   not wait for a disk. For the same reason, a newer image interrupts the creation of many logs (`assigned.rs`).
 //! - A directory is deleted only if the metadata names its topic as deleted, or another broker leads the partition and
-//!   has its records (`moved.rs`). All other directories stay (`unknown.rs`; T43, T52).
+//!   has its records (`moved.rs`). All other directories stay (`stray.rs`; T43, T52).
 
 mod assigned;
 mod assignment;
@@ -22,7 +22,7 @@ mod open;
 mod recovery_report;
 mod reopen;
 mod space;
-mod unknown;
+mod stray;
 
 use parking_lot::Mutex;
 use std::collections::btree_map::Entry;
@@ -35,7 +35,7 @@ use std::time::Duration;
 use crossbeam_utils::sync::ShardedLock;
 use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd};
 use highwater_metrics::Histogram;
-use highwater_replication::AliveBrokers;
+use highwater_replication_core::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
     CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenedDataDir, finish_interrupted_copies,
@@ -58,7 +58,7 @@ use copies::{CopyReport, FoundAtStart};
 use known_metadata::MetadataMemory;
 use log_moves::LogMoves;
 use moved::Disposal;
-use unknown::KeptLog;
+use stray::KeptLog;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
@@ -184,7 +184,8 @@ impl Partitions {
             last_run.kept_page_cache = None;
         }
         for dir in this.data_dirs() {
-            let (target, bytes) = (Arc::clone(dir), settings.journal_bytes);
+            let target = Arc::clone(dir);
+            let bytes = settings.journal_bytes;
             let started = run_on(&**dir.disk(), move || target.maintain_journal(bytes)).await;
             started.map_err(|source| DataDirError::Io { path: dir.path().to_owned(), source })?;
         }

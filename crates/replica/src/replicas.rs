@@ -109,18 +109,22 @@ impl Replicas {
         on_all_offline: impl Fn(String) + Send + 'static,
     ) {
         let Self { clock, metrics, throttles, tasks, .. } = self;
-        let (partitions, millis) = (|| Arc::clone(&self.partitions), Duration::from_millis);
+        let partitions = || Arc::clone(&self.partitions);
+        let millis = Duration::from_millis;
         tasks.spawn(checkpoint::run(partitions(), millis(settings.checkpoint_interval_ms)));
         for dir in self.partitions.data_dirs() {
             tasks.spawn(free_journal::run(partitions(), Arc::clone(dir.journal())));
             if let Some(schedule) = ScrubSchedule::of(settings) {
-                let (dir, clock, metrics) = (Arc::clone(dir), clock.clone(), Arc::clone(metrics));
+                let dir = Arc::clone(dir);
+                let clock = clock.clone();
+                let metrics = Arc::clone(metrics);
                 tasks.spawn(Scrubber { partitions: partitions(), dir, clock, metrics, schedule }.run());
             }
         }
         tasks.spawn(flush_new_logs::run(partitions()));
         tasks.spawn(retain::run(partitions(), clock.clone(), millis(settings.retention_interval_ms)));
-        let (period, keys_max) = (millis(settings.compaction_interval_ms), settings.compaction_keys_max);
+        let period = millis(settings.compaction_interval_ms);
+        let keys_max = settings.compaction_keys_max;
         tasks.spawn(compact::run(
             partitions(),
             clock.clone(),

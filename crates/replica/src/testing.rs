@@ -12,7 +12,7 @@ use bytes::Bytes;
 use highwater_env::Env;
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
 use highwater_record::{BatchBuilder, Compression};
-use highwater_replication::FollowerFetch;
+use highwater_replication_core::FollowerFetch;
 use highwater_settings::BrokerSettings;
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_types::*;
@@ -213,7 +213,8 @@ impl TestReplicas {
     ) -> impl Future<Output = ProduceResult> + use<> {
         let (responses, mut responded) = mpsc::unbounded_channel();
         let request = PendingProduce::new(0, [tp].into_iter(), None, responses, None);
-        let (batches, leader_epoch) = (highwater_record::split(batch).unwrap(), LeaderEpoch::NONE);
+        let batches = highwater_record::split(batch).unwrap();
+        let leader_epoch = LeaderEpoch::NONE;
         self.partition(tp).append(ToAppend {
             batches,
             may_keep: false,

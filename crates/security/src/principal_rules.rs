@@ -182,7 +182,8 @@ impl Replace {
             return None;
         }
         let mut replaced = String::new();
-        let (mut from, mut copied) = (0, 0);
+        let mut from = 0;
+        let mut copied = 0;
         while let Some(groups) = (from <= name.len()).then(|| self.pattern.captures_at(name, from)).flatten() {
             let found = groups.get_match();
             replaced.push_str(&name[copied..found.start()]);

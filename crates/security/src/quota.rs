@@ -323,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_quota_for_another_name_or_key_does_not_hide_a_default() {
-        let (alice, default) = (entity(Some("alice"), None), entity(Some("*"), None));
+        let alice = entity(Some("alice"), None);
+        let default = entity(Some("*"), None);
         let quotas = Quotas::new([
             (&alice, QuotaKey::ConsumerByteRate, QuotaValue(1.0)),
             (&default, QuotaKey::ProducerByteRate, QuotaValue(2.0)),

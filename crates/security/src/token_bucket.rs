@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn a_steady_client_gets_exactly_its_rate() {
         let mut bucket = TokenBucket::new(Duration::ZERO);
-        let (mut now, mut taken) = (Duration::ZERO, 0.0_f64);
+        let mut now = Duration::ZERO;
+        let mut taken = 0.0_f64;
         while now < seconds(1_000) {
             now += bucket.take(100.0, 250.0, now);
             taken += 250.0;

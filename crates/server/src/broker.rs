@@ -22,7 +22,7 @@ use highwater_broker::{BrokerApi, BrokerConfig, BrokerParts, BrokerScrape, Fatal
 use highwater_env::{Env, Listener, ListenerRole};
 use highwater_gateway::{ClientControl, Gateway};
 use highwater_grpc::{GrpcBrokers, Health, client_routes, node_routes, start_servers};
-use highwater_kafka::KafkaConnections;
+use highwater_kafka_server::KafkaConnections;
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_replica::{LastRun, Tasks};
 use highwater_storage::Disk;
@@ -100,7 +100,8 @@ impl Broker {
     ) -> Result<BrokerHandle, StartError> {
         let (parts, last_run, events) = BrokerParts::open(config, &env, &disk).await?;
         let ports = Ports::bind(&parts.config, &env).await?;
-        let (port, internal_port) = (ports.clients.port(), ports.nodes.port());
+        let port = ports.clients.port();
+        let internal_port = ports.nodes.port();
         let link_config = link_config(&parts, &ports, last_run);
         let stop_accepting = CancellationToken::new();
         let (grpc_connections, kafka_connections) = ports.accept(&parts, &stop_accepting);
@@ -114,15 +115,18 @@ impl Broker {
         let authentication = Arc::clone(&api.authentication);
         let [clients, nodes] =
             start_servers(grpc_connections, for_clients, for_nodes, &parts, authentication, &stop_accepting);
-        let kafka = tokio::spawn(highwater_kafka::serve(api.clone(), kafka_connections));
-        let (tasks, reported) = (parts.replicas.tasks, health.clone());
+        let kafka = tokio::spawn(highwater_kafka_server::serve(api.clone(), kafka_connections));
+        let tasks = parts.replicas.tasks;
+        let reported = health.clone();
         tasks.spawn(async move {
             if link.unfenced().await {
                 reported.set_serving(true).await;
             }
         });
         tracing::info!(broker = %api.config.settings.id, port, "the broker listens for connections");
-        let (scrape, fatal, servers) = (joined.scrape, parts.fatal, [clients, nodes, kafka]);
+        let scrape = joined.scrape;
+        let fatal = parts.fatal;
+        let servers = [clients, nodes, kafka];
         Ok(BrokerHandle { api, scrape, port, internal_port, tasks, fatal, servers, stop_accepting, health })
     }
 }
@@ -241,7 +245,8 @@ impl Ports {
     /// Accepts connections until `stop` is cancelled, and returns them by their protocol.
     pub fn accept(self, parts: &BrokerParts, stop: &CancellationToken) -> (GrpcConnections, Vec<KafkaConnections>) {
         let config = &parts.config;
-        let (quotas, clock) = (Arc::clone(&parts.quotas), parts.replicas.clock.clone());
+        let quotas = Arc::clone(&parts.quotas);
+        let clock = parts.replicas.clock.clone();
         let is_in_rate = Arc::new(move |address| quotas.admits_connection(address, clock.now()));
         let (router, grpc) =
             ConnectionRouter::new(Arc::clone(&parts.connections), is_in_rate, describe_port(config), stop.clone());
@@ -265,7 +270,8 @@ fn describe_port(config: &BrokerConfig) -> String {
         None => "Metrics for Prometheus are off; the setting node.metrics_listen turns them on.".to_owned(),
     };
     let console = config.console_port.map(|port| format!("The console for browsers is at port {port}. "));
-    let (id, console) = (config.settings.id, console.unwrap_or_default());
+    let id = config.settings.id;
+    let console = console.unwrap_or_default();
     format!("This is Highwater, broker {id}. It speaks gRPC and Kafka's protocol here. {console}{metrics}")
 }
 

@@ -146,7 +146,8 @@ impl LogLevel {
     /// Uses the cluster config `log.level` while it is set, and the node's own setting otherwise.
     pub async fn follow(&self, mut images: watch::Receiver<Arc<ClusterImage>>, now_ms: impl Fn() -> i64) -> Infallible {
         loop {
-            let (configs, now) = (images.borrow_and_update().cluster_configs.clone(), now_ms());
+            let configs = images.borrow_and_update().cluster_configs.clone();
+            let now = now_ms();
             let (level, until) = configs.log_level(TimestampMs::new(now)).unzip();
             if self.of_cluster.lock().as_deref() != level {
                 self.set(level);

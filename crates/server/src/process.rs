@@ -103,7 +103,8 @@ async fn supervise<F: Future<Output = Result<(), ServerError>>>(
     let stop_of_node = stop.clone();
     let run_node = move || {
         // Dropping the runtime waits for its tasks. After a panic, `report` must be dropped before that.
-        let (runtime, report) = (runtime, report);
+        let runtime = runtime;
+        let report = report;
         let outcome = runtime.block_on(node(stop_of_node));
         // Tasks that still run after the shutdown have nothing left to do.
         runtime.shutdown_background();

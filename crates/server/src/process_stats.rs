@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn cpu_time_grows_while_the_process_is_busy() {
-        let (before, began) = (cpu_seconds().unwrap(), Instant::now());
+        let before = cpu_seconds().unwrap();
+        let began = Instant::now();
         while cpu_seconds().unwrap() < before + 0.1 {
             assert!(began.elapsed() < Duration::from_secs(30), "CPU time stays near {before} s");
         }

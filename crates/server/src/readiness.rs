@@ -43,7 +43,8 @@ impl Readiness {
             if link.is_fenced() {
                 return Err("the broker waits for the controllers to register and unfence it".to_owned());
             }
-            let (image, me) = (link.image(), link.broker());
+            let image = link.image();
+            let me = link.broker();
             let behind = image.partitions_of(me).filter(|(_, state)| has_to_catch_up(state, me)).count();
             if behind > 0 {
                 return Err(format!("the broker has {behind} replica(s) that are not in sync yet"));

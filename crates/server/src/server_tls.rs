@@ -86,7 +86,8 @@ fn own_certificates(security: &SecuritySettings) -> Vec<CertificateFiles> {
 
 /// Returns the TLS of all listeners and of the connections to other nodes.
 fn tls_files(config: &Config) -> Result<ServerTls, ServerError> {
-    let (security, broker) = (&config.security, &config.broker);
+    let security = &config.security;
+    let broker = &config.broker;
     let own = node_certificate(security);
     let cluster = security.cluster_ca.clone().zip(own.clone()).map(|(ca, own)| ClusterTlsFiles {
         own,
@@ -268,7 +269,8 @@ mod tests {
         };
         let all =
             [certificate("nodes", "a", 100), certificate("DEFAULT", "a", 100), certificate("cluster_ca", "b", 999)];
-        let (mut warnings, start) = (ExpiryWarnings::default(), Instant::now());
+        let mut warnings = ExpiryWarnings::default();
+        let start = Instant::now();
         let mut due = |after| warnings.take_due(all.to_vec(), TimestampMs::new(90), start + after);
         assert_eq!(due(Duration::ZERO), all[..1]);
         assert_eq!(due(RELOAD_INTERVAL), []);

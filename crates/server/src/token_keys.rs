@@ -239,7 +239,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_with_a_signature_by_rsa_or_ecdsa_names_its_user_and_its_end() {
-        let (ec, rsa) = (EcKey::new(), RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
+        let ec = EcKey::new();
+        let rsa = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
         let RsaPublicKeyComponents { n, e } = RsaPublicKeyComponents::<Vec<u8>>::from(rsa.public_key());
         let rsa_jwk = json!({"kty": "RSA", "kid": "rsa", "n": encode(n), "e": encode(e)});
         let unknown = json!({"kty": "future", "kid": "future"});
@@ -305,7 +306,8 @@ mod tests {
 
     #[tokio::test]
     async fn padding_and_leading_zeros_are_tolerated_and_a_malformed_key_does_not_spoil_the_set() {
-        let (ec, rsa) = (EcKey::new(), RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
+        let ec = EcKey::new();
+        let rsa = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
         let RsaPublicKeyComponents { n, e } = RsaPublicKeyComponents::<Vec<u8>>::from(rsa.public_key());
         let signed = |number: &[u8]| base64::engine::general_purpose::STANDARD.encode([&[0], number].concat());
         let rsa_jwk = json!({"kty": "RSA", "kid": "rsa", "n": signed(&n), "e": signed(&e)});
@@ -326,7 +328,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_without_a_signature_by_a_known_key_is_rejected() {
-        let (key, other) = (EcKey::new(), EcKey::new());
+        let key = EcKey::new();
+        let other = EcKey::new();
         let verifier = Verifier::new(&[key.jwk("1")]).await;
         let good = key.token("1", &claims());
         assert_eq!(verifier.verify(&good), alice());
@@ -352,7 +355,8 @@ mod tests {
 
     #[tokio::test]
     async fn changed_keys_replace_the_old_ones_unless_they_cannot_be_used() {
-        let (old, new) = (EcKey::new(), EcKey::new());
+        let old = EcKey::new();
+        let new = EcKey::new();
         let verifier = Verifier::new(&[old.jwk("1")]).await;
         for broken in ["", "{}", r#"{"keys": []}"#, r#"{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}"#] {
             verifier.write(broken);
@@ -372,7 +376,8 @@ mod tests {
             tokio::time::advance(UNKNOWN_KEY_PAUSE).await;
             tokio::time::resume();
         };
-        let (old, new) = (EcKey::new(), EcKey::new());
+        let old = EcKey::new();
+        let new = EcKey::new();
         let response = Arc::new(parking_lot::Mutex::new((200, json!({"keys": [old.jwk("1")]}).to_string())));
         let served = Arc::clone(&response);
         let keys = open(&test_server::serve(move || served.lock().clone()).await).await;

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn neither_an_idle_worker_nor_one_that_never_parks_is_stuck() {
-        let (mut idle, mut busy) = (WorkerProgress::default(), WorkerProgress::default());
+        let mut idle = WorkerProgress::default();
+        let mut busy = WorkerProgress::default();
         for check in 0..2 * STUCK_AFTER_CHECKS {
             assert!(!idle.check(1, Duration::ZERO) && !busy.check(2, CHECK_INTERVAL * check));
         }

@@ -366,7 +366,8 @@ impl DataDir {
     /// Creates a partition's directory with a durable [`LogOrigin`], ahead of [`DataDir::open_log_in_epoch`]. A
     /// directory that has an origin keeps it.
     pub async fn claim_durably(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> Result<(), OpenError> {
-        let (disk, dir) = (self.disk.clone(), self.partition_path(partition));
+        let disk = self.disk.clone();
+        let dir = self.partition_path(partition);
         let origin = self.current_run.get().map(|run| LogOrigin { run: *run, leader_epoch });
         let owner = DirectoryOwner { partition, origin };
         let claimed = disk::run_on(&*self.disk, move || log_directory::claim_durably(&*disk, &dir, owner)).await;

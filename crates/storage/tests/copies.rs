@@ -263,7 +263,8 @@ fn after_a_crash_while_the_next_start_finishes_a_move_one_copy_has_all_that_was_
                 continue;
             }
             moves += 1;
-            let (values, durable) = (world.values.clone(), world.durable);
+            let values = world.values.clone();
+            let durable = world.durable;
             for start_calls in 0.. {
                 world.hardware.keep_copy();
                 world.hardware.end_run_after(start_calls);
@@ -459,7 +460,8 @@ fn op() -> impl Strategy<Value = Op> {
 
 impl World {
     fn apply(&mut self, op: &Op, copy: &mut LogCopy) {
-        let (start, end) = (self.log.start_offset().get(), self.log.end_offset().get());
+        let start = self.log.start_offset().get();
+        let end = self.log.end_offset().get();
         let part_of_log = |part: u8| start + (end - start) * i64::from(part) / 256;
         match *op {
             Op::Append(count) => (0..count).for_each(|_| self.append().unwrap()),

@@ -144,12 +144,14 @@ impl World {
     }
 
     fn append(&mut self, index: usize, bytes: usize) -> Step {
-        let (log, model) = (&mut self.replicas[index].log, &mut self.models[index]);
+        let log = &mut self.replicas[index].log;
+        let model = &mut self.models[index];
         // No two batches are alike.
         self.written += 1;
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.append(NOW, Some(self.written.to_string().as_bytes()), Some(&vec![b'.'; bytes]), &[])?;
-        let (mut batch, base) = (builder.build()?.to_vec(), log.end_offset());
+        let mut batch = builder.build()?.to_vec();
+        let base = log.end_offset();
         let epoch = LeaderEpoch::new(model.epoch);
         highwater_record::stamp(&mut batch, base, epoch);
         let batch = Bytes::from(batch);
@@ -212,7 +214,9 @@ impl World {
 
     fn apply(&mut self, index: usize, op: &Op) -> Step {
         let log = &mut self.replicas[index].log;
-        let (start, committed, end) = (log.start_offset(), log.checkpointed_hw(), log.end_offset());
+        let start = log.start_offset();
+        let committed = log.checkpointed_hw();
+        let end = log.end_offset();
         match *op {
             Op::Append(bytes) => self.append(index, bytes)?,
             Op::FinishSync => self.finish_sync(index)?,

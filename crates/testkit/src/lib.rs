@@ -2,10 +2,10 @@
 //! history against the guarantees, and faults that follow from a seed.
 
 pub mod chaos;
-pub mod dice;
 pub mod history;
 pub mod kafka;
 pub mod oracle;
+pub mod rng;
 pub mod shrink;
 pub mod workloads;
 

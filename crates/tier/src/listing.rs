@@ -127,7 +127,8 @@ pub(crate) async fn list(
     bucket: &dyn Bucket,
     directory: &Directory,
 ) -> Result<(Vec<Offset>, Vec<ObjectRef>), BucketError> {
-    let (mut starts, mut objects) = (Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    let mut objects = Vec::new();
     for listed in bucket.list(directory.as_str()).await? {
         let start = listed.key.rsplit('-').next().and_then(|digits| digits.parse().ok()).map(Offset::new);
         starts.extend(start.filter(|start| start_key(directory, *start) == listed.key));

@@ -39,7 +39,8 @@ impl<'a> TierCheck<'a> {
 
     /// Returns the longest range that ends with `newest`.
     pub async fn range_ending_with(&mut self, newest: Footer) -> Result<IntactRange, BucketError> {
-        let (checked_to, unchecked) = (newest.fields.key.clone(), newest.fields.earlier.clone());
+        let checked_to = newest.fields.key.clone();
+        let unchecked = newest.fields.earlier.clone();
         let directories = [checked_to.directory.clone()].into();
         let mut range = IntactRange { start: newest.start(), newest, directories, gap: None, checked_to, unchecked };
         while let Some(Run { last, level, .. }) = range.unchecked.pop() {
@@ -105,7 +106,8 @@ impl<'a> TierCheck<'a> {
 impl Footer {
     /// Reads the batches of the block that has `offset`, from the one that has it. Bypasses the cache.
     pub async fn read_batches(&self, bucket: &dyn Bucket, offset: Offset) -> Result<Vec<Batch>, TierError> {
-        let (key, blocks) = (&self.fields.key, &self.fields.blocks);
+        let key = &self.fields.key;
+        let blocks = &self.fields.blocks;
         let entry = blocks.get(blocks.partition_point(|entry| entry.end <= offset));
         let entry = entry.ok_or(TierError::OutOfRange { offset, start: self.start(), end: self.end() })?;
         let mut batches =

@@ -32,7 +32,8 @@ const RECORD_BYTES: usize = 16 << 10;
 fn node(directory: &Path, mode: ClusterTlsMode) -> TlsNet {
     let files =
         |name| CertificateFiles { certificate: directory.join(name), key: directory.join(format!("{name}.key")) };
-    let (ca, own) = (files("ca"), files("node"));
+    let ca = files("ca");
+    let own = files("node");
     let (authority, issued) = Authority::create("Benchmark", 1).unwrap();
     issued.write(&ca).unwrap();
     let name = NodeName::Broker(BrokerId::new(1));

@@ -145,7 +145,8 @@ impl Period {
     /// Describes the certificate in `file` that has this period, and the use `name`.
     pub fn describe(self, name: &str, file: &Path) -> CertificateValidity {
         let ms = |at: OffsetDateTime| TimestampMs::new(at.unix_timestamp() * 1000);
-        let (name, file) = (name.to_owned(), file.display().to_string());
+        let name = name.to_owned();
+        let file = file.display().to_string();
         CertificateValidity { name, file, not_before: ms(self.not_before), not_after: ms(self.not_after) }
     }
 }

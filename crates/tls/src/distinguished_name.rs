@@ -237,7 +237,8 @@ mod tests {
 
     #[test]
     fn the_common_name_is_the_whole_value_at_any_position_if_there_is_only_one() {
-        let (acme, email) = ((O, UTF8_STRING, "Acme"), (EMAIL, IA5_STRING, "a@example.org"));
+        let acme = (O, UTF8_STRING, "Acme");
+        let email = (EMAIL, IA5_STRING, "a@example.org");
         let cases: [(&[Part<'_>], Option<&str>); 9] = [
             (&[acme, (CN, UTF8_STRING, "Billing, EU")], Some("Billing, EU")),
             (&[(CN, PRINTABLE_STRING, "billing"), acme], Some("billing")),

@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn a_failure_counts_for_its_own_address_and_for_a_moment_and_the_memory_is_bounded() {
-        let (failed, now) = (FailedAddresses::default(), Instant::now());
+        let failed = FailedAddresses::default();
+        let now = Instant::now();
         let address = |number: usize| IpAddr::from((number as u32).to_be_bytes());
         failed.note_failure(address(1), now);
         assert!(failed.has_failed_lately(address(1), now + FAILURE_MEMORY / 2));

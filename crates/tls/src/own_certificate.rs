@@ -140,7 +140,8 @@ impl OwnCertificate {
         clients: &dyn ClientCertVerifier,
     ) -> Result<(), TlsFileError> {
         let verified = self.key.end_entity_cert().and_then(|certificate| {
-            let (intermediates, now) = (&self.key.cert[1..], UnixTime::now());
+            let intermediates = &self.key.cert[1..];
+            let now = UnixTime::now();
             let parsed = ParsedCertificate::try_from(certificate)?;
             let algorithms = provider().signature_verification_algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, cas, intermediates, now, algorithms)?;

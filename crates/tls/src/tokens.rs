@@ -104,7 +104,8 @@ impl TokenKeySet {
         let set: Value =
             serde_json::from_str(&text).map_err(|error| format!("there is no JSON Web Key Set: {error}"))?;
         let members = set["keys"].as_array().ok_or("there is no JSON Web Key Set: the list \"keys\" is missing")?;
-        let (mut keys, mut skipped) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut skipped = Vec::new();
         for member in members {
             match Key::parse(member) {
                 Ok(key) => keys.extend(key),
@@ -146,7 +147,8 @@ impl Key {
             }
             AlgorithmParameters::EllipticCurve(key) => {
                 let bytes = if key.curve == EllipticCurve::P256 { 32 } else { 48 };
-                let (x, y) = (encode_coordinate(&key.x, bytes)?, encode_coordinate(&key.y, bytes)?);
+                let x = encode_coordinate(&key.x, bytes)?;
+                let y = encode_coordinate(&key.y, bytes)?;
                 DecodingKey::from_ec_components(&x, &y).map_err(|error| error.to_string())?
             }
             _ => return Ok(None),

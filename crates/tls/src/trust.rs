@@ -62,7 +62,8 @@ impl TrustedConnection {
     pub fn new(open: OpenConnection, role: PeerRole, configs: watch::Receiver<Arc<ServerConfigs>>) -> Self {
         let OpenConnection::Tls(stream, other) = &open else { return Self { open, watcher: None } };
         let Some(chain) = stream.get_ref().1.peer_certificates() else { return Self { open, watcher: None } };
-        let (chain, other) = (chain.to_vec(), other.clone());
+        let chain = chain.to_vec();
+        let other = other.clone();
         if role.is_node() {
             configs.borrow().seen_nodes.insert(&chain);
         }

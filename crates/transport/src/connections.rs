@@ -259,7 +259,8 @@ pub(crate) fn guard_connections(
     is_in_rate: RateCheck,
 ) -> impl Stream<Item = io::Result<GuardedIo>> + Send + use<> {
     let name: Arc<str> = name.into();
-    let (handshake, metrics) = (limiter.handshake, Arc::clone(&limiter.metrics));
+    let handshake = limiter.handshake;
+    let metrics = Arc::clone(&limiter.metrics);
     incoming(listener).filter_map(move |accepted| {
         let guarded = match accepted {
             Err(error) => Some(Err(error)),

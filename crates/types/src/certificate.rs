@@ -58,7 +58,8 @@ mod tests {
     fn a_certificate_is_due_in_its_last_14_days_or_the_last_quarter_of_a_short_period() {
         let hours = |hours: i64| TimestampMs::new(hours * 3_600_000);
         let is_due = |period, now| {
-            let (name, file) = (String::new(), String::new());
+            let name = String::new();
+            let file = String::new();
             CertificateValidity { name, file, not_before: hours(0), not_after: hours(period) }
                 .is_due_for_renewal(hours(now))
         };

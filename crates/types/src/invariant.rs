@@ -30,7 +30,8 @@ mod tests {
     #[test]
     #[should_panic(expected = "invariant: `start <= end` does not hold: offsets 7..5")]
     fn a_broken_invariant_panics_with_its_condition_and_values() {
-        let (start, end) = (7, 5);
+        let start = 7;
+        let end = 5;
         invariant!(start <= end, "offsets {start}..{end}");
     }
 }

@@ -20,10 +20,14 @@ pub fn parse(text: &str) -> Result<i64, String> {
 fn parse_utc(text: &str) -> Option<i64> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
     let mut date = date.splitn(3, '-').map(str::parse::<i64>);
-    let (year, month, day) = (date.next()?.ok()?, date.next()?.ok()?, date.next()?.ok()?);
+    let year = date.next()?.ok()?;
+    let month = date.next()?.ok()?;
+    let day = date.next()?.ok()?;
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
     let mut time = time.splitn(3, ':').map(str::parse::<i64>);
-    let (hour, minute, second) = (time.next()?.ok()?, time.next()?.ok()?, time.next()?.ok()?);
+    let hour = time.next()?.ok()?;
+    let minute = time.next()?.ok()?;
+    let second = time.next()?.ok()?;
     let digits_only = fraction.len() <= 3 && fraction.bytes().all(|digit| digit.is_ascii_digit());
     let millis = format!("{fraction:0<3}").parse::<i64>().ok().filter(|_| digits_only)?;
     let valid = (1..=9999).contains(&year)
@@ -43,10 +47,14 @@ fn parse_utc(text: &str) -> Option<i64> {
 
 /// Formats milliseconds since 1970 so that [`parse`] can read them, as in `2026-01-31T12:00:00.000Z`.
 pub fn format(ms: i64) -> String {
-    let (days, of_day) = (ms.div_euclid(DAY_MS), ms.rem_euclid(DAY_MS));
+    let days = ms.div_euclid(DAY_MS);
+    let of_day = ms.rem_euclid(DAY_MS);
     let (year, month, day) = civil_from_days(days);
-    let (seconds, millis) = (of_day / 1000, of_day % 1000);
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let seconds = of_day / 1000;
+    let millis = of_day % 1000;
+    let hour = seconds / 3600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
@@ -55,7 +63,9 @@ pub fn format(ms: i64) -> String {
 pub fn format_with_age(at: TimestampMs, now: TimestampMs) -> String {
     let age_ms = now.get().saturating_sub(at.get()).max(0);
     let seconds = at.get().rem_euclid(DAY_MS) / 1000;
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     let date = if age_ms < DAY_MS {
         String::new()
     } else {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{PAUSE, assert_says, follow, until, until_found, until_healthy, until_over, write};
 use crate::cli::{highwater, json, succeeds};
-use crate::common::{SOON, Scene};
+use crate::common::{Fixture, SOON};
 
 const SECOND: NodeId = NodeId::broker(2);
 const THIRD: NodeId = NodeId::broker(3);
@@ -18,30 +18,30 @@ async fn what_befalls_brokers_and_controllers_is_explained_until_it_is_over() {
         // Old records are copied so slowly that this can be seen.
         config.setting("broker.cache_bytes", 1 << 20).setting("broker.move_bytes_per_second_max", 2 << 20)
     };
-    let mut scene = Scene::with(config, |topic| topic).await;
-    let all = scene.cluster.bootstrap();
+    let mut fixture = Fixture::with(config, |topic| topic).await;
+    let all = fixture.cluster.bootstrap();
     // Most happens to broker 3, which then does not know at once what it has missed. So the others are asked.
     let at = all.rsplit_once(',').expect("three addresses").0;
     until(at, "a new cluster without findings", <[Value]>::is_empty).await;
-    one_broker_dies_and_catches_up(&mut scene, at).await;
-    one_broker_stops_and_another_one_dies(&mut scene, at).await;
-    one_broker_stalls(&scene, at).await;
-    one_broker_loses_its_data(&mut scene, at).await;
-    two_controllers_die(&mut scene, at).await;
+    one_broker_dies_and_catches_up(&mut fixture, at).await;
+    one_broker_stops_and_another_one_dies(&mut fixture, at).await;
+    one_broker_stalls(&fixture, at).await;
+    one_broker_loses_its_data(&mut fixture, at).await;
+    two_controllers_die(&mut fixture, at).await;
 }
 
-async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
-    let admin = scene.client.admin();
+async fn one_broker_dies_and_catches_up(fixture: &mut Fixture, at: &str) {
+    let admin = fixture.client.admin();
     admin.create_topic(NewTopic::new("bulk", 1, 3)).await.unwrap_or_else(|error| panic!("{error}"));
-    scene.kill(THIRD);
+    fixture.kill(THIRD);
     let texts = ["Broker 3 is down", "Its process has probably ended", "4 partitions have one replica fewer"];
     let found = until_found(at, "broker_down", &texts).await;
     assert_eq!(highwater(at, "cluster health", "").status.code(), Some(1));
     assert!(follow(at, &found, 0).contains("Broker 3 is down"));
 
     // Copying these records takes 24 s. The test deletes them once the leader has measured the progress.
-    write(&scene.client, "bulk", 3 << 10, 16 << 10).await;
-    scene.start(THIRD);
+    write(&fixture.client, "bulk", 3 << 10, 16 << 10).await;
+    fixture.start(THIRD);
     until_found(at, "replicas_behind", &["broker 3", "one replica fewer"]).await;
     until_found(at, "replicas_behind", &["which takes about"]).await;
     admin.delete_topic("bulk").await.unwrap_or_else(|error| panic!("{error}"));
@@ -49,41 +49,41 @@ async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
 }
 
 /// Two brokers of three are away, and so writes are rejected. That is one finding.
-async fn one_broker_stops_and_another_one_dies(scene: &mut Scene, at: &str) {
-    scene.cluster.stop(THIRD, SOON).await.unwrap_or_else(|error| panic!("{error}"));
+async fn one_broker_stops_and_another_one_dies(fixture: &mut Fixture, at: &str) {
+    fixture.cluster.stop(THIRD, SOON).await.unwrap_or_else(|error| panic!("{error}"));
     let has_stopped = |finding: &Value| finding.to_string().contains("It was shut down cleanly");
     until(at, "a broker that was shut down cleanly", |all| all.iter().any(has_stopped)).await;
-    scene.kill(SECOND);
+    fixture.kill(SECOND);
     let only_rejected = |all: &[Value]| all.len() == 1 && all[0]["code"] == "writes_rejected";
     let found = until(at, "rejected writes as the only finding", only_rejected).await;
     assert_says(&found[0], &["brokers 2 and 3 are down", "Start one of them again", "\"severity\":\"outage\""]);
-    scene.start(SECOND);
+    fixture.start(SECOND);
     until_over(at, "writes_rejected").await;
     until_found(at, "broker_stopped", &[]).await;
-    scene.start(THIRD);
+    fixture.start(THIRD);
     until_healthy(at);
 }
 
-async fn one_broker_stalls(scene: &Scene, at: &str) {
-    scene.cluster.pause(THIRD).expect("it runs");
+async fn one_broker_stalls(fixture: &Fixture, at: &str) {
+    fixture.cluster.pause(THIRD).expect("it runs");
     until_found(at, "broker_silent", &["Broker 3 has fallen silent", "stalled"]).await;
-    scene.cluster.resume(THIRD).expect("it runs");
+    fixture.cluster.resume(THIRD).expect("it runs");
     until_over(at, "broker_silent").await;
     until_healthy(at);
 }
 
 /// A partition has its only copy on the broker.
-async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
+async fn one_broker_loses_its_data(fixture: &mut Fixture, at: &str) {
     let alone = NewTopic::with_assignments("alone", vec![vec![BrokerId::new(3)]]);
-    scene.client.admin().create_topic(alone).await.unwrap_or_else(|error| panic!("{error}"));
-    write(&scene.client, "alone", 10, 10).await;
-    scene.kill(THIRD);
+    fixture.client.admin().create_topic(alone).await.unwrap_or_else(|error| panic!("{error}"));
+    write(&fixture.client, "alone", 10, 10).await;
+    fixture.kill(THIRD);
     let texts = ["`alone`: its only partition can be neither written nor read", "Start broker 3 again"];
     until_found(at, "partitions_unavailable", &texts).await;
 
-    let data = scene.cluster.node(THIRD).expect("a node").data_dir();
+    let data = fixture.cluster.node(THIRD).expect("a node").data_dir();
     std::fs::remove_dir_all(&data).and_then(|()| std::fs::create_dir(&data)).expect("the directory is ours");
-    scene.start(THIRD);
+    fixture.start(THIRD);
     let found = until_found(at, "replicas_lost", &["broker 3 has lost its replica"]).await;
     let last = found["commands"].as_array().expect("a list").len() - 1;
     follow(at, &found, last);
@@ -92,14 +92,14 @@ async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
     until_healthy(at);
 }
 
-async fn two_controllers_die(scene: &mut Scene, at: &str) {
+async fn two_controllers_die(fixture: &mut Fixture, at: &str) {
     let controllers = [1, 2].map(NodeId::controller);
-    controllers.into_iter().for_each(|id| scene.kill(id));
+    controllers.into_iter().for_each(|id| fixture.kill(id));
     until_found(at, "no_quorum", &["2 of 3 controllers do not respond", "Start one of them again"]).await;
-    scene.start(controllers[0]);
+    fixture.start(controllers[0]);
     until_over(at, "no_quorum").await;
     until_found(at, "controller_unreachable", &["Controller 2 does not respond"]).await;
-    scene.start(controllers[1]);
+    fixture.start(controllers[1]);
     until_healthy(at);
 }
 
@@ -111,17 +111,17 @@ async fn a_broker_that_falls_behind_again_and_again_is_explained() {
         let config = LocalClusterConfig { controllers: 1, ..config }.setting("controller.session_timeout_ms", 60_000);
         config.setting("broker.replica_lag_time_max_ms", 500)
     };
-    let scene = Scene::with(config, |topic| topic).await;
-    let all = scene.cluster.bootstrap();
+    let fixture = Fixture::with(config, |topic| topic).await;
+    let all = fixture.cluster.bootstrap();
     let at = all.rsplit_once(',').expect("three addresses").0;
     // A drained broker leads nothing, so writes go on while it is paused.
     succeeds(at, "cluster drain 3", "");
-    let writers = scene.start_writers();
-    scene.wait_acknowledged(100).await;
+    let writers = fixture.start_writers();
+    fixture.wait_acknowledged(100).await;
     for round in 0..3 {
-        scene.cluster.pause(THIRD).expect("it runs");
+        fixture.cluster.pause(THIRD).expect("it runs");
         until_isr_changes(at, 2 * round + 1).await;
-        scene.cluster.resume(THIRD).expect("it runs");
+        fixture.cluster.resume(THIRD).expect("it runs");
         until_isr_changes(at, 2 * round + 2).await;
     }
     let found = until_found(at, "broker_flapping", &["Broker 3 has fallen behind", "within an hour"]).await;

@@ -12,34 +12,34 @@ use tokio::time::{sleep, timeout};
 
 use super::{assert_says, follow, until, until_found, until_healthy, until_over, write};
 use crate::cli::succeeds;
-use crate::common::{SOON, Scene};
+use crate::common::{Fixture, SOON};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_and_transactions_that_do_not_get_on_are_explained_with_commands_that_help() {
     let config = |config| {
         LocalClusterConfig { controllers: 1, brokers: 2, ..config }.setting("broker.progress_time_max_ms", 1000)
     };
-    let mut scene = Scene::with(config, |topic| topic).await;
-    let at = scene.cluster.bootstrap();
+    let mut fixture = Fixture::with(config, |topic| topic).await;
+    let at = fixture.cluster.bootstrap();
     let orders = NewTopic::with_assignments("orders", vec![[2, 1].map(BrokerId::new).to_vec()]);
     for topic in [orders, NewTopic::new("payments", 1, 2), NewTopic::new("ledger", 1, 2)] {
-        scene.client.admin().create_topic(topic).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.client.admin().create_topic(topic).await.unwrap_or_else(|error| panic!("{error}"));
     }
-    write(&scene.client, "orders", 30_000, 10).await;
+    write(&fixture.client, "orders", 30_000, 10).await;
     // A broker forgets its traffic when it restarts. So these records do not count as what producers write now.
-    scene.kill(NodeId::broker(2));
-    scene.start(NodeId::broker(2));
+    fixture.kill(NodeId::broker(2));
+    fixture.start(NodeId::broker(2));
     until_healthy(&at);
 
     let config = TransactionalConfig::new("ledger-writer");
-    let mut producer = scene.client.transactional_producer(config).await.unwrap_or_else(|error| panic!("{error}"));
+    let mut producer = fixture.client.transactional_producer(config).await.unwrap_or_else(|error| panic!("{error}"));
     let transaction = producer.begin().await.unwrap_or_else(|error| panic!("{error}"));
     let sent = transaction.send(ProducerRecord::new("ledger").value("in the transaction")).await;
     sent.unwrap_or_else(|error| panic!("{error}")).await.unwrap_or_else(|error| panic!("{error}"));
     succeeds(&at, "produce ledger", "after it\n");
 
-    groups_read_slowly(&scene.client, &at).await;
-    a_member_hangs_at_a_record(&scene.client, &at).await;
+    groups_read_slowly(&fixture.client, &at).await;
+    a_member_hangs_at_a_record(&fixture.client, &at).await;
 
     let texts = [
         "`ledger`: consumers that read only committed records wait",
@@ -161,10 +161,11 @@ async fn until_empty(client: &Client, group: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_are_deleted_unread_or_rejected_are_explained() {
-    let scene = Scene::with(|config| LocalClusterConfig { controllers: 1, brokers: 2, ..config }, |topic| topic).await;
-    let at = scene.cluster.bootstrap();
+    let fixture =
+        Fixture::with(|config| LocalClusterConfig { controllers: 1, brokers: 2, ..config }, |topic| topic).await;
+    let at = fixture.cluster.bootstrap();
     succeeds(&at, "topic create views --partitions 1 --replication-factor 2", "");
-    write(&scene.client, "views", 500, 10).await;
+    write(&fixture.client, "views", 500, 10).await;
     succeeds(&at, "group reset-offsets audit views --to offset:100", "");
     succeeds(&at, "topic delete-records views --partition 0 --before 400 --yes", "");
     until_found(&at, "records_lost_unread", &["300 records were deleted before group `audit` had read them"]).await;

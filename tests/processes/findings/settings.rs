@@ -7,14 +7,14 @@ use serde_json::Value;
 
 use super::{follow, until, until_found, until_healthy, write};
 use crate::cli::succeeds;
-use crate::common::{BINARY, SOON, Scene, TOPIC, cluster_permit};
+use crate::common::{BINARY, Fixture, SOON, TOPIC, cluster_permit};
 
 const BROKERS: [NodeId; 3] = [NodeId::broker(1), NodeId::broker(2), NodeId::broker(3)];
 /// A broker rejects writes if its disk has less free space.
 const RESERVE: u64 = 8 << 20;
 
 /// Starts a cluster with wrong settings. Broker 3 has a small disk, if this process may mount one.
-async fn start() -> Scene {
+async fn start() -> Fixture {
     let permit = cluster_permit().await;
     let mut config = LocalClusterConfig { controllers: 1, ..LocalClusterConfig::new(BINARY) }
         .setting("broker.disk_reserve_bytes", RESERVE)
@@ -33,7 +33,7 @@ async fn start() -> Scene {
     }
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    Scene::of(cluster, permit, |topic| topic).await
+    Fixture::of(cluster, permit, |topic| topic).await
 }
 
 /// Replaces texts in the configuration of a node. It counts from the node's next start.
@@ -49,27 +49,27 @@ fn configure(cluster: &LocalCluster, node: NodeId, changes: &[(&str, &str)]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_settings_a_quota_and_a_full_disk_are_explained_with_what_helps() {
-    let mut scene = start().await;
-    let at = scene.cluster.bootstrap();
+    let mut fixture = start().await;
+    let at = fixture.cluster.bootstrap();
     let shared = ["Brokers 1 and 2 tell clients the same address, proxy.example:9192", "(listener WAN)"];
     until_found(&at, "address_shared", &shared).await;
     let local = ["Broker 2 tells clients the address 127.0.0.1:9192", "(listener LAN)"];
     until_found(&at, "address_local", &local).await;
 
-    let mut member = scene.client.group_consumer(GroupConfig::new("billing")).expect("valid settings");
+    let mut member = fixture.client.group_consumer(GroupConfig::new("billing")).expect("valid settings");
     member.subscribe(TOPIC);
     let rejected = ["Replication factor 4 needs as many brokers", "lower `broker.internal_topics_replication_factor`"];
     until_found(&at, "groups_unavailable", &rejected).await;
 
     a_client_uses_up_its_quota(&at).await;
-    a_disk_is_full(&scene, &at).await;
+    a_disk_is_full(&fixture, &at).await;
 
     let addresses = [("//127.0.0.1:9192", "//10.0.0.2:9192"), ("//proxy.example", "//hw-2.example")];
-    configure(&scene.cluster, BROKERS[1], &addresses);
+    configure(&fixture.cluster, BROKERS[1], &addresses);
     for broker in BROKERS {
-        configure(&scene.cluster, broker, &[("replication_factor = 4", "replication_factor = 3")]);
-        scene.cluster.stop(broker, SOON).await.unwrap_or_else(|error| panic!("{error}"));
-        scene.start(broker);
+        configure(&fixture.cluster, broker, &[("replication_factor = 4", "replication_factor = 3")]);
+        fixture.cluster.stop(broker, SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        fixture.start(broker);
         until(&at, "the end of a restart", is_complete).await;
     }
     until_healthy(&at);
@@ -77,15 +77,15 @@ async fn wrong_settings_a_quota_and_a_full_disk_are_explained_with_what_helps() 
     assert!(!read.is_empty(), "the group does not start");
     drop(member);
 
-    a_host_name_is_unknown(&mut scene, &at).await;
+    a_host_name_is_unknown(&mut fixture, &at).await;
 }
 
 /// The other nodes reach broker 3, and clients do not.
-async fn a_host_name_is_unknown(scene: &mut Scene, at: &str) {
+async fn a_host_name_is_unknown(fixture: &mut Fixture, at: &str) {
     let addresses = "[broker]\nadvertised = \"hw-3.invalid:9092\"\ninternal_advertised = \"127.0.0.1:0\"";
-    configure(&scene.cluster, BROKERS[2], &[("[broker]", addresses)]);
-    scene.cluster.stop(BROKERS[2], SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    scene.start(BROKERS[2]);
+    configure(&fixture.cluster, BROKERS[2], &[("[broker]", addresses)]);
+    fixture.cluster.stop(BROKERS[2], SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    fixture.start(BROKERS[2]);
     let unknown = ["Broker 3 tells clients the address hw-3.invalid:9092, which this machine can't reach"];
     until_found(at, "address_unreachable", &unknown).await;
     assert!(succeeds(at, &format!("explain {TOPIC}"), "").contains(unknown[0]));
@@ -107,14 +107,14 @@ async fn a_client_uses_up_its_quota(at: &str) {
 }
 
 /// The suggested retention frees so much space that the cluster is healthy at the end of the test.
-async fn a_disk_is_full(scene: &Scene, at: &str) {
-    let Some(disk) = scene.cluster.disk(BROKERS[2]) else {
+async fn a_disk_is_full(fixture: &Fixture, at: &str) {
+    let Some(disk) = fixture.cluster.disk(BROKERS[2]) else {
         report_skip("this process may not mount a file system");
         return;
     };
     let big = NewTopic::new("big", 1, 3).config("segment.bytes", "1048576");
-    scene.client.admin().create_topic(big).await.unwrap_or_else(|error| panic!("{error}"));
-    write(&scene.client, "big", 1024, 16 << 10).await;
+    fixture.client.admin().create_topic(big).await.unwrap_or_else(|error| panic!("{error}"));
+    write(&fixture.client, "big", 1024, 16 << 10).await;
     disk.fill(RESERVE - (2 << 20)).expect("root may");
     let texts = ["The disk of broker 3", "The largest topics on this broker: `big` (16.", "is free again"];
     let found = until_found(at, "disk_full", &texts).await;

@@ -5,8 +5,8 @@ use highwater_client::{GroupAlteration, MoveReason, ReplicaMove, TopicId, TopicP
 use super::*;
 
 /// Begins a new leader epoch at the same leader.
-async fn remove_follower(scene: &Scene, member: &Member) {
-    let before = scene.partition(0);
+async fn remove_follower(fixture: &Fixture, member: &Member) {
+    let before = fixture.partition(0);
     let leader = before.leader.expect("a leader");
     let follower = before.replicas.iter().find(|id| **id != leader).expect("three replicas");
     let moves = [ReplicaMove {
@@ -16,28 +16,28 @@ async fn remove_follower(scene: &Scene, member: &Member) {
         to: vec![leader, *follower],
         reason: MoveReason::Requested,
     }];
-    scene.client.admin().move_replicas(&moves).await.expect("a response").remove(0).expect("a valid move");
-    eventually(async || (scene.partition(0).leader_epoch > before.leader_epoch).then_some(())).await;
+    fixture.client.admin().move_replicas(&moves).await.expect("a response").remove(0).expect("a valid move");
+    eventually(async || (fixture.partition(0).leader_epoch > before.leader_epoch).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_job_outlasts_the_idle_timeout_and_a_leader_epoch_and_is_acknowledged_on_another_connection() {
-    let scene = Scene::with(|config| config.setting("kafka.idle_ms", 2000), |topic| topic).await;
-    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::with(|config| config.setting("kafka.idle_ms", 2000), |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&fixture).await;
     producer.call(9, &produce(-1, batch(0..RECORDS))).await;
-    coordinator(&scene, GROUP).await.call(0, &alter_offsets(GROUP, TOPIC, 0, 0)).await;
-    let mut member = Member::connect(&scene, leader, "busy").await;
+    coordinator(&fixture, GROUP).await.call(0, &alter_offsets(GROUP, TOPIC, 0, 0)).await;
+    let mut member = Member::connect(&fixture, leader, "busy").await;
     assert_eq!(member.acquire().await, (0, 1));
 
     // This connection has been silent for a shorter time than that of the member when the broker closes it.
-    let mut idle = Kafka::connect(&scene, leader).await;
+    let mut idle = Kafka::connect(&fixture, leader).await;
     idle.call(0, &ApiVersionsRequest::default()).await;
-    remove_follower(&scene, &member).await;
+    remove_follower(&fixture, &member).await;
     assert!(idle.is_closed().await);
     assert_eq!(member.acquire().await, (2, 1), "the member still holds the first records");
 
     // franz-go acknowledges on a second connection. Its end is not the end of the session.
-    let fetching = std::mem::replace(&mut member.kafka, Kafka::connect(&scene, leader).await);
+    let fetching = std::mem::replace(&mut member.kafka, Kafka::connect(&fixture, leader).await);
     assert_eq!(member.acknowledge(&[(0, 1, ACCEPT)]).await, None);
     member.kafka = fetching;
     assert_eq!(member.acquire().await, (4, 1));
@@ -46,15 +46,15 @@ async fn a_long_job_outlasts_the_idle_timeout_and_a_leader_epoch_and_is_acknowle
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_from_an_earlier_leader_epoch_ends_once_its_member_is_gone() {
-    let scene = Scene::with(|config| config, |topic| topic).await;
-    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    let fixture = Fixture::with(|config| config, |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&fixture).await;
     producer.call(9, &produce(-1, batch(0..2))).await;
-    coordinator(&scene, GROUP).await.call(0, &alter_offsets(GROUP, TOPIC, 0, 0)).await;
+    coordinator(&fixture, GROUP).await.call(0, &alter_offsets(GROUP, TOPIC, 0, 0)).await;
     let long_locks = GroupAlteration::new().set("share.record.lock.duration.ms", "3600000");
-    scene.client.admin().alter_group_configs(GROUP, long_locks).await.expect("a valid config");
-    let mut gone = Member::connect(&scene, leader, "gone").await;
+    fixture.client.admin().alter_group_configs(GROUP, long_locks).await.expect("a valid config");
+    let mut gone = Member::connect(&fixture, leader, "gone").await;
     assert_eq!(gone.acquire_for(3_600_000).await, (0, 1));
-    remove_follower(&scene, &gone).await;
+    remove_follower(&fixture, &gone).await;
     drop(gone);
-    assert_eq!(Member::connect(&scene, leader, "next").await.acquire_for(3_600_000).await, (0, 2));
+    assert_eq!(Member::connect(&fixture, leader, "next").await.acquire_for(3_600_000).await, (0, 2));
 }

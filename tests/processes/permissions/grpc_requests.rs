@@ -7,17 +7,17 @@ use highwater_client::Operation::{
     Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
 };
 use highwater_client::ResourceType;
-use highwater_protocol::error_from_status;
-use highwater_protocol::v1::admin_client::AdminClient;
-use highwater_protocol::v1::backups_client::BackupsClient;
-use highwater_protocol::v1::cluster_configs_client::ClusterConfigsClient;
-use highwater_protocol::v1::coordinator_client::CoordinatorClient;
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::v1::insight_client::InsightClient;
-use highwater_protocol::v1::metadata_client::MetadataClient;
-use highwater_protocol::v1::queues_client::QueuesClient;
-use highwater_protocol::v1::records_client::RecordsClient;
-use highwater_protocol::v1::*;
+use highwater_proto::error_from_status;
+use highwater_proto::v1::admin_client::AdminClient;
+use highwater_proto::v1::backups_client::BackupsClient;
+use highwater_proto::v1::cluster_configs_client::ClusterConfigsClient;
+use highwater_proto::v1::coordinator_client::CoordinatorClient;
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::insight_client::InsightClient;
+use highwater_proto::v1::metadata_client::MetadataClient;
+use highwater_proto::v1::queues_client::QueuesClient;
+use highwater_proto::v1::records_client::RecordsClient;
+use highwater_proto::v1::*;
 use tonic::{Response, Status, Streaming};
 
 use super::table::{Request, Row, call_until_ready};

@@ -238,7 +238,8 @@ fn offsets() -> Vec<Row> {
 
 /// The requests of members name one that is not in the group. So they change nothing if they are allowed.
 fn groups() -> Vec<Row> {
-    let (read, describe) = (Requirement::group(Read), Requirement::group(Describe));
+    let read = Requirement::group(Read);
+    let describe = Requirement::group(Describe);
     let join = |_: &Target| {
         let protocol = message!(join_group_request::JoinGroupRequestProtocol { name: text("range") });
         let request = message!(JoinGroupRequest { group_id: group(), member_id: text("m"), protocols: vec![protocol] });
@@ -267,8 +268,10 @@ fn groups() -> Vec<Row> {
 fn share_groups() -> Vec<Row> {
     const QUEUE: &str = "deliveries";
     let on_queue = |operation| Requirement(operation, highwater_client::ResourceType::Group, QUEUE);
-    let (read, describe) = (on_queue(Read), on_queue(Describe));
-    let (read_topic, describe_topic) = (Requirement::topic(Read), Requirement::topic(Describe));
+    let read = on_queue(Read);
+    let describe = on_queue(Describe);
+    let read_topic = Requirement::topic(Read);
+    let describe_topic = Requirement::topic(Describe);
     let acknowledge = |target: Target| -> futures::future::BoxFuture<'static, String> {
         Box::pin(async move {
             let mut kafka = target.kafka().await;
@@ -293,7 +296,8 @@ fn share_groups() -> Vec<Row> {
 }
 
 fn transactions() -> Vec<Row> {
-    let (write, describe) = (Requirement::transactional_id(Write), Requirement::transactional_id(Describe));
+    let write = Requirement::transactional_id(Write);
+    let describe = Requirement::transactional_id(Describe);
     let init = |id| message!(InitProducerIdRequest { transactional_id: id, transaction_timeout_ms: 60_000 });
     let add_partitions = |target: &Target| {
         use add_partitions_to_txn_request::AddPartitionsToTxnTopic;
@@ -340,7 +344,8 @@ fn transactions() -> Vec<Row> {
 }
 
 fn cluster() -> Vec<Row> {
-    let (alter, describe) = (Requirement::cluster(Alter), Requirement::cluster(Describe));
+    let alter = Requirement::cluster(Alter);
+    let describe = Requirement::cluster(Describe);
     let elect = |target: &Target| {
         use elect_leaders_request::TopicPartitions;
         let topic = message!(TopicPartitions { topic: name(target.topic), partitions: vec![target.index] });
@@ -372,8 +377,13 @@ fn cluster() -> Vec<Row> {
 
 fn access() -> Vec<Row> {
     // These are the numbers of ANY, TOPIC, LITERAL, READ and ALLOW.
-    let (any, topic, literal, read, allow) = (1, 2, 3, 3, 3);
-    let (alter, describe) = (Requirement::cluster(Alter), Requirement::cluster(Describe));
+    let any = 1;
+    let topic = 2;
+    let literal = 3;
+    let read = 3;
+    let allow = 3;
+    let alter = Requirement::cluster(Alter);
+    let describe = Requirement::cluster(Describe);
     let describe_acls = move |_: &Target| {
         let request = message!(DescribeAclsRequest { resource_type_filter: any, pattern_type_filter: any });
         request.with_principal_filter(None).with_operation(any).with_permission_type(any)

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use highwater_client::{AclFilter, ErrorCode, Operation, Permission, QuotaKey};
 use highwater_env::channel;
-use highwater_protocol::v1::metadata_client::MetadataClient;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::v1::metadata_client::MetadataClient;
+use highwater_proto::{error_from_status, v1};
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
 use tokio::time::{sleep, timeout};
 

@@ -14,8 +14,8 @@ use highwater_client::{
     QuotaEntity, QuotaKey, ResourceType, TopicId,
 };
 use highwater_env::{Env, Net, channel};
-use highwater_protocol::v1::metadata_client::MetadataClient;
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::v1::metadata_client::MetadataClient;
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
@@ -148,7 +148,9 @@ impl GuardedCluster {
 
     /// Allows or denies [`USER`] a permission.
     async fn add_acl(&self, permission: Permission, Requirement(operation, resource_type, name): Requirement) {
-        let (name, host, principal) = (name.to_owned(), "*".to_owned(), Principal::user(USER));
+        let name = name.to_owned();
+        let host = "*".to_owned();
+        let principal = Principal::user(USER);
         let pattern_type = PatternType::Literal;
         let acl = Acl { resource_type, name, pattern_type, principal, host, operation, permission };
         self.admin.admin().create_acls(&[acl]).await.unwrap_or_else(|error| panic!("{error}"));

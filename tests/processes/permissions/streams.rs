@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use highwater_client::Operation::{Describe, Read, Write};
 use highwater_client::{ErrorCode, Permission, QuotaKey};
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::v1::metadata_client::MetadataClient;
-use highwater_protocol::v1::records_client::RecordsClient;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::metadata_client::MetadataClient;
+use highwater_proto::v1::records_client::RecordsClient;
+use highwater_proto::{error_from_status, v1};
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use tokio::sync::mpsc;
@@ -79,7 +79,8 @@ async fn check_open_metadata_streams(guarded: &GuardedCluster) {
         assert_eq!(Vec::from_iter(configs), [(MESSAGE_BYTES_MAX.0.to_owned(), MESSAGE_BYTES_MAX.1.to_owned())]);
         updates
     };
-    let (mut all, mut named) = (watch(Vec::new()).await, watch(vec![TOPIC.to_owned()]).await);
+    let mut all = watch(Vec::new()).await;
+    let mut named = watch(vec![TOPIC.to_owned()]).await;
     guarded.delete_acls(None).await;
     let update = next(&mut all).await.expect("the stream goes on");
     assert_eq!((update.snapshot, update.topics), (true, Vec::new()));
@@ -107,7 +108,8 @@ async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
     thin.publish(publish(target, 100_000)).await.expect("the quota is not used up yet");
     let rejected = thin.publish(publish(target, 1)).await.expect_err("the quota is used up");
     assert_eq!(error_from_status(&rejected).error_code(), ErrorCode::Throttled);
-    let (mut kafka, request) = (target.kafka().await, produce(-1, batch(0..1)));
+    let mut kafka = target.kafka().await;
+    let request = produce(-1, batch(0..1));
     let held = timeout(Duration::from_millis(500), kafka.call(9, &request)).await;
     assert!(held.is_err(), "a new connection waits for the debt of its user: {held:?}");
 
@@ -153,9 +155,11 @@ async fn another_user_can_not_use_close_or_replace_a_share_session() {
     use kafka_protocol::error::ResponseError::ShareSessionNotFound;
     let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
     guarded.add_acl(Permission::Allow, Requirement::group(Read)).await;
-    let (certificates, target) = (&guarded.certificates, &guarded.target);
+    let certificates = &guarded.certificates;
+    let target = &guarded.target;
     let other_net = certificates.net(Some(certificates.of_user(super::SUPER_USER)));
-    let (mut owner, mut other) = (target.kafka().await, super::Kafka::connect_by(&*other_net, target.port).await);
+    let mut owner = target.kafka().await;
+    let mut other = super::Kafka::connect_by(&*other_net, target.port).await;
     let request = |epoch| crate::kafka_share::fetch(super::GROUP, "m", epoch, target.uuid()).with_max_records(0);
     assert_eq!(owner.call(1, &request(0)).await.error_code, 0);
     for epoch in [1, -1, 0] {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_client::{ErrorCode, Permission};
-use highwater_protocol::v1;
-use highwater_protocol::v1::coordinator_client::CoordinatorClient;
+use highwater_proto::v1;
+use highwater_proto::v1::coordinator_client::CoordinatorClient;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
 use tokio::time::{sleep, timeout};
 
@@ -149,7 +149,7 @@ where
         loop {
             match call().await {
                 Ok(response) => return response.into_inner(),
-                Err(status) => assert!(highwater_protocol::error_from_status(&status).retriable, "{status}"),
+                Err(status) => assert!(highwater_proto::error_from_status(&status).retriable, "{status}"),
             }
             sleep(Duration::from_millis(10)).await;
         }

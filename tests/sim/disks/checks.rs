@@ -40,7 +40,8 @@ impl DiskWatch {
             else {
                 continue;
             };
-            let (deleted, left) = (LogImage::parse(files), self.segments(broker, partition));
+            let deleted = LogImage::parse(files);
+            let left = self.segments(broker, partition);
             self.check_local_start(broker, partition, &left);
             if deleted.first_missing_in(&[left], Offset::MAX, false).is_some()
                 && let Some(why) = self.why_still_needed(broker, partition, &deleted)

@@ -95,7 +95,8 @@ struct Departure {
 impl DiskWatch {
     pub fn start(nodes: &Nodes, world: &World, history: &History) -> SharedDiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
-            let (disk, switch) = (node.disk()?.clone(), node.switch.clone());
+            let disk = node.disk()?.clone();
+            let switch = node.switch.clone();
             disk.watch_discards(checks::may_discard_records);
             let broker = WatchedBroker {
                 disk,
@@ -177,7 +178,9 @@ impl DiskWatch {
             let min_insync = self.topic(partition).config().min_insync_replicas as usize;
             let mut ledger = self.partitions[&partition].ledger.clone();
             for (id, _) in self.brokers.iter().filter(|(_, other)| other.is_unmounted) {
-                let (had, kept, broker_epoch) = (Offset::ZERO, Offset::ZERO, self.epoch_of(*id));
+                let had = Offset::ZERO;
+                let kept = Offset::ZERO;
+                let broker_epoch = self.epoch_of(*id);
                 ledger.on_impairment(Impairment { broker: *id, harm: Harm::Withheld, had, kept, broker_epoch });
             }
             ledger.can_spare(broker, if may_be_fenced { min_insync } else { usize::MAX })
@@ -207,7 +210,8 @@ impl DiskWatch {
         for (partition, before) in logs {
             let after =
                 if harm == Harm::Corrupt { self.segments(broker, partition) } else { self.log(broker, partition) };
-            let (had, kept) = (before.last_end(), after.common_end(&before));
+            let had = before.last_end();
+            let kept = after.common_end(&before);
             if harm != Harm::PowerLoss || kept < had {
                 is_harmed = true;
                 let watched = self.partitions.entry(partition).or_default();
@@ -255,7 +259,8 @@ impl DiskWatch {
     /// Exchanges the contents of two brokers' disks. The watch follows the contents, so that it does not take the logs
     /// of one broker for those of the other.
     pub fn swap_disks(&mut self, one: BrokerId, other: BrokerId) {
-        let (one_disk, other_disk) = (self.brokers[&one].disk.clone(), self.brokers[&other].disk.clone());
+        let one_disk = self.brokers[&one].disk.clone();
+        let other_disk = self.brokers[&other].disk.clone();
         one_disk.swap_with(&other_disk);
         self.brokers.entry(one).and_modify(|watched| watched.disk = other_disk);
         self.brokers.entry(other).and_modify(|watched| watched.disk = one_disk);
@@ -305,7 +310,9 @@ impl DiskWatch {
         // Nobody can tell a log that was never created from one that was removed with its records.
         let mut ledger = watched.ledger.clone();
         for id in &watched.uncreated {
-            let (had, kept, broker_epoch) = (Offset::ZERO, Offset::ZERO, self.epoch_of(*id));
+            let had = Offset::ZERO;
+            let kept = Offset::ZERO;
+            let broker_epoch = self.epoch_of(*id);
             ledger.on_impairment(Impairment { broker: *id, harm: Harm::Destroyed, had, kept, broker_epoch });
         }
         // Nor can anybody tell whether a log that recovery has truncated is complete.
@@ -499,16 +506,15 @@ impl DiskWatch {
             let [run, leader_epoch, _] = fields.split('_').collect::<Vec<_>>()[..] else { return None };
             Some(parse(&placeholder.with_extension(""), Some(format!("{partition}\n{run}\n{leader_epoch}\n"))))
         };
-        let (placeholders, directories) = (
-            self.directories(broker, partition, view, &[PLACEHOLDER]),
-            self.directories(broker, partition, view, suffixes),
-        );
+        let placeholders = self.directories(broker, partition, view, &[PLACEHOLDER]);
+        let directories = self.directories(broker, partition, view, suffixes);
         let new_logs = placeholders.iter().filter(|_| suffixes.contains(&"")).filter_map(parse_new);
         directories.iter().map(|directory| parse(directory, None)).chain(new_logs).collect()
     }
 
     fn directories(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<PathBuf> {
-        let (disk, wanted) = (&self.brokers[&broker].disk, partition.to_string());
+        let disk = &self.brokers[&broker].disk;
+        let wanted = partition.to_string();
         let is_wanted = |name: &String| {
             let (stem, suffix) = name.split_once('.').unwrap_or((name, ""));
             stem == wanted && suffixes.contains(&suffix.split('-').next().unwrap_or_default())

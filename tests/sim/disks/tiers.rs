@@ -107,7 +107,8 @@ impl DiskWatch {
     /// Returns why a new start leaves less than `retention.bytes` in the tier and the rest of the leader's log (T75),
     /// although nobody has asked to delete those records.
     fn why_too_small(&self, partition: TopicPartition, state: &TierState) -> Option<String> {
-        let (watched, least) = (&self.partitions[&partition], self.topic(partition).config().retention_bytes?);
+        let watched = &self.partitions[&partition];
+        let least = self.topic(partition).config().retention_bytes?;
         let roles = self.image.partition(partition).filter(|roles| roles.leader_epoch == state.leader_epoch)?;
         let leader =
             roles.leader.filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
@@ -121,7 +122,8 @@ impl DiskWatch {
 
     /// Checks that `broker` has not moved the start of its log beyond the tier's end (T72).
     pub(super) fn check_local_start(&mut self, broker: BrokerId, partition: TopicPartition, log: &LogImage) {
-        let (start, end) = (log.start(), self.partitions[&partition].tier.offsets.end);
+        let start = log.start();
+        let end = self.partitions[&partition].tier.offsets.end;
         if self.topic(partition).config().tier.is_enabled && start > end {
             let what = format!("broker {broker} deleted the records before {start}, and the tier ends at {end}");
             self.report(DiskFinding::DeletedBeforeUpload, partition, &what);

@@ -10,7 +10,7 @@ use highwater_types::TopicPartition;
 use super::expand::{Stage, expand};
 use super::{Fault, Kind};
 use crate::committed::MetadataChange;
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// How long an action waits for its trigger. Then it begins without it.
 pub const TRIGGER_PATIENCE: Duration = Duration::from_secs(3);
@@ -86,8 +86,8 @@ impl Agenda {
             match change.partitions().find(|(_, before, after)| before.is_some_and(|before| is_trigger(before, after)))
             {
                 Some((partition, ..)) => {
-                    let dice = Dice::new(action.seed, "delay");
-                    let at = now + dice.millis(0..dice.pick(&[0, 10, 200]));
+                    let rng = Rng::new(action.seed, "delay");
+                    let at = now + rng.millis(0..rng.pick(&[0, 10, 200]));
                     self.add(at, episode, Fault::Action(Action { trigger: None, focus: Some(partition), ..action }));
                 }
                 None => self.waiting.push((until, episode, action)),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_testkit::oracle::disks::Harm;
 
+use super::disk_faults::{DiskFaults, Injected};
 use super::expand::Stage;
-use super::mishaps::{Injected, Mishaps};
 use super::{BrokerChange, BucketFault, FAR_AHEAD_MS, Fault, Way};
 use crate::cluster::{Nodes, broker_host, broker_of, controller_host};
 use crate::disks::SharedDiskWatch;
@@ -53,14 +53,14 @@ pub struct FaultInjector {
     far_ahead: Option<String>,
     bucket_faults: Vec<BucketFault>,
     watch: SharedDiskWatch,
-    mishaps: Mishaps,
+    disk_faults: DiskFaults,
 }
 
 impl FaultInjector {
     pub fn new(world: World, nodes: Nodes, watch: SharedDiskWatch) -> Self {
         let hosts = nodes.keys().cloned().chain(world.swarm.clients()).collect();
         Self {
-            mishaps: Mishaps::new(world.clone(), nodes.clone(), watch.clone()),
+            disk_faults: DiskFaults::new(world.clone(), nodes.clone(), watch.clone()),
             watch,
             world,
             nodes,
@@ -120,17 +120,17 @@ impl FaultInjector {
             | Fault::PutDiskBack { host }
             | Fault::Unmount { host, .. } => {
                 self.cut_shutdown_short(sim, host);
-                return self.mishaps.apply(fault, self.down.contains_key(host));
+                return self.disk_faults.apply(fault, self.down.contains_key(host));
             }
             Fault::SwapDisks { a, b } => {
                 [a, b].iter().for_each(|host| self.cut_shutdown_short(sim, host));
-                return self.mishaps.apply(fault, true);
+                return self.disk_faults.apply(fault, true);
             }
             Fault::Remount { host } => {
                 // Another action may have displaced the disk, so that not all of these hosts are down.
-                let hosts = self.mishaps.remounted_with(host);
+                let hosts = self.disk_faults.remounted_with(host);
                 hosts.iter().for_each(|host| self.keep_down(sim, host, false));
-                self.mishaps.remount(host)?;
+                self.disk_faults.remount(host)?;
                 hosts.iter().for_each(|host| self.restart(sim, host));
             }
             Fault::FlipBit { .. }
@@ -139,7 +139,7 @@ impl FaultInjector {
             | Fault::LoseQuorum { .. }
             | Fault::BackUpMetadata { .. }
             | Fault::RestoreMetadata
-            | Fault::RebuildFromSurvivors { .. } => return self.mishaps.apply(fault, false),
+            | Fault::RebuildFromSurvivors { .. } => return self.disk_faults.apply(fault, false),
             Fault::FewFiles { host } => self.with_disk(host, |disk| disk.set_open_files_max(disk.open_files() + 1)),
             Fault::ManyFiles { host } => self.with_disk(host, |disk| disk.set_open_files_max(usize::MAX)),
             Fault::SlowDisk { host } => self.with_disk(host, |disk| disk.set_latency(slow())),
@@ -157,7 +157,7 @@ impl FaultInjector {
                 self.world.connections.reset(|a, b| a == host && peer.as_ref().is_none_or(|peer| b == peer));
             }
             Fault::Broker { id, change: BrokerChange::Lose } => {
-                self.mishaps.apply(fault, true)?;
+                self.disk_faults.apply(fault, true)?;
                 // If the end of another fault starts the host again, no broker runs on it.
                 let host = broker_host(*id);
                 self.node(&host).switch.end_use();
@@ -181,7 +181,7 @@ impl FaultInjector {
     }
 
     /// Does what is due without a new fault. Starts processes again that have ended by themselves, and kills those
-    /// that have reached their last disk call. Returns lines for the story.
+    /// that have reached their last disk call. Returns lines for the event log.
     ///
     /// # Panics
     /// If a node takes too long to shut down.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::action::TRIGGER_PATIENCE;
 use super::{Action, Episode, Fault, Kind, Schedule, Trigger, directed, scaling};
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::swarm::Swarm;
 
 /// What a schedule is drawn from. The same plan gives the same schedule.
@@ -22,21 +22,21 @@ impl Plan {
     /// Draws one action of each kind, and further ones up to the seed's intensity. Their times are independent, so they
     /// overlap: several nodes may be down or unreachable at once, and a partition may have no leader for a while.
     pub fn draw(&self) -> Schedule {
-        let dice = Dice::new(self.swarm.seed, "schedule");
+        let rng = Rng::new(self.swarm.seed, "schedule");
         let (directed, mut kinds): (Vec<Kind>, Vec<Kind>) =
             self.swarm.kinds.iter().partition(|kind| kind.is_directed());
         kinds.retain(|kind| !matches!(kind, Kind::Scaling | Kind::Configs) && !Kind::INDEPENDENT.contains(kind));
         let mut episodes = directed::draw(self, &directed);
         episodes.push(scaling::draw(self));
-        episodes.extend(kinds.iter().map(|kind| self.draw_action(&dice, *kind)));
+        episodes.extend(kinds.iter().map(|kind| self.draw_action(&rng, *kind)));
         // An action that takes all brokers down counts as several, so that the cluster also works in between.
         let weight = |kind: &Kind| 1 + kind.overhead().as_secs() / 3;
         let mut spent: u64 = kinds.iter().map(weight).sum();
-        let budget = dice.pick(&self.swarm.size.intensities()) * self.lasts.as_secs() / 60;
+        let budget = rng.pick(&self.swarm.size.intensities()) * self.lasts.as_secs() / 60;
         while spent < budget && !kinds.is_empty() {
-            let kind = dice.pick(&kinds);
+            let kind = rng.pick(&kinds);
             spent += weight(&kind);
-            episodes.push(self.draw_action(&dice, kind));
+            episodes.push(self.draw_action(&rng, kind));
         }
         episodes.retain(|episode| !episode.is_empty());
         episodes.sort_by_key(|episode| episode.first().map(|(at, _)| *at));
@@ -48,27 +48,27 @@ impl Plan {
         if !self.swarm.has(kind) {
             return Vec::new();
         }
-        let dice = Dice::new(self.swarm.seed, &format!("{kind} schedule"));
+        let rng = Rng::new(self.swarm.seed, &format!("{kind} schedule"));
         let seconds_each = if kind == Kind::Bucket { 5 } else { 2 };
-        (0..=dice.below(self.lasts.as_secs() / seconds_each)).map(|_| self.draw_action(&dice, kind)).collect()
+        (0..=rng.below(self.lasts.as_secs() / seconds_each)).map(|_| self.draw_action(&rng, kind)).collect()
     }
 
-    fn draw_action(&self, dice: &Dice, kind: Kind) -> Episode {
+    fn draw_action(&self, rng: &Rng, kind: Kind) -> Episode {
         // Long faults outlast sessions, replica lag times and `delete.retention.ms`. Short ones end before anybody notices.
-        let lasts = dice.millis(dice.pick(&[30..300, 300..4_000, 300..4_000, 300..4_000, 300..4_000, 4_000..13_000]));
+        let lasts = rng.millis(rng.pick(&[30..300, 300..4_000, 300..4_000, 300..4_000, 300..4_000, 4_000..13_000]));
         let lasts = lasts.min(self.lasts / 2);
-        let trigger = dice.chance(30).then(|| self.draw_trigger(dice));
+        let trigger = rng.chance(30).then(|| self.draw_trigger(rng));
         let needs = lasts + kind.overhead() + trigger.map_or(Duration::ZERO, |_| TRIGGER_PATIENCE);
         let latest = self.lasts.saturating_sub(needs).max(self.lasts / 4);
-        let at = dice.millis(FIRST_BEGINS_MS..latest.as_millis() as u64);
-        vec![(at, Fault::Action(Action { kind, lasts, trigger, focus: None, seed: dice.seed() }))]
+        let at = rng.millis(FIRST_BEGINS_MS..latest.as_millis() as u64);
+        vec![(at, Fault::Action(Action { kind, lasts, trigger, focus: None, seed: rng.seed() }))]
     }
 
-    fn draw_trigger(&self, dice: &Dice) -> Trigger {
-        if (self.swarm.has(Kind::Moves) || self.swarm.has(Kind::Scaling)) && dice.chance(40) {
-            dice.pick(&[Trigger::MoveBegins, Trigger::MoveEnds])
+    fn draw_trigger(&self, rng: &Rng) -> Trigger {
+        if (self.swarm.has(Kind::Moves) || self.swarm.has(Kind::Scaling)) && rng.chance(40) {
+            rng.pick(&[Trigger::MoveBegins, Trigger::MoveEnds])
         } else {
-            dice.pick(&[Trigger::LeaderChanges, Trigger::LeaderIsGone, Trigger::IsrShrinks, Trigger::IsrGrows])
+            rng.pick(&[Trigger::LeaderChanges, Trigger::LeaderIsGone, Trigger::IsrShrinks, Trigger::IsrGrows])
         }
     }
 }

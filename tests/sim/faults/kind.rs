@@ -105,7 +105,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// These kinds have dice of their own, so that a seed has the same other faults with and without them.
+    /// These kinds have a generator of their own, so that a seed has the same other faults with and without them.
     pub const INDEPENDENT: [Self; 2] = [Self::Bucket, Self::Administration];
 
     /// The kinds of `--faults all`: all but the scenarios.

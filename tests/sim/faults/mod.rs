@@ -4,10 +4,10 @@ mod action;
 mod apply;
 mod bucket;
 mod directed;
+mod disk_faults;
 mod draw;
 mod expand;
 mod kind;
-mod mishaps;
 mod scaling;
 
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{BrokerChange, Episode, Fault, Kind, Plan};
 use crate::cluster::{ALL_BROKERS, BROKERS};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The pause between two changes, in milliseconds.
 const PAUSE_MS: Range<u64> = 300..3_500;
@@ -20,26 +20,26 @@ pub fn draw(plan: &Plan) -> Episode {
     if !plan.swarm.has(Kind::Scaling) {
         return Episode::new();
     }
-    let dice = Dice::new(plan.swarm.seed, "scaling");
-    let doomed = 1 + dice.below(BROKERS.into()) as u32;
+    let rng = Rng::new(plan.swarm.seed, "scaling");
+    let doomed = 1 + rng.below(BROKERS.into()) as u32;
     let (staying, unused) = (1..=ALL_BROKERS).partition(|id| *id <= plan.swarm.brokers);
-    let mut changes = Changes { dice, staying, unused, at: Duration::ZERO, episode: Episode::new() };
+    let mut changes = Changes { rng, staying, unused, at: Duration::ZERO, episode: Episode::new() };
     changes.inject_after(PAUSE_MS, Fault::Balance);
     while changes.at + LAST_BEGINS < plan.lasts {
-        match changes.dice.below(8) {
+        match changes.rng.below(8) {
             0 | 1 => changes.add(),
             2 | 3 => changes.drain(),
             4 | 5 if changes.staying.contains(&doomed) => changes.lose(doomed),
-            _ => changes.remove(changes.dice.pick(&changes.staying)),
+            _ => changes.remove(changes.rng.pick(&changes.staying)),
         }
-        changes.at += changes.dice.millis(PAUSE_MS);
+        changes.at += changes.rng.millis(PAUSE_MS);
     }
     changes.episode
 }
 
 /// The changes that are drawn so far, and the time of the next one.
 struct Changes {
-    dice: Dice,
+    rng: Rng,
     /// The brokers that belong to the cluster after these changes; at least [`BROKERS`].
     staying: Vec<u32>,
     /// The brokers that can be added: new ones, and removed ones with their old disks.
@@ -52,7 +52,7 @@ impl Changes {
     /// Adds a broker. If its removal has not ended yet, it stays after all.
     fn add(&mut self) {
         if !self.unused.is_empty() {
-            let id = self.unused.remove(self.dice.below(self.unused.len() as u64) as usize);
+            let id = self.unused.remove(self.rng.below(self.unused.len() as u64) as usize);
             self.staying.push(id);
             self.change(id, BrokerChange::Add);
         }
@@ -60,9 +60,9 @@ impl Changes {
 
     /// Drains a broker. Other changes may come before it is undrained.
     fn drain(&mut self) {
-        let id = self.dice.pick(&self.staying);
+        let id = self.rng.pick(&self.staying);
         self.change(id, BrokerChange::Drain);
-        self.episode.push((self.at + self.dice.millis(PAUSE_MS), Fault::Broker { id, change: BrokerChange::Undrain }));
+        self.episode.push((self.at + self.rng.millis(PAUSE_MS), Fault::Broker { id, change: BrokerChange::Undrain }));
     }
 
     /// Removes a broker, and adds another one first if too few would be left.
@@ -86,7 +86,7 @@ impl Changes {
     }
 
     fn inject_after(&mut self, pause_ms: Range<u64>, fault: Fault) {
-        self.at += self.dice.millis(pause_ms);
+        self.at += self.rng.millis(pause_ms);
         self.episode.push((self.at, fault));
     }
 }

@@ -8,12 +8,13 @@ use highwater_testkit::workloads::PAUSE;
 use highwater_types::Offset;
 use tokio::time::sleep;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::workloads::Fallible;
 
 /// Returns what the producer of partition 0 has seen.
 pub(super) async fn under_load(client: &Client, topic: &str, seed: u64) -> Fallible<Undeleted> {
-    let (dice, producer) = (Dice::new(seed, "undelete"), client.producer(ProducerConfig::default())?);
+    let rng = Rng::new(seed, "undelete");
+    let producer = client.producer(ProducerConfig::default())?;
     let send = async || -> Fallible<Option<Offset>> {
         Ok(producer
             .send(ProducerRecord::new(topic).partition(0_u32).key("undeleted").value("yes"))
@@ -23,10 +24,10 @@ pub(super) async fn under_load(client: &Client, topic: &str, seed: u64) -> Falli
     };
     let mut flushed = Offset::ZERO;
     // Brokers remember five batches. The first new one has the sequence number of one of them, or of an older one.
-    for _ in 0..dice.pick(&[1, 3, 8]) {
+    for _ in 0..rng.pick(&[1, 3, 8]) {
         flushed = send().await?.ok_or("a record has no offset")?.next();
     }
-    let pause = dice.pick(&[PAUSE, Duration::from_secs(3600)]);
+    let pause = rng.pick(&[PAUSE, Duration::from_secs(3600)]);
     let keep_sending = async {
         loop {
             sleep(pause).await;
@@ -37,7 +38,7 @@ pub(super) async fn under_load(client: &Client, topic: &str, seed: u64) -> Falli
     let admin = client.admin();
     let restored_end = tokio::select! {
         biased;
-        restored = delete_and_restore(&admin, topic, dice.millis(0..1_000)) => restored?,
+        restored = delete_and_restore(&admin, topic, rng.millis(0..1_000)) => restored?,
         never = keep_sending => never,
     };
     // The producer may still take the topic for deleted, and fails its records then.

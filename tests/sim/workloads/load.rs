@@ -44,7 +44,7 @@ impl Workloads {
         let two = |first, config| WritersConfig { writers: 2, first_writer: first, ..config };
         let history = || self.history.clone();
         let transactions = |number, topic: &str| transactors::TransactionLoad {
-            cancellations: Some(Arc::new(self.dice(&format!("transactor {number}")))).filter(|dice| dice.chance(50)),
+            cancellations: Some(Arc::new(self.rng(&format!("transactor {number}")))).filter(|rng| rng.chance(50)),
             ..transactors::TransactionLoad::new(&self.history, number, topic, PARTITIONS)
         };
         let front = |topic: &str, reader| FrontReader {
@@ -124,7 +124,7 @@ impl Workloads {
                     writer,
                     topic: THIN.into(),
                     has_ids,
-                    dice: self.dice(&format!("publisher {writer}")),
+                    rng: self.rng(&format!("publisher {writer}")),
                     patience: DELIVERY,
                 };
                 let every = Duration::from_millis(100);
@@ -144,7 +144,7 @@ impl Workloads {
                     .map(str::to_owned)
                     .collect(),
                 starts_at_latest: self.subscribers_start_at_latest(),
-                dice: self.dice(&format!("subscriber {first_reader}")),
+                rng: self.rng(&format!("subscriber {first_reader}")),
                 is_load_over: self.stop.subscribe(),
                 first_reader,
             };
@@ -214,7 +214,7 @@ impl Workloads {
             history: self.history.clone(),
             reader: Reader { number, isolation },
             topic: topic.into(),
-            random: SeededEntropy::new(self.dice(&format!("replays of {topic}")).seed()),
+            random: SeededEntropy::new(self.rng(&format!("replays of {topic}")).seed()),
         });
         replayers.map(|replayer| BackgroundTask::start(|stopping| replayer.run(stopping))).collect()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::size::Size;
 
 /// What may run besides the writers, the reader and the group of one topic, which always run.
@@ -74,24 +74,24 @@ const TIERED_PERCENT: u64 = 40;
 
 /// Draws the workloads from the seed.
 pub fn draw(seed: u64, size: Size) -> Mix {
-    let dice = Dice::new(seed, "workloads");
+    let rng = Rng::new(seed, "workloads");
     let all = Workload::value_variants().iter().copied().filter(|work| *work != Workload::Tiered);
     let mut mix: Mix = match size {
-        Size::Small => dice.shuffled(all).into_iter().take(dice.pick(&[2, 4])).collect(),
-        Size::Large => draw_many(seed, &dice, all),
+        Size::Small => rng.shuffled(all).into_iter().take(rng.pick(&[2, 4])).collect(),
+        Size::Large => draw_many(seed, &rng, all),
     };
-    mix.extend(Dice::new(seed, "tiered").chance(TIERED_PERCENT).then_some(Workload::Tiered));
+    mix.extend(Rng::new(seed, "tiered").chance(TIERED_PERCENT).then_some(Workload::Tiered));
     mix
 }
 
 /// Draws the workloads of a large run. The seed also decides whether there are few or many. Those of Kafka's protocol are
 /// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
-fn draw_many(seed: u64, dice: &Dice, all: impl Iterator<Item = Workload>) -> Mix {
-    let percent = dice.pick(&[10, 20, 20, 40]);
-    let queue_dice = Dice::new(seed, "queues");
+fn draw_many(seed: u64, rng: &Rng, all: impl Iterator<Item = Workload>) -> Mix {
+    let percent = rng.pick(&[10, 20, 20, 40]);
+    let queue_rng = Rng::new(seed, "queues");
     let is_drawn = |work: &Workload| match work.queue() {
-        Some(_) => queue_dice.chance(QUEUE_PERCENT),
-        None => dice.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent }),
+        Some(_) => queue_rng.chance(QUEUE_PERCENT),
+        None => rng.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent }),
     };
     all.filter(is_drawn).collect()
 }

@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::cluster::bootstrap;
-use crate::dice::Dice;
 use crate::operator::{self, Operator};
+use crate::rng::Rng;
 use crate::tier;
 use crate::world::World;
 use members::Members;
@@ -344,12 +344,12 @@ impl Workloads {
         }
     }
 
-    fn dice(&self, purpose: &str) -> Dice {
-        Dice::new(self.world.seed(), purpose)
+    fn rng(&self, purpose: &str) -> Rng {
+        Rng::new(self.world.seed(), purpose)
     }
 
     fn subscribers_start_at_latest(&self) -> bool {
-        self.dice("offset reset").chance(40)
+        self.rng("offset reset").chance(40)
     }
 
     async fn wait_for_subscribers(&self) -> Fallible<()> {

@@ -41,10 +41,12 @@ impl Pipelines {
         let stop = watch::Sender::new(false);
         for (name, number) in world.swarm.pipelines().into_iter().zip(1..) {
             let stop = stop.clone();
-            let (world, history) = (world.clone(), history.clone());
+            let world = world.clone();
+            let history = history.clone();
             sim.host(name, move || {
                 let stopping = stop.subscribe();
-                let (world, history) = (world.clone(), history.clone());
+                let world = world.clone();
+                let history = history.clone();
                 async move {
                     // The host must exist anyway, because faults may name it. turmoil skips a host whose program has ended.
                     if !works {

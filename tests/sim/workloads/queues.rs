@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::mix::{Mix, Workload};
 use super::{CLIENT, Fallible, PATIENCE, Workloads, numbers};
 use crate::cluster::{PORT, brokers};
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::world::World;
 
 impl Workload {
@@ -33,7 +33,7 @@ impl Workload {
 /// Draws the settings of each queue of the mix. They do not depend on the other workloads.
 pub fn plans(seed: u64, mix: &Mix) -> impl Iterator<Item = QueuePlan> {
     mix.iter().filter_map(|workload| workload.queue()).map(move |(name, kind)| {
-        QueuePlan::draw(&SeededEntropy::new(Dice::new(seed, &format!("queue {name}")).seed()), name, kind)
+        QueuePlan::draw(&SeededEntropy::new(Rng::new(seed, &format!("queue {name}")).seed()), name, kind)
     })
 }
 
@@ -44,7 +44,7 @@ pub struct Queues(Rc<[Queue]>);
 impl Queues {
     pub fn draw(world: &World, mix: &Mix, history: &History) -> Self {
         let queues = plans(world.seed(), mix).zip((numbers::QUEUES..).step_by(2)).map(|(plan, number)| {
-            let seed = Dice::new(world.seed(), &format!("workers of {}", plan.name())).seed();
+            let seed = Rng::new(world.seed(), &format!("workers of {}", plan.name())).seed();
             Queue::new(plan, history, seed, number, PATIENCE)
         });
         Self(queues.collect())
@@ -59,7 +59,8 @@ impl Queues {
         };
         let mut workers = JoinSet::new();
         for queue in self.0.iter() {
-            let (queue, env) = (queue.clone(), world.env(host));
+            let queue = queue.clone();
+            let env = world.env(host);
             let bootstrap = brokers().into_iter().map(|broker| HostPort::new(broker, PORT)).collect();
             workers.spawn_local(async move { queue.work(env, bootstrap, protocol).await });
         }
@@ -85,7 +86,9 @@ impl Workloads {
         let mut running = JoinSet::new();
         for queue in self.queues.0.iter() {
             let queue = queue.clone();
-            let (client, env, stopping) = (client.clone(), self.world.env(CLIENT), self.stop.subscribe());
+            let client = client.clone();
+            let env = self.world.env(CLIENT);
+            let stopping = self.stop.subscribe();
             running.spawn_local(async move { queue.run(&client, &env, stopping).await });
         }
         running.join_all().await.into_iter().collect()

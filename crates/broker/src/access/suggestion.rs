@@ -6,7 +6,8 @@ use highwater_types::shell::quote;
 /// Returns the command line that allows `principal` to carry out `operation` on a resource. A test of the command line
 /// holds that it does.
 pub fn allowing_command(principal: &Principal, operation: Operation, resource: ResourceType, name: &str) -> String {
-    let (principal, flag) = (quote(principal.as_str()), flag_of(resource, name));
+    let principal = quote(principal.as_str());
+    let flag = flag_of(resource, name);
     format!("highwater acl create --allow {principal} --operation {operation} {flag}")
 }
 

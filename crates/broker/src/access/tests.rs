@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_findings::ClientErrorReport;
+use highwater_diagnostics::ClientErrorReport;
 use highwater_metadata::Record;
 use highwater_security::{Acl, PatternType, Permission};
 use highwater_types::{TimestampMs, TopicId, TopicName};
@@ -156,7 +156,8 @@ fn a_broker_without_super_users_obeys_the_acls_of_the_cluster() {
 
 #[test]
 fn a_broker_without_super_users_warns_once_when_the_cluster_gets_users_or_loses_its_last_acl() {
-    let (empty, mut users) = (Access::default(), Access::default());
+    let empty = Access::default();
+    let mut users = Access::default();
     users.credentials.insert("alice".to_owned(), BTreeMap::new());
     let mut acls = users.clone();
     acls.acls.insert(Acl {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_protocol::request_error;
+use highwater_proto::request_error;
 use highwater_types::{ErrorCode, HostPort, RequestError};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;

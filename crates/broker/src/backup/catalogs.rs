@@ -28,7 +28,8 @@ impl BackupContext {
                  with that tier.bucket"
             )));
         }
-        let (is_any, exact) = (is_url || from.is_empty(), CatalogKey::parse(from));
+        let is_any = is_url || from.is_empty();
+        let exact = CatalogKey::parse(from);
         let all = list_catalogs(self.bucket(), exact.as_ref().map(|key| &key.backup)).await.map_err(bucket_error)?;
         let is_named =
             |key: &CatalogKey| exact.as_ref().map_or(is_any || key.backup.matches(from), |exact| key == exact);
@@ -68,7 +69,8 @@ impl BackupContext {
             Some(Err(error)) => error.to_string(),
             None => "it does not have its CRC".to_owned(),
         };
-        let (key, time) = (&object.key, utc::format(object.key.written_at.get()));
+        let key = &object.key;
+        let time = utc::format(object.key.written_at.get());
         Err(RequestError::invalid(format!(
             "the catalog {key} is corrupt: {problem}; --before {time} selects an older one"
         )))

@@ -47,7 +47,8 @@ pub(super) async fn release_deletions(BackupContext { tiering, link, .. }: Backu
     if link.unfenced().await && link.image().backups.generation.is_some() {
         let interval = Duration::from_millis(tiering.settings.catalog_interval_ms);
         tokio::time::sleep(interval + CHECK_INTERVAL.min(interval)).await;
-        let (before, mut images) = (link.image().backups.last_catalog.clone(), link.subscribe());
+        let before = link.image().backups.last_catalog.clone();
+        let mut images = link.subscribe();
         let is_later = |last: &CatalogRegistration| Some(last) != before.as_ref();
         _ = images.wait_for(|image| image.backups.last_catalog.as_ref().is_some_and(is_later)).await;
     }
@@ -160,7 +161,8 @@ mod tests {
             ("one from before a restore of the metadata", 0, 7, 69, false),
             ("the original of a clone whose metadata counts as restored", 0, 8, 80, true),
         ] {
-            let (backup, version) = (BackupName::new("c", 1), MetadataVersion::new(1));
+            let backup = BackupName::new("c", 1);
+            let version = MetadataVersion::new(1);
             let key = CatalogKey { backup, restorations, version, number, written_at: TimestampMs::new(time) };
             assert_eq!(is_later(&key, &last, 1), expected, "{case}");
             assert!(!is_later(&key, &last, 2), "{case}, just after a restore of the metadata");

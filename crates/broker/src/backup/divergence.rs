@@ -30,7 +30,8 @@ pub(super) async fn find_unreplaced(
     bucket: &dyn Bucket,
     snapshots: &[ObjectRef],
 ) -> Result<Vec<ObjectKey>, BucketError> {
-    let (mut unreplaced, mut later) = (Vec::new(), Vec::<SnapshotLog>::new());
+    let mut unreplaced = Vec::new();
+    let mut later = Vec::<SnapshotLog>::new();
     let mut read_epoch = None;
     for object in snapshots {
         // A leader never truncates its log.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_metadata::{ClusterImage, TopicState};
-use highwater_protocol::internal::PendingUploads;
-use highwater_protocol::internal::uploads_client::UploadsClient;
+use highwater_proto::internal::PendingUploads;
+use highwater_proto::internal::uploads_client::UploadsClient;
 use highwater_replica::partition::Partition;
 use highwater_types::backup::{FlushProgress, PendingUpload};
 use highwater_types::{
@@ -33,7 +33,8 @@ impl BackupRequests {
     ) -> Result<FlushProgress, RequestError> {
         let context = self.authorize(caller).await?;
         context.check_may_write()?;
-        let (image, is_first) = (context.link.image(), pending.is_empty());
+        let image = context.link.image();
+        let is_first = pending.is_empty();
         let (pending, skipped_topics) =
             if is_first { select_partitions(&image, topics)? } else { (pending, Vec::new()) };
         let partitions = pending.len() as u32;
@@ -70,7 +71,8 @@ fn select_partitions(
         [] => !is_internal_topic(topic.name.as_str()),
         names => names.iter().any(|name| name == topic.name.as_str()),
     };
-    let (mut uploads, mut skipped) = (Vec::new(), Vec::new());
+    let mut uploads = Vec::new();
+    let mut skipped = Vec::new();
     for topic in image.topics.values().filter(|topic| is_wanted(topic)) {
         let name = topic.name.to_string();
         if topic.config().tier.uses_bucket() {
@@ -95,7 +97,8 @@ impl BackupContext {
         names: &[String],
         timeout: Duration,
     ) -> Result<(), RequestError> {
-        let (deadline, mut pending) = (Instant::now() + timeout, select_partitions(image, names)?.0);
+        let deadline = Instant::now() + timeout;
+        let mut pending = select_partitions(image, names)?.0;
         loop {
             pending = self.continue_flush(pending).await?;
             let Some(PendingUpload { topic, problem, .. }) = pending.first() else { return Ok(()) };

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use highwater_coordination::group::{Error, GroupKind, OffsetCommit, Request, Response, ShareRequest, ShareResponse};
 use highwater_metadata::{CatalogGroup, NODES_LISTENER};
-use highwater_protocol::MESSAGE_SIZE_MAX;
-use highwater_protocol::internal::group_backups_client::GroupBackupsClient;
-use highwater_protocol::internal::{ExportGroupsRequest, ImportGroupRequest};
+use highwater_proto::MESSAGE_SIZE_MAX;
+use highwater_proto::internal::group_backups_client::GroupBackupsClient;
+use highwater_proto::internal::{ExportGroupsRequest, ImportGroupRequest};
 use highwater_types::{
     ErrorCode, GROUPS_TOPIC, GroupId, LeaderEpoch, PUBLISHER_PREFIX, PartitionId, RequestError, TopicPartition,
 };

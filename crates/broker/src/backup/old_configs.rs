@@ -58,7 +58,8 @@ pub(super) async fn recover(context: &BackupContext, catalogs: &[CatalogRef]) ->
 fn find_lost_readers(image: &ClusterImage, key: &CatalogKey, catalog: &Catalog) -> Vec<(TopicId, String)> {
     let owners = catalog.topics.iter().filter(|topic| image.backups.has_old_configs(topic.id));
     let held = owners.filter_map(|owner| {
-        let (reader, name) = (&catalog.unrestored_reader(owner, image)?.name, &owner.name);
+        let reader = &catalog.unrestored_reader(owner, image)?.name;
+        let name = &owner.name;
         let message = format!(
             "catalogs and the retention of {name} wait, because the restored metadata lacks the topic {reader}, which reads \
              objects of {name}. Run `highwater restore topic {reader} --own --from {key}`"
@@ -72,7 +73,8 @@ fn find_lost_readers(image: &ClusterImage, key: &CatalogKey, catalog: &Catalog) 
 /// other brokers than their newest records, which a newer copy of the metadata can still bring back.
 fn warn_of_lost_partitions(image: &ClusterImage, key: &CatalogKey, catalog: &Catalog) {
     for topic in catalog.topics.iter().filter(|topic| topic.deleted_at.is_none()) {
-        let (partitions, found) = (topic.partitions.len(), image.topic(topic.id).map_or(0, |old| old.partitions.len()));
+        let partitions = topic.partitions.len();
+        let found = image.topic(topic.id).map_or(0, |old| old.partitions.len());
         if found < partitions {
             tracing::warn!(
                 topic = %topic.name, partitions, found, catalog = %key,

@@ -81,7 +81,8 @@ impl BackupRequests {
         mut restore: TopicRestore,
         source: &Source,
     ) -> Result<(), RequestError> {
-        let (context, directory) = (self.context()?, Directory::of_topic(&source.catalog.cluster_id, source.topic.id));
+        let context = self.context()?;
+        let directory = Directory::of_topic(&source.catalog.cluster_id, source.topic.id);
         let new_claim = context.claim(&directory).await?;
         restore.inherited = source.topic.inherited.iter().cloned().chain([directory]).collect();
         let Err(error) = self.admin.execute(caller, AdminCommand::RestoreTopic(restore)).await else { return Ok(()) };
@@ -108,7 +109,8 @@ impl BackupContext {
         for (index, in_bucket) in in_bucket.partitions.iter().enumerate() {
             let restored =
                 origin.partitions.get(index).map_or(Offset::ZERO..Offset::ZERO, |found| found.start..found.end);
-            let (start, end) = (in_bucket.start, in_bucket.end());
+            let start = in_bucket.start;
+            let end = in_bucket.end();
             let what = if end > restored.end {
                 format!(
                     "{name}-{index} was restored without the offsets {}..{end}, which the bucket has now",
@@ -165,7 +167,8 @@ impl BackupContext {
 
     /// Claims the directory of a topic for this cluster. Returns the key of the claim, unless the cluster had it before.
     async fn claim(&self, topic_directory: &str) -> Result<Option<String>, RequestError> {
-        let (bucket, directory) = (self.bucket(), format!("{topic_directory}/owner"));
+        let bucket = self.bucket();
+        let directory = format!("{topic_directory}/owner");
         let key = format!("{directory}/{}", self.own_name().await?.path());
         let mut claims = bucket.list(&directory).await.map_err(bucket_error)?;
         let is_new = claims.is_empty();

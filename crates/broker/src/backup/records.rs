@@ -100,7 +100,8 @@ impl<'a> RecordSearch<'a> {
         if footer.object().key.directory == *directory {
             self.state.start = self.state.start.max(footer.tier_start());
         }
-        let (start, end) = (self.state.start, footer.end());
+        let start = self.state.start;
+        let end = footer.end();
         let mut check = TierCheck::new(self.context.bucket(), start);
         let last = check.range_ending_with(footer).await.map_err(bucket_error)?;
         let Some(gap) = last.gap.clone() else { return Ok(Some(last)) };
@@ -128,14 +129,16 @@ impl<'a> RecordSearch<'a> {
         unexpired: Option<IntactRange>,
         expired: Vec<ObjectRef>,
     ) -> Result<Option<IntactRange>, RequestError> {
-        let (bucket, start) = (self.context.bucket(), self.in_catalog.start);
+        let bucket = self.context.bucket();
+        let start = self.in_catalog.start;
         let mut newest = unexpired.map(|range| range.newest);
         for object in expired.iter().filter(|object| object.key.end > start) {
             if newest.is_none() {
                 newest = self.read_unless_lost(object).await?;
             }
         }
-        let (mut check, mut ranges) = (TierCheck::new(bucket, start), Vec::new());
+        let mut check = TierCheck::new(bucket, start);
+        let mut ranges = Vec::new();
         if let Some(newest) = newest {
             ranges.push(check.range_ending_with(newest).await.map_err(bucket_error)?);
         }
@@ -145,7 +148,8 @@ impl<'a> RecordSearch<'a> {
         {
             ranges.push(earlier);
         }
-        let (name, end) = (&self.name, ranges.first().map_or(start, |range| range.newest.end()).max(self.state.start));
+        let name = &self.name;
+        let end = ranges.first().map_or(start, |range| range.newest.end()).max(self.state.start);
         let chosen = ranges.pop_if(|range| has_old_records(range)).or_else(|| ranges.into_iter().next());
         let found = chosen.as_ref().map_or(end..end, |range| range.start..range.newest.end());
         if start < found.start {
@@ -179,7 +183,8 @@ impl<'a> RecordSearch<'a> {
     /// a rollback of all disks. The catalog knows all of the source's own objects from the time of a clone.
     async fn skip_foreign_objects(&mut self, mut objects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, RequestError> {
         let is_known = |object: &ObjectRef| Some(object.key.to_string()) == self.in_catalog.newest_key();
-        let (known, mut skipped) = (objects.iter().find(|object| is_known(object)), 0);
+        let known = objects.iter().find(|object| is_known(object));
+        let mut skipped = 0;
         for object in objects.iter().take_while(|object| !is_known(object)) {
             match self.read_unless_lost(object).await? {
                 Some(footer) if self.contradicts_catalog(&footer) || self.bypasses(&footer, known).await? => {
@@ -274,7 +279,8 @@ impl<'a> RecordSearch<'a> {
                 self.warnings.push(format!("{} has no snapshot, and is empty", self.name))
             }
             None => {
-                let (name, directory) = (&self.name, directory.as_str());
+                let name = &self.name;
+                let directory = directory.as_str();
                 let when = self.options.before.map(|before| format!(" from before {}", utc::format(before.get())));
                 let when = when.unwrap_or_default();
                 let message =
@@ -291,7 +297,9 @@ impl<'a> RecordSearch<'a> {
         let limit = if self.options.own { ", until --own has purged it" } else { "" };
         for (successor, older) in snapshots.iter().zip(snapshots.iter().skip(1)) {
             if unreplaced.iter().skip(1).any(|key| *key == older.key) {
-                let (name, end, time) = (&self.name, older.key.end, utc::format(successor.key.number as i64));
+                let name = &self.name;
+                let end = older.key.end;
+                let time = utc::format(successor.key.number as i64);
                 self.warnings.push(format!(
                     "{name} lacks records that its source has lost, as in an unclean election. An older snapshot has \
                      them, up to offset {end}; --before {time} selects it{limit}"

@@ -111,7 +111,8 @@ impl BackupRequests {
                 Err(error) if error.is_retriable() => return Err(error),
                 Err(error) => (None, Some(error.message)),
             };
-            let (catalog, key) = (catalog.as_ref(), object.key);
+            let catalog = catalog.as_ref();
+            let key = object.key;
             let topics = match catalog {
                 Some(catalog) => describe_topics(context, catalog, before).await?,
                 None => Vec::new(),
@@ -160,7 +161,8 @@ impl BackupRequests {
         // Afterwards this broker has the newest metadata, with the topics that other brokers have restored.
         let (_, version) = link.execute(AdminCommand::EnableQueues).await?;
         let image = Some(link.image()).filter(|image| image.version >= version).ok_or_else(super::late_metadata)?;
-        let (mut restored, mut kept) = (RestoredGroups::default(), Vec::new());
+        let mut restored = RestoredGroups::default();
+        let mut kept = Vec::new();
         let mut warn_or_fail = |what: String, error: RequestError| {
             let message = format!("{what} are not restored: {}", error.message);
             if error.is_retriable() {
@@ -171,8 +173,8 @@ impl BackupRequests {
         };
         for group in catalog.group_configs.groups().cloned().collect::<Vec<_>>() {
             if image.group_configs.of_group(&group).is_empty() {
-                let (what, set) =
-                    (format!("the configs of group {group}"), catalog.group_configs.of_group(&group).clone());
+                let what = format!("the configs of group {group}");
+                let set = catalog.group_configs.of_group(&group).clone();
                 let command =
                     AdminCommand::AlterGroupConfigs { group, set, unset: BTreeSet::new(), validate_only: false };
                 self.admin.execute(caller, command).await.map(drop).or_else(|error| warn_or_fail(what, error))?;
@@ -203,7 +205,8 @@ impl BackupRequests {
     pub async fn restore_access(&self, caller: &Caller, catalog: &str) -> Result<RestoredAccess, RequestError> {
         let context = self.authorize(caller).await?;
         let (_, catalog) = self.read_by_key(context, catalog).await?;
-        let (image, access) = (context.link.image(), self.admin.access());
+        let image = context.link.image();
+        let access = self.admin.access();
         let mut restored = RestoredAccess::default();
 
         let missing = catalog.users.iter().filter(|(user, _)| !image.access.credentials.contains_key(*user));
@@ -250,7 +253,8 @@ impl BackupRequests {
 fn warn_of_later_offsets(image: &ClusterImage, backup: &CatalogGroup, current: &CatalogGroup) -> Option<String> {
     let passed = backup.passed_by(current);
     let (tp, offsets) = passed.first()?;
-    let (id, kind) = (&backup.id, if backup.is_queue { "queue" } else { "group" });
+    let id = &backup.id;
+    let kind = if backup.is_queue { "queue" } else { "group" };
     Some(format!(
         "{kind} {id} keeps its own offsets, which are ahead of the backup in {} partition(s): {}-{} is at {} instead of \
          {}. If it ran before its offsets were restored, it has skipped these records. In that case stop its members, run \

@@ -59,10 +59,13 @@ impl BackupRequests {
             return Err(RequestError::invalid("the option force needs own, and end_before_gap needs accept_loss"));
         }
         let source = self.find_source(context, topic, new_name.as_deref().unwrap_or(topic), options).await?;
-        let (name, records) = (new_name.unwrap_or_else(|| source.topic.name.to_string()), source.topic.records());
+        let name = new_name.unwrap_or_else(|| source.topic.name.to_string());
+        let records = source.topic.records();
         let earlier = context.find_origin(&name, &source)?;
-        let (existed, takes_over) = (earlier.is_some(), options.own && records != BackedUpRecords::None);
-        let (mut restore, mut warnings) = (source.request(&name, options), source.warnings.clone());
+        let existed = earlier.is_some();
+        let takes_over = options.own && records != BackedUpRecords::None;
+        let mut restore = source.request(&name, options);
+        let mut warnings = source.warnings.clone();
         let from = source.found.object.key.to_string();
         let takeover = TakeOverOptions { from, force: options.force, accept_loss: options.accept_loss };
         if let Some(origin) = &earlier {
@@ -135,7 +138,8 @@ impl BackupRequests {
         before: Option<TimestampMs>,
     ) -> Result<Option<Source>, RequestError> {
         let image = context.link.image();
-        let (mut sources, mut corrupt) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut corrupt = Vec::new();
         let catalogs = match context.find_catalogs(from, before).await {
             Err(error) if before.is_some() && error.code == ErrorCode::InvalidRequest => return Ok(None),
             found => found?,
@@ -212,7 +216,8 @@ impl BackupContext {
                 "remote.storage.enable and backup.enable can be changed only after a restore".to_owned(),
             ));
         }
-        let (image, name) = (self.link.image(), &restore.name);
+        let image = self.link.image();
+        let name = &restore.name;
         let mut warnings = Vec::new();
         let brokers = image.member_brokers().count() as u32;
         if options.replication_factor.is_none() && brokers < topic.replication_factor {

@@ -138,7 +138,8 @@ impl BackupContext {
         is_wanted: bool,
         newest: &mut Option<Newest>,
     ) -> Attempt {
-        let (now, interval_ms) = (self.clock.cluster_timestamp(), self.tiering.settings.snapshot_interval_ms);
+        let now = self.clock.cluster_timestamp();
+        let interval_ms = self.tiering.settings.snapshot_interval_ms;
         let image = self.link.image();
         // Once a clone is gone, a new snapshot hides those that may be its own.
         let distrusted_until = image.backups.clone_gone_at().filter(|at| *at < now);

@@ -78,13 +78,16 @@ impl BackupContext {
     /// Writes a catalog, and deletes expired ones. If a coordinator does not respond, the catalog is written with that
     /// coordinator's earlier offsets, and the result is an error. Otherwise it says whether the catalog is registered.
     pub(super) async fn write_catalog(&self, later: LaterCatalogs) -> Result<bool, RequestError> {
-        let (bucket, settings) = (self.bucket(), &self.tiering.settings);
+        let bucket = self.bucket();
+        let settings = &self.tiering.settings;
         let backup = self.own_name().await?;
         let earlier = list_catalogs(bucket, Some(&backup)).await.map_err(bucket_error)?;
         old_configs::recover(self, &earlier).await?;
         self.check_may_write()?;
         let NextCatalog { registration, is_registered } = self.register_catalog(&earlier, later).await?;
-        let (image, number, now) = (self.link.image(), registration.number, registration.written_at);
+        let image = self.link.image();
+        let number = registration.number;
+        let now = registration.written_at;
         if image.backups.old_configs.is_some() {
             // A later restore would take the old configs in this catalog for the newest ones.
             return Err(RequestError::invalid(

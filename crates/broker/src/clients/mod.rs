@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_findings::{ClientName, ClientRates, ClientReport, Fetches, Inspection, ResourceKind};
+use highwater_diagnostics::{ClientName, ClientRates, ClientReport, Fetches, Inspection, ResourceKind};
 use highwater_metadata::ClusterImage;
 use highwater_metrics::Counter;
 use highwater_record::BatchHeader;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use highwater_findings::{Fetches, RepeatedFetch};
+use highwater_diagnostics::{Fetches, RepeatedFetch};
 use highwater_types::{Offset, TopicPartition};
 use tokio::time::Instant;
 
@@ -59,7 +59,8 @@ impl Reads {
         }
         Some(self.entries.entry(key).or_insert_with(|| {
             self.total.fetch_add(1, Ordering::Relaxed);
-            let (position, began) = (Offset::MAX, Offset::MAX);
+            let position = Offset::MAX;
+            let began = Offset::MAX;
             Read { position, moved_at: now, began, runs: 0, first_run_at: now, last_run_at: now, out_of_range: None }
         }))
     }
@@ -107,7 +108,8 @@ impl Drop for Reads {
 pub(super) fn summarize(reads: &[(bool, Read)], from: Offset, now: Instant) -> Fetches {
     let mut by_offset: BTreeMap<Offset, RepeatedFetch> = BTreeMap::new();
     for (_, read) in reads.iter().filter(|(_, read)| read.runs > 0) {
-        let (first_ago, last_ago) = (now - read.first_run_at, now - read.last_run_at);
+        let first_ago = now - read.first_run_at;
+        let last_ago = now - read.last_run_at;
         let sum =
             by_offset.entry(read.began).or_insert(RepeatedFetch { offset: read.began, times: 0, first_ago, last_ago });
         sum.times = sum.times.saturating_add(read.runs);

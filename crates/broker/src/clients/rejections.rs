@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use highwater_findings::{Rejection, ResourceKind};
+use highwater_diagnostics::{Rejection, ResourceKind};
 use highwater_types::{ErrorCode, TimestampMs};
 use tokio::time::Instant;
 
@@ -44,7 +44,8 @@ impl Rejections {
         if code == E::RebalanceInProgress {
             return;
         }
-        let (now, resource) = (Instant::now(), truncate(resource));
+        let now = Instant::now();
+        let resource = truncate(resource);
         let reason = || truncate(&why.to_string()).to_owned();
         self.forget_old(now);
         if let Some(series) =

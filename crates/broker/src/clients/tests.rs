@@ -1,4 +1,4 @@
-use highwater_findings::RepeatedFetch;
+use highwater_diagnostics::RepeatedFetch;
 use highwater_replica::testing::batch;
 use highwater_types::{PartitionId, TopicId};
 use tokio::time::advance;
@@ -51,7 +51,8 @@ async fn restarts_and_seeks_to_the_same_offset_add_up_and_other_clients_do_not_c
     advance(Duration::from_secs(7)).await;
     fetch(&clients.connect(&caller("app"), ""), &[5, 9, 5]);
     advance(Duration::from_secs(1)).await;
-    let (first_ago, last_ago) = (Duration::from_secs(8), Duration::from_secs(1));
+    let first_ago = Duration::from_secs(8);
+    let last_ago = Duration::from_secs(1);
     let repeated = Some(RepeatedFetch { offset: Offset::new(5), times: 3, first_ago, last_ago });
     assert_eq!(fetches_of(&clients, "app", 5), Fetches { idle_for: Some(last_ago), repeated, out_of_range: None });
     assert_eq!(fetches_of(&clients, "app", 6).repeated, None, "the group has committed that record");

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, Command, CommandResponse};
-use highwater_protocol::internal::controller_client::ControllerClient;
-use highwater_protocol::internal::{
+use highwater_proto::internal::controller_client::ControllerClient;
+use highwater_proto::internal::{
     DescribeQuorumRequest, DescribeQuorumResponse, DescribeSilentRequest, DescribeSilentResponse, ExecuteRequest,
 };
-use highwater_protocol::{MESSAGE_SIZE_MAX, request_error, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, request_error, v1};
 use highwater_types::{ControllerId, ErrorCode, HostPort, MetadataVersion, RequestError};
 use tokio::time::Instant;
 use tonic::transport::Channel;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_findings::ControllerReport;
+use highwater_diagnostics::ControllerReport;
 use highwater_metadata::ControllerState;
-use highwater_protocol::internal::{DescribeQuorumResponse, DescribeSilentResponse};
-use highwater_protocol::v1::{self, ControllerInfo};
+use highwater_proto::internal::{DescribeQuorumResponse, DescribeSilentResponse};
+use highwater_proto::v1::{self, ControllerInfo};
 use highwater_types::{ControllerId, HostPort};
 use tokio::time::timeout;
 
@@ -129,7 +129,7 @@ fn find_unreachable(
 
 #[cfg(test)]
 mod tests {
-    use highwater_protocol::internal::SilentController;
+    use highwater_proto::internal::SilentController;
 
     use super::*;
 

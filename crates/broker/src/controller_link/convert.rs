@@ -3,8 +3,8 @@
 use highwater_metadata::{
     AlterPartition, AlteredPartition, BrokerDisks, BrokerTraffic, MetadataHistory, NamedEndpoint,
 };
-use highwater_protocol::internal::{self, AlterPartitionResult, RegisterBroker};
-use highwater_protocol::v1;
+use highwater_proto::internal::{self, AlterPartitionResult, RegisterBroker};
+use highwater_proto::v1;
 use highwater_types::{
     BrokerEpoch, BrokerId, FeatureLevel, HostPort, LeaderEpoch, MetadataVersion, PartitionEpoch, RequestError,
 };

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::ClusterImage;
-use highwater_protocol::PartitionKey;
-use highwater_protocol::internal::AlterPartitionsRequest;
-use highwater_replication::{ProposalOutcome, isr_error_outcome};
+use highwater_proto::PartitionKey;
+use highwater_proto::internal::AlterPartitionsRequest;
+use highwater_replication_core::{ProposalOutcome, isr_error_outcome};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, ErrorCode, Outcome, RequestError};
 use tokio::sync::mpsc;

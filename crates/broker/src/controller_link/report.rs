@@ -6,7 +6,7 @@ use std::sync::Arc;
 use highwater_metadata::{
     Availability, BrokerDisks, BrokerTraffic, ClusterImage, LogPresence, PartitionLogEnd, ReplicaReport,
 };
-use highwater_protocol::internal::{self, BrokerHeartbeat, LaterEpoch, LogEnd};
+use highwater_proto::internal::{self, BrokerHeartbeat, LaterEpoch, LogEnd};
 use highwater_types::{BrokerId, LeaderEpoch, MetadataVersion, TopicPartition};
 
 /// The state to report. [`ClusterLink`](super::ClusterLink) has a method for each field, which explains it.

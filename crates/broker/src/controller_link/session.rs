@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{BrokerDisks, BrokerTraffic, ClusterImage, Record};
-use highwater_protocol::internal::broker_message::Message as ToController;
-use highwater_protocol::internal::controller_message::Message as FromController;
-use highwater_protocol::internal::{BrokerMessage, ControllerMessage, MetadataDelta, Registered};
-use highwater_protocol::request_error;
+use highwater_proto::internal::broker_message::Message as ToController;
+use highwater_proto::internal::controller_message::Message as FromController;
+use highwater_proto::internal::{BrokerMessage, ControllerMessage, MetadataDelta, Registered};
+use highwater_proto::request_error;
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, HostPort, MetadataVersion, RequestError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};

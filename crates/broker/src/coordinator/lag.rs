@@ -15,12 +15,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use highwater_coordination::group::{self, GroupProgress, PartitionProgress, Request, Response};
 use highwater_coordination::{Now, transaction};
-use highwater_findings::{Backlog, CoordinatedTransaction, Inspected, Inspection, JsonReport, lag_between};
-use highwater_protocol::internal::InspectPartitionsRequest;
-use highwater_protocol::internal::reports_client::ReportsClient;
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::v1::list_offsets_partition::At;
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_diagnostics::{Backlog, CoordinatedTransaction, Inspected, Inspection, JsonReport, lag_between};
+use highwater_proto::internal::InspectPartitionsRequest;
+use highwater_proto::internal::reports_client::ReportsClient;
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::list_offsets_partition::At;
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, GroupId, HostPort, MemberChange, MemberId, Offset, TopicPartition};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -103,7 +103,8 @@ impl Coordinators {
     /// in time.
     pub(crate) async fn all_lags(&self) -> Vec<GroupLag> {
         let ask = |partition| timeout(RESPONSE_TIMEOUT, self.groups.call(partition, Request::DescribeProgress(None)));
-        let (mut found, mut is_complete) = (Vec::new(), true);
+        let mut found = Vec::new();
+        let mut is_complete = true;
         for response in join_all(self.groups.loaded_partitions().into_iter().map(ask)).await {
             match response {
                 Ok(Ok(Response::Progress(groups))) => found.extend(groups),

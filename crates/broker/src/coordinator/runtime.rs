@@ -202,7 +202,8 @@ where
 
     /// Returns the partitions that this broker leads, loaded or not, and the number of all partitions.
     pub fn led_partitions(&self) -> (Vec<PartitionId>, u32) {
-        let (image, me) = (self.context.partitions.image(), self.context.partitions.me());
+        let image = self.context.partitions.image();
+        let me = self.context.partitions.me();
         let Some(topic) = image.topic_by_name(self.topic) else { return (Vec::new(), 0) };
         let led = topic.iter().filter(|(_, state)| state.leader == Some(me)).map(|(tp, _)| tp.partition);
         (led.collect(), u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX))

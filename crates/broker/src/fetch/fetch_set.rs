@@ -150,7 +150,8 @@ impl FetchSet {
     ///
     /// Clients rotate their lists, so most partitions follow the same one as before, and are found without a search.
     pub fn replace(&mut self, listed: impl IntoIterator<Item = FetchFrom>) {
-        let (mut count, mut previous) = (0, None::<usize>);
+        let mut count = 0;
+        let mut previous = None::<usize>;
         for from in listed {
             let index = self.insert_with_guess(from, previous.map_or(0, |previous| self.entries[previous].next));
             if let Some(previous) = previous.replace(index) {
@@ -168,7 +169,8 @@ impl FetchSet {
 
     /// Swaps the entry with the one that has `rank` in the order.
     fn move_to(&mut self, index: usize, rank: usize) {
-        let (other, old_rank) = (self.order[rank], self.entries[index].rank);
+        let other = self.order[rank];
+        let old_rank = self.entries[index].rank;
         self.order.swap(rank, old_rank);
         (self.entries[other].rank, self.entries[index].rank) = (old_rank, rank);
     }

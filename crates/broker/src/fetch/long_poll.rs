@@ -69,7 +69,8 @@ impl RecordRequests {
         let active = set.active_from(request.token);
         let partitions: Vec<FetchFrom> = active.iter().map(|index| set.entries[*index].from).collect();
         let attempt = self.attempt(request, nearby.as_ref(), &partitions, |position, bounds| {
-            let (index, from) = (active[position], &partitions[position]);
+            let index = active[position];
+            let from = &partitions[position];
             if let Progress::CaughtUp(positions) = set.entries[index].progress {
                 return Ok(positions.into());
             }

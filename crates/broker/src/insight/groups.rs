@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::{GroupPartition, GroupReport, GroupState};
+use highwater_diagnostics::{GroupPartition, GroupReport, GroupState};
 use highwater_types::{BrokerId, GroupId, PUBLISHER_PREFIX, TopicPartition};
 
 use super::{BrokerSamples, Observer, queues};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_findings::{HotKey, Inspected, Inspection, Unread};
+use highwater_diagnostics::{HotKey, Inspected, Inspection, Unread};
 use highwater_record::{Batch, BatchHeader, Record, split};
 use highwater_replica::partition::{FetchFrom, Partition, PartitionRead, ReadBounds};
 use highwater_storage::AbortedTransaction;
@@ -28,7 +28,8 @@ const DECOMPRESSED_BYTES_MAX: usize = 2 << 20;
 const KEY_BYTES_MAX: usize = 64;
 
 pub(super) async fn inspect_all(observer: &Observer, inspections: &[Inspection]) -> Vec<Option<Inspected>> {
-    let (mut results, began) = (Vec::new(), Instant::now());
+    let mut results = Vec::new();
+    let began = Instant::now();
     for (inspection, fetches) in inspections.iter().zip(observer.clients.fetches(inspections)) {
         let inspect = async {
             let partition = observer.partitions.find(inspection.partition).ok()?;
@@ -55,7 +56,8 @@ async fn read(
     isolation: IsolationLevel,
     max_bytes: usize,
 ) -> Option<PartitionRead> {
-    let (leader_epoch, last_fetched_epoch) = (LeaderEpoch::NONE, LeaderEpoch::NONE);
+    let leader_epoch = LeaderEpoch::NONE;
+    let last_fetched_epoch = LeaderEpoch::NONE;
     let from = FetchFrom {
         partition: partition.tp(),
         offset,

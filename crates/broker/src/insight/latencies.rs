@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::Median;
+use highwater_diagnostics::Median;
 use highwater_metrics::HistogramCounts;
 
 use super::window::Window;
@@ -64,7 +64,9 @@ mod tests {
 
     #[test]
     fn a_few_slow_operations_become_the_median_and_the_fast_ones_stay_the_usual() {
-        let (histogram, mut latencies, ms) = (Histogram::default(), Latencies::default(), Duration::from_millis);
+        let histogram = Histogram::default();
+        let mut latencies = Latencies::default();
+        let ms = Duration::from_millis;
         assert_eq!(latencies.median(&histogram.counts()), None);
         for (sample, took) in (1..).zip([20; 6].into_iter().chain([400; 4])) {
             (0..5000 / took).for_each(|_| histogram.record(ms(took)));

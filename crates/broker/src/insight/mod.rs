@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_findings::{CoordinatedTransaction, Link};
+use highwater_diagnostics::{CoordinatedTransaction, Link};
 use highwater_replica::{Clock, Partitions, ReplicaMetrics};
 use highwater_transport::ConnectionLimiter;
 use highwater_types::{BrokerId, GroupId, Offset, TopicPartition};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_env::Net;
-use highwater_findings::{
+use highwater_diagnostics::{
     BrokerReport, ClientErrorReport, CoordinatedGroups, DataDirReport, Inspected, Inspection, LaggingReplica, LimitUse,
     OpenTransaction, TopicActivity,
 };
+use highwater_env::Net;
 use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
 use highwater_storage::DataDir;
 use highwater_types::{TierStatus, TopicId, TopicName, TopicPartition};
@@ -57,7 +57,8 @@ impl SelfReport for OwnReporter {
 
     fn groups(&self) -> BoxFuture<'_, CoordinatedGroups> {
         Box::pin(async {
-            let (observer, coordinators) = (&self.observer, &self.coordinators);
+            let observer = &self.observer;
+            let coordinators = &self.coordinators;
             let (groups, queues) =
                 tokio::join!(groups::report(observer, coordinators), queues::report(observer, coordinators));
             CoordinatedGroups { groups, queues }
@@ -121,7 +122,8 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let replicas = survey_replicas(observer).await;
     let now = observer.clock.now();
     let counts = read_topics(observer);
-    let (produce_took, cluster_time) = (observer.metrics.produce_took.counts(), observer.clock.cluster_timestamp());
+    let produce_took = observer.metrics.produce_took.counts();
+    let cluster_time = observer.clock.cluster_timestamp();
     let clients = observer.clients.report(cluster_time);
     let tier = tier::report(observer, &replicas.tiers);
     let samples = observer.measurements.0.lock();

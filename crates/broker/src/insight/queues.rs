@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_coordination::Now;
-use highwater_findings::{DeletedRecords, LongLock, LongestDelay, QueueBehind, QueuePartition, QueueReport};
+use highwater_diagnostics::{DeletedRecords, LongLock, LongestDelay, QueueBehind, QueuePartition, QueueReport};
 use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{BrokerId, GroupId, MemberId, TopicPartition};
 
@@ -96,7 +96,8 @@ impl QueueWatches {
 
     /// Describes a queue, except for whether it is behind. Its counters are sampled only if they are the newest.
     fn describe(&mut self, queue: QueueProgress, coordinator: BrokerId, is_newest: bool, now: Now) -> QueueReport {
-        let (recent, lasting) = (self.progress_time * RECENT_FACTOR, self.progress_time / LASTING_DIVISOR);
+        let recent = self.progress_time * RECENT_FACTOR;
+        let lasting = self.progress_time / LASTING_DIVISOR;
         let watch = self.by_group.entry(queue.group.clone()).or_insert_with(|| QueueWatch {
             seen_at: now.elapsed,
             total: QueueCounters::default(),

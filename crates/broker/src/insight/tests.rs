@@ -29,7 +29,8 @@ impl Verifier for Confirming {
 /// Opens a broker without a network.
 async fn start() -> (TestReplicas, Arc<Observer>) {
     let settings = highwater_settings::BrokerSettings { internal_topics_replication_factor: 1, ..settings(ME) };
-    let (config, disk) = (BrokerConfig { settings, ..BrokerConfig::default() }, SimDisk::new(7));
+    let config = BrokerConfig { settings, ..BrokerConfig::default() };
+    let disk = SimDisk::new(7);
     let (parts, last_run, events) = BrokerParts::open(config, &Env::real(), &disk.mount()).await.unwrap();
     parts.start_local_tasks();
     (TestReplicas::new(parts.replicas, last_run, events, disk, three_brokers()).await, parts.observer)

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use highwater_findings::{BackupFailure, BackupTransfer, TierReport, is_upload_behind};
+use highwater_diagnostics::{BackupFailure, BackupTransfer, TierReport, is_upload_behind};
 use highwater_types::{TierProblemKind, TierStatus, TopicPartition};
 
 use super::Observer;

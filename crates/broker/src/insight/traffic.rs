@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use highwater_findings::{TopicActivity, TrafficSample};
+use highwater_diagnostics::{TopicActivity, TrafficSample};
 use highwater_replica::{TopicCounters, Topics};
 use highwater_types::{TimestampMs, TopicId};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
-use highwater_findings::{BrokerReport, CoordinatedGroups};
+use highwater_diagnostics::{BrokerReport, CoordinatedGroups};
 use highwater_metadata::{
     AdminCommand, ClusterImage, CommandResponse, ListChange, PARTITIONS_PER_TOPIC_MAX, TopicState,
 };

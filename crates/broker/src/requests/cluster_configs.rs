@@ -28,7 +28,8 @@ impl BrokerApi {
         }
         let caller =
             Caller { principal: client.principal.clone(), address: client.address, is_node: false, ..Caller::local() };
-        let (api, topic) = (self.clone(), CreateTopic { name: name.to_owned(), ..CreateTopic::default() });
+        let api = self.clone();
+        let topic = CreateTopic { name: name.to_owned(), ..CreateTopic::default() };
         Some(Box::pin(async move {
             let quota = PartitionQuota::new(&api.admin, &api.clock, api.quotas.client(&caller, ""), true);
             // The audit log has the outcome. After a failure, the client is told that the topic is missing.

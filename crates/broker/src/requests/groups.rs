@@ -9,7 +9,7 @@ use highwater_coordination::group::{
     SyncRequest, Unstable,
 };
 use highwater_coordination::{ProducerIdentity, partition_for_id};
-use highwater_findings::ResourceKind;
+use highwater_diagnostics::ResourceKind;
 use highwater_metadata::ClusterImage;
 use highwater_replica::partition::Verification;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};

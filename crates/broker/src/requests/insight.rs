@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use highwater_findings::{
+use highwater_diagnostics::{
     BrokerReport, ClusterReport, CoordinatedGroups, GroupReport, Inspected, Inspection, QueueReport,
 };
 use highwater_metadata::{BrokerState, BrokerStatus, ClusterImage};

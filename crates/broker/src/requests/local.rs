@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use highwater_replica::Partitions;
 use highwater_replica::partition::partition_error;
-use highwater_replication::ReplicaProgress;
+use highwater_replication_core::ReplicaProgress;
 use highwater_storage::DataDir;
 use highwater_types::{ErrorCode, Offset, RequestError, TopicPartition};
 
@@ -39,7 +39,8 @@ impl LocalPartitions for Partitions {
     }
 
     fn log_dirs(&self) -> Vec<LogDir> {
-        let (locations, image) = (self.replica_locations(), self.image());
+        let locations = self.replica_locations();
+        let image = self.image();
         let describe = |dir: &Arc<DataDir>| {
             let status = dir.status();
             let error = status.offline_reason().map(|why| RequestError::new(ErrorCode::StorageOffline, &*why));

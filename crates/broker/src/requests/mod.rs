@@ -1,7 +1,7 @@
 //! The requests that clients can send to a broker, in the broker's own types.
 //!
 //! A protocol decodes a request, calls one function here, and encodes the result. The crates `highwater-grpc` and
-//! `highwater-kafka` do so. This module knows neither of them.
+//! `highwater-kafka-server` do so. This module knows neither of them.
 //!
 //! Every function takes the [`Caller`]: access control is decided here, once for all protocols.
 
@@ -25,8 +25,8 @@ mod transactions;
 use std::sync::Arc;
 
 use highwater_coordination::{group, transaction};
+use highwater_diagnostics::ResourceKind;
 use highwater_env::{Entropy, LogLimiter};
-use highwater_findings::ResourceKind;
 use highwater_replica::Partitions;
 use highwater_replica::partition::Verifier;
 pub use highwater_storage::ProducerDescription;

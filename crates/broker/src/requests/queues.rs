@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use highwater_coordination::group::{Heartbeat, HeartbeatReply, ShareRequest, ShareResponse};
-use highwater_findings::ResourceKind;
+use highwater_diagnostics::ResourceKind;
 use highwater_security::Operation;
 use highwater_types::share::QueueStatus;
 use highwater_types::{GroupId, MemberEpoch, Offset, RequestError, TopicId, TopicPartition};

@@ -2,7 +2,7 @@
 
 use highwater_coordination::ProducerIdentity;
 use highwater_coordination::transaction::{Request, Response, TransactionDescription};
-use highwater_findings::ResourceKind;
+use highwater_diagnostics::ResourceKind;
 use highwater_record::{EndTransactionMarker, TransactionResult};
 use highwater_replica::partition::{EndedBy, TransactionEnd, partition_error};
 use highwater_security::{Operation, ResourceType};

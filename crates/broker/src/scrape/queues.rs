@@ -137,7 +137,8 @@ mod tests {
     fn scrape(write: impl FnOnce(&ClusterImage, &mut Page)) -> Exposition {
         let name = TopicName::new("orders").unwrap();
         let topic = TopicState::new(ORDERS, name, Vec::new(), BTreeMap::new());
-        let (mut image, mut page) = (ClusterImage::default(), Page::default());
+        let mut image = ClusterImage::default();
+        let mut page = Page::default();
         image.replay(&Record::TopicCreated { topic }).unwrap();
         write(&image, &mut page);
         Exposition::parse(&page.to_string()).unwrap()

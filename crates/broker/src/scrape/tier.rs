@@ -9,7 +9,9 @@ use super::BrokerScrape;
 
 impl BrokerScrape {
     pub(super) async fn tiers(&self, page: &mut Page) {
-        let (mut bytes, mut waiting_bytes, mut waiting_for) = (0, 0, Duration::ZERO);
+        let mut bytes = 0;
+        let mut waiting_bytes = 0;
+        let mut waiting_for = Duration::ZERO;
         let tiering = self.partitions.tiering();
         if tiering.is_some() {
             let survey = self.partitions.for_each(|partition| {

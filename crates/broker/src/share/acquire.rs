@@ -68,7 +68,8 @@ impl LedSharePartition {
         room: &mut ResponseRoom,
     ) -> Result<Option<Acquisition>, RequestError> {
         let _turn = self.read_turn.lock().await;
-        let (mut uses_batches, mut read_error) = (None, None);
+        let mut uses_batches = None;
+        let mut read_error = None;
         for reads in 0..READS_MAX {
             let step = self.serve(|loaded, now| {
                 if loaded.admit(session, held, now) {
@@ -132,7 +133,8 @@ impl LedSharePartition {
         self.wait_until_loaded(Instant::now() + SAVE_TIMEOUT).await?;
         let mut in_log: BTreeSet<Offset> = offsets.iter().copied().collect();
         let beyond = in_log.split_off(&self.positions()?.log_end);
-        let (mut records, mut missing) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut missing = Vec::new();
         let collect = |offset, span: Option<&Span>| {
             match span.and_then(|span| span.records_from(offset).next()).filter(|record| record.offset == offset) {
                 Some(record) => records.push(record),
@@ -204,7 +206,8 @@ impl Loaded {
     /// Adds records from the batches in memory to the window. Returns the offset to read if it wants more.
     fn fill_window(&mut self, now: Now) -> Option<Offset> {
         loop {
-            let (wanted, end) = (self.records_wanted(), self.queue.end());
+            let wanted = self.records_wanted();
+            let end = self.queue.end();
             if wanted == 0 {
                 return None;
             }
@@ -258,7 +261,8 @@ impl Acquisition {
 
     /// Starts the lock, and returns the records. `None`: the session has ended meanwhile.
     pub fn hand_out(mut self, session: &SessionState, fetch_id: u64) -> Option<AcquiredRecords> {
-        let (lock, now) = (self.lock?, self.led.now());
+        let lock = self.lock?;
+        let now = self.led.now();
         self.led.update(|loaded| {
             let fetching = loaded.sessions.get_mut(&session.arrival).filter(|_| !session.has_ended())?;
             fetching.last_delivery = Some((fetch_id, lock));
@@ -267,7 +271,8 @@ impl Acquisition {
         })??;
         self.lock = None;
         self.led.partition.count_sent(&self.batches);
-        let (batches, ranges) = (std::mem::take(&mut self.batches), std::mem::take(&mut self.ranges));
+        let batches = std::mem::take(&mut self.batches);
+        let ranges = std::mem::take(&mut self.ranges);
         Some(AcquiredRecords { leader_epoch: self.led.epoch, batches, ranges })
     }
 }

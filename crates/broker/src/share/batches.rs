@@ -162,7 +162,9 @@ impl LedSharePartition {
             }
             Err(error) => return Err(error.into()),
         };
-        let (mut spans, mut memory, mut first) = (Vec::new(), 0, offset);
+        let mut spans = Vec::new();
+        let mut memory = 0;
+        let mut first = offset;
         for piece in pieces {
             for batch in split(piece)?.into_iter().filter(|batch| batch.header().next_offset() > offset) {
                 let span = self.index(batch, first, &read.aborted)?;

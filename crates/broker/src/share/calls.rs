@@ -7,10 +7,10 @@ use bytes::Bytes;
 use highwater_coordination::group::OpenSharePartition;
 use highwater_coordination::partition_for_id;
 use highwater_coordination::share::{Save, StoredWindow, WindowChange};
-use highwater_findings::JsonReport;
+use highwater_diagnostics::JsonReport;
 use highwater_metadata::ClusterImage;
-use highwater_protocol::internal::share_partitions_client::SharePartitionsClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, internal as wire, request_error, topic_id_bytes};
+use highwater_proto::internal::share_partitions_client::SharePartitionsClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, internal as wire, request_error, topic_id_bytes};
 use highwater_transport::Peers;
 use highwater_types::share::QueueStatus;
 use highwater_types::{
@@ -35,7 +35,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) type SharePartitionId = (GroupId, TopicPartition);
 
 fn id_to_wire(group: &GroupId, tp: TopicPartition) -> wire::SharePartitionId {
-    let (topic_id, partition) = (topic_id_bytes(tp.topic), tp.partition.get());
+    let topic_id = topic_id_bytes(tp.topic);
+    let partition = tp.partition.get();
     wire::SharePartitionId { group_id: group.to_string(), topic_id, partition }
 }
 
@@ -128,7 +129,8 @@ impl LedSharePartition {
     }
 
     pub(super) async fn append_dead_letters(&self, target: TopicPartition, records: Bytes) -> Result<(), RequestError> {
-        let (topic_id, partition) = (topic_id_bytes(target.topic), target.partition.get());
+        let topic_id = topic_id_bytes(target.topic);
+        let partition = target.partition.get();
         let request = wire::AppendDeadLettersRequest { topic_id, partition, records };
         let call = |mut client: SharePartitionsClient<_>| async move { client.append_dead_letters(request).await };
         self.call_leader(target, call).await.map(|_| ())
@@ -229,7 +231,8 @@ impl NodeCalls {
     ) -> Result<wire::AppendDeadLettersResponse, RequestError> {
         let partition = partition_from_wire(&request.topic_id, request.partition)?;
         let to = ProduceTo { partition, leader_epoch: LeaderEpoch::NONE, records: request.records, may_keep: false };
-        let (caller, arrived) = (Caller::local(), Instant::now());
+        let caller = Caller::local();
+        let arrived = Instant::now();
         let produce =
             ProduceRequest { token: 0, caller, arrived, acks: Acks::All, transaction: None, partitions: vec![to] };
         let (responses, mut response) = mpsc::unbounded_channel();

@@ -49,7 +49,8 @@ impl LedSharePartition {
                 continue;
             };
             if let Some(held_back) = self.shares.warnings.admit() {
-                let (group, partition) = (&self.group, self.partition.tp());
+                let group = &self.group;
+                let partition = self.partition.tp();
                 tracing::warn!(%group, %partition, error, held_back, "a queue can't write its dead letters; retrying");
             }
             tokio::time::sleep(pause.next(&*self.shares.entropy)).await;
@@ -58,7 +59,9 @@ impl LedSharePartition {
 
     /// Writes the first of the `letters`, and returns their number once they are committed.
     async fn write(&self, letters: &[DeadLetter]) -> Result<usize, RequestError> {
-        let (config, image, tp) = (self.config(), self.shares.partitions().image(), self.partition.tp());
+        let config = self.config();
+        let image = self.shares.partitions().image();
+        let tp = self.partition.tp();
         let failed = |why: String| RequestError::new(ErrorCode::InvalidConfig, why);
         let name = config.dead_letter_topic.ok_or_else(|| failed("the group has no dead-letter topic".to_owned()))?;
         let target = image.topic_by_name(name.as_str());
@@ -77,7 +80,9 @@ impl LedSharePartition {
         let source = image.topic(tp.topic).ok_or_else(|| failed("the topic was deleted".to_owned()))?;
         let bytes_max = target_config.max_message_bytes as usize;
         // One batch for each letter, so that none is too large because of the others.
-        let (mut batches, mut count, mut invalid) = (Vec::new(), 0, None);
+        let mut batches = Vec::new();
+        let mut count = 0;
+        let mut invalid = None;
         let mut add = |original: Option<Record>| {
             match self.encode_within(bytes_max, source, &letters[count], original.as_ref()) {
                 Ok(batch) => batches.extend_from_slice(&batch),

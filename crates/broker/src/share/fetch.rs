@@ -104,7 +104,8 @@ impl ShareSession {
         if !fetch.blocks_other_brokers {
             return asked;
         }
-        let (image, me) = (self.shares.partitions().image(), self.shares.partitions().me());
+        let image = self.shares.partitions().image();
+        let me = self.shares.partitions().me();
         let topics: BTreeSet<TopicId> = fetch.partitions.iter().map(|from| from.partition.topic).collect();
         let mut partitions = topics.iter().filter_map(|topic| image.topic(*topic)).flat_map(|topic| &topic.partitions);
         if partitions.all(|state| state.leader.is_none_or(|leader| leader == me)) {

@@ -222,7 +222,8 @@ impl LedSharePartition {
     /// Does the same as [`update`](Self::update) for a request: fails if this leader has ended, and first applies what
     /// has happened to the log, the configs and the time.
     pub fn serve<T>(&self, change: impl FnOnce(&mut Loaded, Now) -> T) -> Result<Option<T>, RequestError> {
-        let (positions, now) = (self.positions()?, self.now());
+        let positions = self.positions()?;
+        let now = self.now();
         let mut state = self.state.lock();
         // Read under the lock, so that an older config never replaces a newer one.
         let config = self.config();
@@ -253,7 +254,8 @@ impl LedSharePartition {
 
     fn after_change(&self, state: &mut State, now: Now) {
         let Some(loaded) = &mut state.loaded else { return };
-        let (before, records) = (loaded.counted_records, loaded.queue.unfinished());
+        let before = loaded.counted_records;
+        let records = loaded.queue.unfinished();
         let count = |sum: &AtomicUsize| sum.fetch_add(records.wrapping_sub(before), Relaxed) + records - before;
         let usage = WindowUsage { of_group: count(&self.group_records), total: count(&self.shares.window_records) };
         loaded.counted_records = records;

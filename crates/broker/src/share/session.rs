@@ -92,9 +92,11 @@ impl ShareRequests {
         for led in partitions.iter().filter_map(|tp| self.loaded(&group, *tp)) {
             led.update(|loaded| replaced.inspect(|arrival| loaded.remove_session(*arrival)));
         }
-        let (arrival, ended) = (self.arrivals.fetch_add(1, Relaxed), CancellationToken::new());
+        let arrival = self.arrivals.fetch_add(1, Relaxed);
+        let ended = CancellationToken::new();
         let fetch_limit = Mutex::new(sessions.get(&key).map(|old| *old.fetch_limit.lock()).unwrap_or_default());
-        let (principal, partitions) = (caller.principal.clone(), partitions.into());
+        let principal = caller.principal.clone();
+        let partitions = partitions.into();
         let state =
             Arc::new(SessionState { group, member, principal, fetch_limit, arrival, number, ended, partitions });
         sessions.insert(key, Arc::clone(&state));

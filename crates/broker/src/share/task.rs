@@ -96,7 +96,8 @@ impl LedSharePartition {
             };
             let Ok(members) = self.members_at_coordinator().await else { continue };
             for departed in holders.into_iter().filter(|holder| !members.iter().any(|id| id == holder.as_str())) {
-                let (sessions, now) = (self.shares.sessions.lock(), self.now());
+                let sessions = self.shares.sessions.lock();
+                let now = self.now();
                 if !sessions.contains_key(&(self.group.clone(), departed.clone())) {
                     self.update(|loaded| loaded.queue.end_session(&departed, SessionEnd::Lost, now));
                 }
@@ -247,7 +248,9 @@ impl LedSharePartition {
     /// Expires locks and ends delays on time. Returns when the share-partition is idle or has ended.
     async fn run_timers(&self) -> RequestError {
         let clock = &self.shares.clock;
-        let (mut tick_at, mut check_at, mut used_at) = (clock.now() + TICK, clock.now() + CHECK_INTERVAL, clock.now());
+        let mut tick_at = clock.now() + TICK;
+        let mut check_at = clock.now() + CHECK_INTERVAL;
+        let mut used_at = clock.now();
         loop {
             let has_waiters = self.has_waiters();
             let next = self.serve(|loaded, now| {

@@ -6,7 +6,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_metadata::{AlterPartition, AlteredPartition, IsrMember};
 use highwater_replica::Partitions;
 use highwater_replica::partition::IsrProposal;
-use highwater_replication::{ProposalOutcome, isr_error_outcome};
+use highwater_replication_core::{ProposalOutcome, isr_error_outcome};
 use highwater_types::RequestError;
 use tokio::sync::mpsc;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_metadata::{BrokerState, ClusterImage};
-use highwater_protocol::internal::PingRequest;
-use highwater_protocol::internal::reports_client::ReportsClient;
+use highwater_proto::internal::PingRequest;
+use highwater_proto::internal::reports_client::ReportsClient;
 use highwater_types::{BrokerEpoch, BrokerId, HostPort};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;

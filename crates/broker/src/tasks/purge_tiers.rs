@@ -21,7 +21,8 @@ const PERIOD: Duration = Duration::from_secs(5);
 const DELETIONS_PARALLEL_MAX: usize = 8;
 
 pub(crate) async fn run(tiering: Arc<Tiering>, clock: Clock, link: ClusterLink) {
-    let (mut interval, warnings) = (every(PERIOD), LogLimiter::every(Duration::from_secs(60)));
+    let mut interval = every(PERIOD);
+    let warnings = LogLimiter::every(Duration::from_secs(60));
     loop {
         interval.tick().await;
         let image = link.image();
@@ -54,7 +55,8 @@ async fn delete_objects(
     for directory in &purge.inherited {
         listed.extend(tiering.bucket.list(directory).await?);
     }
-    let (objects, since) = (listed.len(), purge.since);
+    let objects = listed.len();
+    let since = purge.since;
     link.execute(NodeCommand::AdvancePurge { topic, since, is_complete: false }).await?;
     let deletions = stream::iter(listed).map(|object| async move { tiering.bucket.delete(&object.key).await });
     deletions.buffered(DELETIONS_PARALLEL_MAX).try_collect::<()>().await?;

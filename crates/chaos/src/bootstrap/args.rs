@@ -131,7 +131,8 @@ impl BootstrapArgs {
         let mut nodes = self.nodes.clone();
         nodes.sort();
         nodes.dedup();
-        let (kill, pause) = (self.kill.clone().zip(self.start.clone()), self.pause.clone().zip(self.resume.clone()));
+        let kill = self.kill.clone().zip(self.start.clone());
+        let pause = self.pause.clone().zip(self.resume.clone());
         if !nodes.is_empty() && kill.is_none() && pause.is_none() {
             return Err(Failure(2, "--nodes needs --kill and --start, or --pause and --resume".to_owned()));
         }

@@ -9,7 +9,8 @@ use highwater_testkit::history::{Event, ProgressSignal, Timed};
 /// Once records were acknowledged and a fault was injected, a denial is left to the oracle: a broker may have started
 /// without its ACLs.
 pub fn missing_permission(events: &[Timed]) -> Option<String> {
-    let (mut has_fault, mut has_written) = (false, false);
+    let mut has_fault = false;
+    let mut has_written = false;
     for timed in events {
         let (on_topics, why) = match &timed.event {
             Event::Fatal { client, transactional, why, .. } => {

@@ -79,7 +79,8 @@ impl FaultCommands {
         mut stopping: watch::Receiver<bool>,
         hurrying: &watch::Receiver<bool>,
     ) -> Result<(), String> {
-        let (random, end) = (SeededEntropy::new(seed), Instant::now() + length);
+        let random = SeededEntropy::new(seed);
+        let end = Instant::now() + length;
         let left = || end.saturating_duration_since(Instant::now());
         loop {
             let Episode { quiet, lasts, faults } = self.draw(&random);
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn an_episode_hits_different_nodes_and_no_more_than_allowed() {
-        let (commands, random) = (commands("kill {node}", "start {node}", 2), SeededEntropy::new(1));
+        let commands = commands("kill {node}", "start {node}", 2);
+        let random = SeededEntropy::new(1);
         let mut counts = BTreeSet::new();
         for episode in (0..50).map(|_| commands.draw(&random)) {
             let hit: BTreeSet<_> = episode.faults.iter().map(|[fault, _]| &fault.command).collect();

@@ -49,7 +49,8 @@ impl Interrupts {
     /// From now on, Ctrl-C, SIGTERM and SIGHUP do not end the process at once.
     fn watch() -> Outcome<Self> {
         let listen = |kind| signal(kind).map_err(|error| Failure(UNFINISHED, format!("can't handle signals: {error}")));
-        let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let mut terminate = listen(SignalKind::terminate())?;
         let mut hangup = listen(SignalKind::hangup())?;
         let ((stop, stopping), (hurry, hurrying)) = (watch::channel(false), watch::channel(false));
         let (quit, quitting) = watch::channel(false);

@@ -57,7 +57,8 @@ fn missing_feature(workload: Workload, broker: &Connection) -> Option<&'static s
 
 /// Returns the workloads that all brokers support, and a sentence for each of the others.
 pub fn supported(wanted: &[Workload], brokers: &[Connection]) -> (BTreeSet<Workload>, Vec<String>) {
-    let (mut supported, mut left_out) = (BTreeSet::new(), Vec::new());
+    let mut supported = BTreeSet::new();
+    let mut left_out = Vec::new();
     for &workload in wanted {
         match brokers.iter().find_map(|broker| missing_feature(workload, broker)) {
             Some(feature) => left_out.push(format!("{workload} is left out: the cluster lacks {feature}")),

@@ -1,24 +1,24 @@
 //! `highwater cluster`: runs a local cluster, shows a cluster, and adds and removes nodes.
 
 mod balance;
-mod begun;
-mod carry_out;
 mod config;
-mod copied;
 mod data_dirs;
 mod describe;
 mod drain;
+mod execute;
 mod health;
 mod moves;
 mod node;
+mod pending_moves;
+mod progress;
 mod removal_plan;
 mod space;
 mod stalls;
 mod up;
 
 pub use balance::RemoveBroker;
-pub use carry_out::AtOnceArgs;
 pub use describe::{ClusterOut, broker_state};
+pub use execute::ConcurrencyArgs;
 pub use stalls::OBSTACLE_TIMEOUT;
 pub use up::{print_cluster, this_binary};
 

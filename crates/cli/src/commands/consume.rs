@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use highwater_browse::{NamedPartition, OffsetRange, Order, RecordFormat, ScanLimits, StartPosition, scan};
 use highwater_client::{
     BoundedRead, Client, Consumer, ConsumerConfig, IsolationLevel, PartitionId, StartAt, TimestampMs,
 };
 use highwater_env::Env;
+use highwater_record_tools::{NamedPartition, OffsetRange, Order, RecordFormat, ScanLimits, StartPosition, scan};
 use highwater_schema::DataFormat;
 
 use crate::args::{ConnectArgs, block_on, report_connection_loss, run_until_signal};
@@ -202,7 +202,7 @@ impl Consume {
         let mut ranges = BTreeMap::new();
         let partitions: Vec<_> = self.partition.iter().copied().map(PartitionId::new).collect();
         for topic in self.topics.names() {
-            let found = highwater_browse::offset_ranges(&client.admin(), topic, &partitions, isolation).await?;
+            let found = highwater_record_tools::offset_ranges(&client.admin(), topic, &partitions, isolation).await?;
             ranges.extend(found.into_iter().map(|(id, range)| ((topic.clone(), id), range)));
         }
         Ok(ranges)

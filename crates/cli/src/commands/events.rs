@@ -145,7 +145,9 @@ mod tests {
         };
         let mut printed = PrintedEvents::default();
         assert_eq!(printed.next_since(), None);
-        let (a, b, late) = (event(100_000, "a"), event(100_000, "b"), event(90_000, "late"));
+        let a = event(100_000, "a");
+        let b = event(100_000, "b");
+        let late = event(90_000, "late");
         assert_eq!(printed.take_new(vec![b.clone(), a.clone()]), [a.clone(), b.clone()]);
         assert_eq!(printed.next_since(), Some(TimestampMs::new(40_000)));
         assert_eq!(printed.take_new(vec![late.clone(), b.clone(), a.clone()]), std::slice::from_ref(&late));

@@ -77,7 +77,8 @@ const HINTS: &[([&str; 2], &str)] = &[
 
 /// Returns the template of `highwater --help`. clap itself can't group commands.
 pub fn template() -> String {
-    let (heading, bold) = (Style::new().bold().underline(), Style::new().bold());
+    let heading = Style::new().bold().underline();
+    let bold = Style::new().bold();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (group, commands) in GROUPS {
         text.push_str(&format!("\n{heading}{group}:{heading:#}\n"));

@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use highwater_browse::json_bytes;
 use highwater_record::{Batch, BatchHeader, Record};
+use highwater_record_tools::json_bytes;
 use highwater_storage::dump::{self, DumpItem};
 use highwater_storage::{Disk as _, JOURNAL_FILE, RealDisk};
 use highwater_types::{TimestampType, utc};
@@ -247,7 +247,8 @@ impl DumpPrinter {
             writeln!(out, "segment {name}, {}", format_bytes(size))?;
         }
         let file = disk.file_id(path).map_err(cant)?;
-        let (mut written, mut is_removed) = (Ok(()), false);
+        let mut written = Ok(());
+        let mut is_removed = false;
         dump::segment(&disk, path, |item| {
             if matches!(item, DumpItem::Bad { .. } | DumpItem::Batch { crc_ok: false, .. }) {
                 // A running broker shortens the files that it has removed.

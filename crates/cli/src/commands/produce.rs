@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use highwater_browse::{RecordContent, json_record, key_from_field, split_key_value};
 use highwater_client::{Acks, Client, Compression, Delivery, Producer, ProducerConfig, ProducerRecord, TopicRef};
+use highwater_record_tools::{RecordContent, json_record, key_from_field, split_key_value};
 use highwater_schema::Encoder;
 use highwater_server::EndSignal;
 use highwater_types::share::DELIVER_AT_HEADER;

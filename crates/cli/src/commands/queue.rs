@@ -9,11 +9,11 @@ mod redrive;
 mod work;
 
 use clap::{Args, Subcommand};
-use highwater_browse::{PlannedReset, StartPosition, apply_queue_reset, plan_queue_reset};
 use highwater_client::{
     Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, Intervention, PartitionId, QueuePartition,
     StartAt,
 };
+use highwater_record_tools::{PlannedReset, StartPosition, apply_queue_reset, plan_queue_reset};
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::shell::quote;
 use highwater_types::words::find_similar;
@@ -180,7 +180,8 @@ fn warn_of_other_offsets(topic: &str, wanted: StartAt, planned: &[PlannedReset])
 
 impl ResetOffsets {
     async fn run(self) -> Outcome {
-        let (queue, topic) = (&self.queue, self.topic.name());
+        let queue = &self.queue;
+        let topic = self.topic.name();
         if !self.dry_run {
             self.confirm.ask(&self.connect, &format!("This changes what queue {queue} delivers of topic {topic}."))?;
         }

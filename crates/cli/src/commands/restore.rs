@@ -244,7 +244,8 @@ fn format_backup(backup: &Backup) -> String {
             BackedUpRecords::Tiered => format!("tiered, {}", format_bytes(topic.bytes)),
             BackedUpRecords::Snapshots => "snapshots".to_owned(),
         };
-        let (uploaded, deleted) = (format_time(topic.uploaded_at), format_time(topic.deleted_at));
+        let uploaded = format_time(topic.uploaded_at);
+        let deleted = format_time(topic.deleted_at);
         vec![topic.name.clone(), topic.partitions.to_string(), records, uploaded, deleted]
     });
     let table = format_table(&["topic", "#partitions", "records", "last upload", "deleted"], rows);

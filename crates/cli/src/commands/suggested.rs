@@ -1,7 +1,7 @@
 //! Findings suggest commands, which people copy. So the command line must accept each of them.
 
 use clap::Parser as _;
-use highwater_findings::commands;
+use highwater_diagnostics::commands;
 use highwater_types::{BrokerId, ControllerId, GroupId, HostPort, Offset, PartitionId, TopicName};
 
 use super::Cli;
@@ -11,7 +11,8 @@ fn the_commands_that_findings_suggest_parse() {
     let broker = BrokerId::new(2);
     let topic = TopicName::new("orders").unwrap();
     let group = GroupId::new("billing").unwrap();
-    let (partition, offset) = (PartitionId::new(3), Offset::new(17));
+    let partition = PartitionId::new(3);
+    let offset = Offset::new(17);
     let fixed = [
         commands::DESCRIBE_CLUSTER,
         commands::EVENTS,

@@ -173,7 +173,8 @@ impl TierOut {
 
     pub fn cells(&self) -> [String; 3] {
         let or_dash = |is_shown: bool, text: String| if is_shown { text } else { "-".to_owned() };
-        let (start, end) = (self.start_offset, self.end_offset);
+        let start = self.start_offset;
+        let end = self.end_offset;
         let waited =
             if self.paused { "paused".to_owned() } else { format_duration(Duration::from_millis(self.waiting_ms)) };
         [

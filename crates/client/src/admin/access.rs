@@ -1,6 +1,6 @@
 //! Users with passwords, the ACLs that say what users may do, and the quotas that say how much.
 
-use highwater_protocol::{scram_mechanism, v1};
+use highwater_proto::{scram_mechanism, v1};
 use highwater_security::{
     Acl, AclFilter, QuotaEntity, QuotaError, QuotaKey, SCRAM_ITERATIONS_DEFAULT, SCRAM_ITERATIONS_MAX,
     SCRAM_ITERATIONS_MIN, SCRAM_SALT_BYTES, ScramCredential, ScramMechanism,

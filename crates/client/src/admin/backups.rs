@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_protocol::v1::backups_client::BackupsClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::v1::backups_client::BackupsClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::backup::{Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredTopic, TakeOverOptions};
 use highwater_types::{ErrorCode, TimestampMs};
 use tonic::{Response, Status};
@@ -62,7 +62,8 @@ impl Admin {
         options: &RestoreOptions,
     ) -> Result<RestoredTopic, AdminError> {
         let what = format!("restore topic {:?}", new_name.unwrap_or(topic));
-        let (topic, new_name) = (topic.to_owned(), new_name.map(str::to_owned));
+        let topic = topic.to_owned();
+        let new_name = new_name.map(str::to_owned);
         let request = &v1::RestoreTopicRequest { topic, new_name, options: Some(options.clone().into()) };
         let restored =
             self.call_backups(&what, |mut client| async move { client.restore_topic(request.clone()).await });
@@ -74,16 +75,19 @@ impl Admin {
     pub async fn restore_cluster(&self, options: &RestoreOptions) -> Result<RestoredCluster, AdminError> {
         let backup = self.find_other_backup(&options.from, options.before).await?;
         // All steps use one catalog, also if the source writes a newer one meanwhile.
-        let (catalog, options) = (&backup.catalog, &RestoreOptions { from: backup.catalog.clone(), ..options.clone() });
+        let catalog = &backup.catalog;
+        let options = &RestoreOptions { from: backup.catalog.clone(), ..options.clone() };
         let mut missing: Vec<_> = backup
             .topics
             .iter()
             .filter(|topic| topic.deleted_at.is_none())
             .map(|topic| (topic.id.to_string(), topic.name.as_str()))
             .collect();
-        let (mut topics, mut failures) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut failures = Vec::new();
         loop {
-            let (attempted, restored_before) = (std::mem::take(&mut missing), topics.len());
+            let attempted = std::mem::take(&mut missing);
+            let restored_before = topics.len();
             for some in attempted.chunks(TOPICS_AT_ONCE) {
                 let restores: Vec<_> =
                     some.iter().map(|(id, name)| self.restore_topic(id, Some(name), options)).collect();

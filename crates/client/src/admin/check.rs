@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId};
 
 use crate::AdminError;

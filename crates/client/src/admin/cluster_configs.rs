@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use highwater_protocol::v1::cluster_configs_client::ClusterConfigsClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::v1::cluster_configs_client::ClusterConfigsClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::TimestampMs;
 
 use crate::setters::setters;

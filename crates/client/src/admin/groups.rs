@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, ErrorCode, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use tokio::time::Instant;
 use v1::coordinator_client::CoordinatorClient;

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::{BrokerId, TimestampMs};
 use v1::explain_request::Subject as WireSubject;
 use v1::insight_client::InsightClient;

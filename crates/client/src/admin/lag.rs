@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_protocol::{PartitionKey as _, v1};
+use highwater_proto::{PartitionKey as _, v1};
 use highwater_types::{Offset, PartitionId, TimestampMs, TopicName};
 use v1::coordinator_client::CoordinatorClient;
 

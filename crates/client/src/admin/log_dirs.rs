@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, PartitionId, TopicId, TopicPartition};
 
 use super::{Admin, DataDirCheck, admin_client};

@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_types::{ControllerId, ErrorCode, HostPort, IsolationLevel, Offset, Outcome, PartitionId, TopicId};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};

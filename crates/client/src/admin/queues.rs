@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use highwater_protocol::queue::queue_status;
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::queue::queue_status;
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::share::{Intervention, QueueStatus};
 use highwater_types::{Offset, PartitionId, TopicId, TopicName};
 use v1::queues_client::QueuesClient;

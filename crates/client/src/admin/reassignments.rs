@@ -1,6 +1,6 @@
 //! Moves of replicas to other brokers, and the removal of brokers.
 
-use highwater_protocol::{PartitionKey, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use crate::AdminError;

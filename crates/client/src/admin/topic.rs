@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::BrokerId;
 
 use crate::metadata::{PartitionMetadata, TopicMetadata};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{
     BrokerId, ErrorCode, Offset, PartitionId, ProducerId, TRANSACTIONS_TOPIC, TimestampMs, TopicName, TopicPartition,
 };

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::BatchHeader;
 use highwater_types::{Offset, ProducerId};
 

@@ -38,9 +38,11 @@ impl BoundedRead {
             {
                 // An offset behind an open transaction is in the log, although it can't be read yet.
                 let find = |start| start::find_position(client, IsolationLevel::ReadUncommitted, start);
-                let (start, end) = (find(first).await?.offset, find(last).await?.offset);
+                let start = find(first).await?.offset;
+                let end = find(last).await?.offset;
                 if at.offset > end {
-                    let (topic, partition) = (topic.to_string(), id.partition);
+                    let topic = topic.to_string();
+                    let partition = id.partition;
                     return Err(ConsumeError::OffsetOutOfRange { topic, partition, position: at.offset, start, end });
                 }
             }
@@ -78,7 +80,8 @@ impl BoundedRead {
 
     /// Makes one attempt to look up the unknown ends, except those of stalled partitions.
     async fn look_up_ends(&mut self, consumer: &Consumer) -> Result<(), ConsumeError> {
-        let (shared, image) = (&consumer.shared, consumer.shared.client.image());
+        let shared = &consumer.shared;
+        let image = consumer.shared.client.image();
         let mut asked = Vec::new();
         for partition in shared.lock().iter().filter(|partition| self.ends.get(&partition.id) == Some(&None)) {
             let end = StartPoint::find(&image, partition.id, &partition.topic, StartAt::End);

@@ -110,7 +110,9 @@ impl PartitionFetch {
     /// Records why the partition makes no progress.
     pub fn set_stall(&mut self, code: ErrorCode, message: String) {
         let since = self.stall.as_ref().map_or_else(Instant::now, |stall| stall.since);
-        let (topic, partition, offset) = (self.topic.clone(), self.id.partition, self.next.offset);
+        let topic = self.topic.clone();
+        let partition = self.id.partition;
+        let offset = self.next.offset;
         self.stall = Some(StalledPartition { topic, partition, offset, since, code, message });
     }
 
@@ -222,7 +224,7 @@ impl PartitionFetch {
 mod tests {
     use std::time::Duration;
 
-    use highwater_protocol::v1;
+    use highwater_proto::v1;
     use highwater_record::{
         BatchBuilder, Compression, EndTransactionMarker, LENGTH_PREFIX, TransactionResult, control_batch, set_producer,
         stamp,

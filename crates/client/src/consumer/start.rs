@@ -85,7 +85,8 @@ pub(crate) async fn find_each_position(
 ) -> Vec<Result<Position, ConsumeError>> {
     let at = |offset| Position { offset, leader_epoch: LeaderEpoch::NONE };
     let mut positions = vec![Ok(at(Offset::ZERO)); starts.len()];
-    let (mut bounds, mut times) = (Vec::new(), Vec::new());
+    let mut bounds = Vec::new();
+    let mut times = Vec::new();
     for (index, start) in starts.iter().enumerate() {
         match start.at {
             StartAt::Offset(offset) => positions[index] = Ok(at(offset)),

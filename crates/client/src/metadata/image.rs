@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::words::find_similar;
 use highwater_types::{
     BrokerId, HostPort, LeaderEpoch, MetadataVersion, MoveReason, PartitionId, TopicConfig, TopicId, TopicName,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{Env, RejectionWatch, TlsRejection};
-use highwater_protocol::{MESSAGE_SIZE_MAX, error_from_status, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, error_from_status, v1};
 use highwater_types::{ErrorCode, innermost_cause};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};

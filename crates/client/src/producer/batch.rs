@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::{BatchBuilder, BatchError, set_producer};
 use highwater_types::{ErrorCode, Outcome, Sequence, TimestampMs};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_record::Compression;
 
 use crate::InvalidSetting;

@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use highwater_protocol::MESSAGE_SIZE_MAX;
+use highwater_proto::MESSAGE_SIZE_MAX;
 use highwater_types::{ErrorCode, PartitionId, TopicName};
 use tokio::sync::TryAcquireError;
 use tokio::task::yield_now;

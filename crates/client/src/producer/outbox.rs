@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use highwater_protocol::vectored::VectoredMessage;
-use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::vectored::VectoredMessage;
+use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use http_body::Frame;
 use tokio::sync::Notify;
 use tonic::codegen::{Service, http};

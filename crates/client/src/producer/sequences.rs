@@ -128,7 +128,8 @@ mod tests {
     fn sequence_numbers_are_taken_back_only_within_their_own_session() {
         let mut sequences = SequenceNumbers::default();
         sequences.start_session(session(1));
-        let (one, two) = (sequences.assign(3).unwrap(), sequences.assign(3).unwrap());
+        let one = sequences.assign(3).unwrap();
+        let two = sequences.assign(3).unwrap();
         sequences.take_back(one);
         // The number of the second batch is ahead of the next one now, so it is not given out again.
         sequences.take_back(two);

@@ -98,7 +98,8 @@ impl TopicQueues {
         let led: Vec<_> = self.queues.iter().filter(|queue| queue.leader.is_some()).collect();
         let among: Vec<_> = if led.is_empty() { self.queues.iter().collect() } else { led };
         let pick = || among[entropy.below(among.len() as u64) as usize];
-        let (one, other) = (pick(), pick());
+        let one = pick();
+        let other = pick();
         let chosen = if one.queued_bytes() <= other.queued_bytes() { one.id } else { other.id };
         self.sticky_partition = Some(chosen);
         self.sticky_bytes = 0;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{ErrorCode, Outcome, ProducerEpoch, ProducerId};
 use tokio::time::Instant;
 use v1::coordinator_client::CoordinatorClient;
@@ -268,7 +268,8 @@ impl Drop for Transaction<'_> {
         }
         // If there is no runtime, the next `begin` ends the transaction.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (core, number) = (Arc::clone(self.core), self.number);
+            let core = Arc::clone(self.core);
+            let number = self.number;
             runtime.spawn(async move {
                 let mut state = core.state.lock().await;
                 if state.number == number

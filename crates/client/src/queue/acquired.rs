@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::BatchError;
 use highwater_types::{LeaderEpoch, Offset, TopicName, TopicPartition};
 use tokio::time::Instant;

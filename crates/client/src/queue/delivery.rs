@@ -44,7 +44,9 @@ impl QueueDelivery {
     /// Returns the record by value. The delivery keeps it without key, value and headers.
     pub fn take_record(&mut self) -> ConsumerRecord {
         let record = &mut self.record;
-        let (key, value, headers) = (record.key.take(), record.value.take(), std::mem::take(&mut record.headers));
+        let key = record.key.take();
+        let value = record.value.take();
+        let headers = std::mem::take(&mut record.headers);
         ConsumerRecord { key, value, headers, ..record.clone() }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{ErrorCode, MemberEpoch};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

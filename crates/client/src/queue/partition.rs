@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_env::{Backoff, Entropy};
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::share::AcknowledgeType;
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, TopicName, TopicPartition};
 use tokio::time::Instant;
@@ -173,7 +173,8 @@ impl Partition {
             Some(_) => (self.failing_since?, self.last_error.clone()?),
             None => (self.leader_since, (ErrorCode::LeaderNotAvailable, "the partition has no leader now".to_owned())),
         };
-        let (topic, partition) = (self.topic.clone(), id.partition);
+        let topic = self.topic.clone();
+        let partition = id.partition;
         Some(StalledPartition { topic, partition, offset: Offset::ZERO, since, code, message })
     }
 
@@ -248,9 +249,11 @@ impl Partition {
     /// alone.
     pub fn take_acks(&mut self, request: u64, session: u64, singles_max: usize, now: Instant) -> Vec<Vec<Ack>> {
         // Renewals come first, because a record can be renewed and then finished.
-        let (mut renewals, mut finals) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+        let mut renewals = [Vec::new(), Vec::new()];
+        let mut finals = [Vec::new(), Vec::new()];
         let mut singles = Vec::new();
-        let (leader_epoch, is_fetching) = (self.leader_epoch, self.fetch.is_some());
+        let leader_epoch = self.leader_epoch;
+        let is_fetching = self.fetch.is_some();
         for ack in std::mem::take(&mut self.waiting) {
             let Decision { lock, kind, .. } = ack.decision;
             let Some(held) = self.held_mut(&lock) else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_types::{ErrorCode, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -59,7 +59,8 @@ impl Session {
         let opening =
             async move { client.share_fetch(UnboundedReceiverStream::new(receiver)).await.map(Response::into_inner) };
         let responses = futures::stream::once(opening).try_flatten().boxed();
-        let (number, open) = (open.number, Some(open));
+        let number = open.number;
+        let open = Some(open);
         Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, _channel: channel }
     }
 

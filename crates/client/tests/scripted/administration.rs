@@ -8,7 +8,7 @@ use highwater_client::{
     ErrorCode, GroupConfig, GroupProtocol, LeaderEpoch, Offset, OffsetAt, OffsetToCommit, PartitionId, Position,
     TopicName,
 };
-use highwater_protocol::v1;
+use highwater_proto::v1;
 
 use crate::fake::{Fake, soon, until};
 

@@ -266,7 +266,7 @@ async fn partitions_that_a_topic_gets_later_are_read_from_their_beginning() {
     let fake = cluster(1, 10).await;
     let mut consumer = fake.client().await.consumer(quick());
     soon(consumer.assign_topic("t", StartAt::End)).await.unwrap();
-    fake.lock().topics.get_mut("t").unwrap().partitions.push(highwater_protocol::v1::PartitionInfo {
+    fake.lock().topics.get_mut("t").unwrap().partitions.push(highwater_proto::v1::PartitionInfo {
         partition: 1,
         leader: Some(1),
         leader_epoch: 5,

@@ -500,7 +500,8 @@ async fn a_paused_partition_stays_assigned_without_returning_records() {
     let mut one = member(&fake, fetching).await;
     one.subscribe("t");
     let first = poll(&mut one).await[0].clone();
-    let (paused, other) = (first.partition.get(), 1 - first.partition.get());
+    let paused = first.partition.get();
+    let other = 1 - first.partition.get();
     one.pause("t", paused).unwrap();
     for _ in 0..50 {
         assert_eq!(poll(&mut one).await[0].partition.get(), other);

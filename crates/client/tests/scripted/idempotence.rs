@@ -59,7 +59,7 @@ async fn every_record_is_stored_once_and_in_order_whatever_happens_to_the_respon
     for partition in 0..4 {
         assert_eq!(fake.values("t", partition), numbers(0..2000), "partition {partition}");
     }
-    let most = |request: &highwater_protocol::v1::ProduceRequest| {
+    let most = |request: &highwater_proto::v1::ProduceRequest| {
         request.partitions.iter().map(|partition| split(partition.records.clone()).unwrap().len()).max()
     };
     assert!(fake.lock().produced.iter().all(|(_, request)| most(request) <= Some(5)));

@@ -8,7 +8,7 @@ use crate::producer::{quick, record};
 use highwater_client::{
     Client, ConnectError, ConsumeError, ConsumerConfig, ErrorCode, Offset, Outcome, ScramMechanism, StartAt,
 };
-use highwater_protocol::{scram_credential, scram_mechanism};
+use highwater_proto::{scram_credential, scram_mechanism};
 
 /// Starts a broker with a topic "t". It serves only "alice" with the password "secret".
 async fn cluster() -> Arc<Fake> {

@@ -403,7 +403,7 @@ async fn a_record_waits_for_a_partition_that_the_metadata_does_not_have_yet() {
     let client = fake.builder().topic_wait(Duration::MAX).build().await.unwrap();
     let producer = client.producer(quick()).unwrap();
     soon(soon(producer.send(record("a"))).await.unwrap()).await.unwrap();
-    fake.lock().topics.get_mut("t").unwrap().partitions.push(highwater_protocol::v1::PartitionInfo {
+    fake.lock().topics.get_mut("t").unwrap().partitions.push(highwater_proto::v1::PartitionInfo {
         partition: 1,
         leader: Some(1),
         leader_epoch: 5,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Confirmation, ErrorCode, Outcome, QueueConfig, QueueDelivery, QueueWorker};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 
 use crate::fake::queue::ShareCall;
 use crate::fake::{Fake, error, soon, until};
@@ -40,7 +40,8 @@ async fn decisions_go_out_as_ranges_with_the_next_fetch() {
     let (fake, worker) = start(&[1], 6).await;
     let [a, b, c, d, e, f] = receive(&fake, &worker).await;
     assert_eq!((c.record().value.as_deref(), c.delivery_count(), c.leader_epoch().get()), (Some(&b"2"[..]), 1, 5));
-    let (accepted, renewed) = (b.accept(), f.renew());
+    let accepted = b.accept();
+    let renewed = f.renew();
     a.accept();
     c.reject();
     drop(d);

@@ -297,7 +297,8 @@ async fn a_dead_leader_that_the_metadata_still_names_does_not_hold_up_other_part
     let mut read = soon(highwater_client::BoundedRead::begin(&consumer)).await.unwrap();
     assert_eq!(first(&mut consumer).await, Ok((1, 0)));
     assert!(!soon(read.is_finished(&consumer)).await.unwrap());
-    let (admin, healthy) = (fake.client().await.admin(), [highwater_client::PartitionId::new(1)]);
+    let admin = fake.client().await.admin();
+    let healthy = [highwater_client::PartitionId::new(1)];
     assert_eq!(
         soon(admin.list_offsets_as("t", &healthy, OffsetAt::Latest, Default::default())).await.unwrap().len(),
         1

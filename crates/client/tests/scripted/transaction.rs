@@ -8,7 +8,7 @@ use highwater_client::{
     Acks, Client, ConsumerConfig, ErrorCode, GroupMetadata, IsolationLevel, LeaderEpoch, Offset, OffsetToCommit,
     Outcome, PartitionId, Position, StartAt, Transaction, TransactionError, TransactionalConfig, TransactionalProducer,
 };
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::split;
 use highwater_types::MemberEpoch;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_broker::AdminChange;
-use highwater_browse::{RecordContent, RecordDecoder};
 use highwater_client::{ConsumerRecord, Header, ProduceError, ProducerConfig, RecordMetadata, TopicRef};
+use highwater_record_tools::{RecordContent, RecordDecoder};
 use highwater_schema::{DataFormat, Encoder};
 use highwater_security::{Operation, QuotaKey, ResourceType};
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, PartitionId, RequestError, TopicName, is_internal_topic};

@@ -66,7 +66,9 @@ impl Change for Create {
     async fn preview(&self, context: &PageContext) -> Result<Preview, Problem> {
         let trial = CreateTopic { validate_only: true, ..self.0.clone() };
         let topic = requests(context).create_topic(&context.caller, trial).await?;
-        let (name, partitions, replicas) = (&topic.name, topic.partitions.len(), topic.replication_factor());
+        let name = &topic.name;
+        let partitions = topic.partitions.len();
+        let replicas = topic.replication_factor();
         let sizes = [("Partitions", partitions.to_string()), ("Replicas of each", replicas.to_string())];
         let configs = self.0.configs.iter().map(|(key, value)| (key.as_str(), value.clone()));
         let flags =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::Path;
-use highwater_findings::{BrokerReport, LaggingReplica, Subject};
+use highwater_diagnostics::{BrokerReport, LaggingReplica, Subject};
 use highwater_metadata::ClusterImage;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_settings::{Config, SETTINGS};

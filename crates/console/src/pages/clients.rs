@@ -10,6 +10,6 @@ use crate::views::clients;
 
 pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
     context.access().check_cluster(&context.caller, Operation::Describe)?;
-    let all = highwater_findings::clients(&context.overview().await?.report);
+    let all = highwater_diagnostics::clients(&context.overview().await?.report);
     Ok(HtmlPage::new(Some(Tab::Clients), "Clients", clients::list(&all, &context.params)).live())
 }

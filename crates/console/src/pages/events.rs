@@ -1,8 +1,8 @@
 //! The events of the cluster.
 
 use axum::Extension;
-use highwater_browse::StartPosition;
 use highwater_client::StartAt;
+use highwater_record_tools::StartPosition;
 use highwater_security::Operation;
 use highwater_types::TimestampMs;
 

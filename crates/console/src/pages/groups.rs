@@ -6,8 +6,8 @@ use axum::Extension;
 use axum::extract::RawForm;
 use axum::response::Redirect;
 use highwater_broker::AdminChange;
-use highwater_browse::{ResetTo, StartPosition, apply_reset, plan_reset};
-use highwater_findings::{GroupReport, Subject};
+use highwater_diagnostics::{GroupReport, Subject};
+use highwater_record_tools::{ResetTo, StartPosition, apply_reset, plan_reset};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::shell::quote;
 use highwater_types::{PartitionId, RequestError};
@@ -72,7 +72,7 @@ fn partition_rows<'a>(
     group: &'a GroupReport,
     context: &PageContext,
 ) -> Vec<GroupPartitionRow<'a>> {
-    let row = |partition: &'a highwater_findings::GroupPartition| {
+    let row = |partition: &'a highwater_diagnostics::GroupPartition| {
         let topic = overview.report.image.topic(partition.partition.topic)?.name.as_str();
         context.sees_topic(topic).then(|| GroupPartitionRow {
             topic,
@@ -96,7 +96,9 @@ fn check_may_reset(context: &PageContext, group: &str, topic: &str) -> Result<()
 
 /// Shows what a reset would change.
 pub async fn preview_reset(Extension(context): Extension<PageContext>) -> PageResult {
-    let (id, topic, to) = (context.params.exact("id"), context.params.get("topic"), context.params.get("to"));
+    let id = context.params.exact("id");
+    let topic = context.params.get("topic");
+    let to = context.params.get("to");
     context.check_writable()?;
     check_may_reset(&context, id, topic)?;
     let partition = context.params.partition()?;
@@ -120,7 +122,8 @@ pub async fn preview_reset(Extension(context): Extension<PageContext>) -> PageRe
 /// Changes the offsets of a group to those that the preview has shown.
 pub async fn reset(Extension(context): Extension<PageContext>, RawForm(form): RawForm) -> Result<Redirect, Problem> {
     let form = Params::parse(&form);
-    let (id, topic) = (form.exact("id"), form.get("topic"));
+    let id = form.exact("id");
+    let topic = form.get("topic");
     check_may_reset(&context, id, topic)?;
     let offsets = parse_offsets(form.get("offsets"));
     if offsets.is_empty() {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::response::Redirect;
 use axum::routing::get;
-use highwater_findings::{Finding, Subject};
+use highwater_diagnostics::{Finding, Subject};
 
 use crate::context::ViewerPermissions;
 use crate::overview::ClusterOverview;
@@ -78,7 +78,7 @@ fn findings<'a>(
 mod tests {
     use std::sync::Arc;
 
-    use highwater_findings::Severity;
+    use highwater_diagnostics::Severity;
     use highwater_types::{BrokerId, TopicName};
 
     use super::*;

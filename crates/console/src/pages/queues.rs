@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use axum::Extension;
-use highwater_findings::{QueueReport, Subject};
+use highwater_diagnostics::{QueueReport, Subject};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::GroupId;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::Extension;
 use axum::extract::Path;
 use highwater_broker::requests::DescribedPartition;
-use highwater_findings::{GroupReport, Subject};
+use highwater_diagnostics::{GroupReport, Subject};
 use highwater_metadata::TopicState;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{Offset, PartitionId, RequestError, TopicPartition, is_internal_topic, listed_topic_configs};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use highwater_browse::ScanLimits;
 use highwater_client::ConsumerRecord;
+use highwater_record_tools::ScanLimits;
 use highwater_security::{Operation, ResourceType};
 use highwater_types::share::dead_letter;
 use highwater_types::{TimestampMs, TopicName};

@@ -40,7 +40,8 @@ impl ShownBytes {
     /// Lays out `bytes`. The text has about `text_max` bytes at most.
     pub fn new(bytes: Option<&Bytes>, text_max: usize) -> Self {
         let Some(bytes) = bytes else {
-            let (preview, text) = (String::new(), String::new());
+            let preview = String::new();
+            let text = String::new();
             return Self { kind: BytesKind::Null, preview, text, length: 0, is_cut: false, encoding: None };
         };
         let length = bytes.len();
@@ -93,7 +94,8 @@ fn hex_dump(bytes: &[u8]) -> String {
 fn lay_out_json(json: &str, length_max: usize) -> String {
     let mut out = String::with_capacity(json.len().min(length_max) * 2);
     let mut depth = 0_usize;
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     // The last character has begun an object or an array. An empty one stays in its line.
     let mut has_opened = false;
     for c in json.chars() {

@@ -60,7 +60,8 @@ pub fn payload_bytes(record: &ConsumerRecord) -> usize {
 
 /// Keeps the first records that fit into `bytes_max`, and at least one. Returns their bytes.
 fn truncate(records: &mut Vec<ConsumerRecord>, bytes_max: usize) -> usize {
-    let (mut kept, mut bytes) = (0, 0);
+    let mut kept = 0;
+    let mut bytes = 0;
     for size in records.iter().map(payload_bytes) {
         if kept > 0 && bytes + size > bytes_max {
             break;

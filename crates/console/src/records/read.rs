@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_browse::{
+use highwater_client::{Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, StartAt};
+use highwater_record_tools::{
     NamedPartition, OffsetRange, Order, RecordDecoder, RecordFilter, RecordSearch, ScanLimits, ScanResult,
     StartPosition, scan,
 };
-use highwater_client::{Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, StartAt};
 use highwater_schema::DataFormat;
 use highwater_security::Operation;
 use highwater_types::{Offset, PartitionId};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::{DataDirReport, Finding};
+use highwater_diagnostics::{DataDirReport, Finding};
 use highwater_metadata::BrokerStatus;
 use highwater_types::BrokerId;
 use highwater_types::units::{format_bytes, format_duration, format_thousands};

@@ -1,6 +1,6 @@
 //! The list of clients, the busiest first.
 
-use highwater_findings::ClientSummary;
+use highwater_diagnostics::ClientSummary;
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
 use maud::{Markup, html};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use highwater_browse::PlannedReset;
-use highwater_findings::{Finding, GroupState, QueueReport};
+use highwater_diagnostics::{Finding, GroupState, QueueReport};
+use highwater_record_tools::PlannedReset;
 use highwater_types::Offset;
 use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::words::count;

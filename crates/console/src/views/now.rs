@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::{ControllerReport, Finding};
+use highwater_diagnostics::{ControllerReport, Finding};
 use highwater_types::ControllerId;
 use highwater_types::units::{format_bytes, format_duration, format_rate};
 use highwater_types::words::{count, join};
@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::overview::ClusterOverview;
-    use highwater_findings::Severity;
+    use highwater_diagnostics::Severity;
 
     fn view<'a>(overview: &'a ClusterOverview, findings: &'a [Finding]) -> NowView<'a> {
         NowView {

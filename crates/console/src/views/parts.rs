@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::{Finding, Severity};
+use highwater_diagnostics::{Finding, Severity};
 use highwater_types::units::{format_bytes, format_duration, format_rate, format_thousands};
 use highwater_types::words::{by_number, count};
 use maud::{Markup, html};
@@ -202,7 +202,8 @@ pub fn traffic_plot(points: &[ByteRates]) -> Markup {
     let path = |value: fn(&ByteRates) -> f64| -> String {
         let step = PLOT_WIDTH / points.len().saturating_sub(1).max(1) as f64;
         let place = |(index, point): (usize, &ByteRates)| {
-            let (x, y) = (index as f64 * step, PLOT_HEIGHT * (1.0 - value(point) / top));
+            let x = index as f64 * step;
+            let y = PLOT_HEIGHT * (1.0 - value(point) / top);
             format!("{}{x:.1} {y:.1}", if index == 0 { 'M' } else { 'L' })
         };
         points.iter().enumerate().map(place).collect()

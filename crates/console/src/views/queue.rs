@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::Finding;
+use highwater_diagnostics::Finding;
 use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::shell::quote;
 use highwater_types::units::{format_duration, format_thousands};

@@ -1,6 +1,6 @@
 //! The list of queues, and the picture of their records.
 
-use highwater_findings::QueueReport;
+use highwater_diagnostics::QueueReport;
 use highwater_types::share::QueueStatus;
 use highwater_types::units::format_thousands;
 use highwater_types::words::count;
@@ -45,7 +45,8 @@ impl RecordCounts {
             STATES.iter().zip(self.0).map(|((class, _), records)| format!("{records} {class}")).collect();
         let mut end = 0.0;
         let parts = STATES.iter().zip(self.0).filter(|(_, records)| *records > 0).map(|((class, _), records)| {
-            let (start, width) = (end, WIDTH_MIN + records as f64 * scale);
+            let start = end;
+            let width = WIDTH_MIN + records as f64 * scale;
             end += width;
             (class, start, width)
         });

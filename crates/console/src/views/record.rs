@@ -1,6 +1,6 @@
 //! The views of a record: a line in a list, and a page with all its fields.
 
-use highwater_browse::DecodedRecord;
+use highwater_record_tools::DecodedRecord;
 use highwater_types::units::{format_bytes, format_thousands};
 use highwater_types::{TimestampMs, utc};
 use maud::{Markup, html};
@@ -106,7 +106,8 @@ impl RecordView {
     pub fn render(&self, asked: i64, now: TimestampMs, params: &Params, may_resend: bool) -> Markup {
         let list = format!("/topics/{}/records", self.topic);
         let from = |offset: i64| {
-            let (partition, from) = (self.partition.to_string(), format!("offset:{}", offset.max(0)));
+            let partition = self.partition.to_string();
+            let from = format!("offset:{}", offset.max(0));
             let [key, value] = formats(params);
             link(&list, &[("partition", &partition), ("from", &from), key, value])
         };
@@ -145,7 +146,8 @@ fn formats(params: &Params) -> [(&'static str, &str); 2] {
 
 /// Returns the time of a record without what it has in common with `now`: the date of today.
 fn time(at: TimestampMs, now: TimestampMs) -> Markup {
-    let (full, today) = (utc::format(at.get()), utc::format(now.get()));
+    let full = utc::format(at.get());
+    let today = utc::format(now.get());
     let (date, of_day) = full.split_once('T').unwrap_or((&full, ""));
     let of_day = of_day.trim_end_matches('Z');
     let short = match today.split_once('T') {

@@ -159,8 +159,8 @@ impl RecordsView<'_> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use highwater_browse::DecodedRecord;
     use highwater_client::ConsumerRecord;
+    use highwater_record_tools::DecodedRecord;
     use highwater_schema::Decoding;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::{Finding, QueueReport};
+use highwater_diagnostics::{Finding, QueueReport};
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
 use highwater_types::{BrokerId, MoveReason, TierStatus};

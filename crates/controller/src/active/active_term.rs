@@ -8,7 +8,7 @@ use highwater_metadata::{
     AdminCommand, Availability, ClusterImage, Command, DecisionInputs, Election, LogPresence, NodeCommand,
     ReplicaReport, decide_with, next_preferred_returns,
 };
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use tokio::time::{Instant, MissedTickBehavior};

@@ -48,7 +48,8 @@ impl Balancing {
 fn log_move(image: &ClusterImage, BalanceMove { planned, reason }: &BalanceMove) {
     let topic = image.topic(planned.partition.topic).map_or("", |topic| topic.name.as_str());
     let partition = planned.partition.partition.get();
-    let (from, to) = (&planned.from, &planned.to);
+    let from = &planned.from;
+    let to = &planned.to;
     if planned.copies_records() {
         tracing::info!(topic, partition, ?from, ?to, reason, "moving replicas to balance the cluster")
     } else {

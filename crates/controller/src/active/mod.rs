@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{Entropy, Net};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{ControllerId, ErrorCode, MetadataVersion};
 use openraft::ServerState;
 use tokio::sync::{mpsc, watch};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_metadata::{BrokerDisks, BrokerTraffic, Command, CommandResponse, PartitionLogEnd, ReplicaReport};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, MetadataVersion, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 

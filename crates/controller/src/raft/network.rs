@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Net;
-use highwater_protocol::internal::RaftMessage;
-use highwater_protocol::internal::raft_client::RaftClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, error_from_status, v1};
+use highwater_proto::internal::RaftMessage;
+use highwater_proto::internal::raft_client::RaftClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, error_from_status, v1};
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -426,7 +426,9 @@ impl Peer {
         request: AppendEntriesRequest<TypeConfig>,
         deadline: Duration,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        let (to, vote, range) = (self.target, request.vote, EntryRange::of(&request));
+        let to = self.target;
+        let vote = request.vote;
+        let range = EntryRange::of(&request);
         if request.entries.is_empty() {
             return self.peers.call(Method::AppendEntries, to, &self.node, request, deadline).await;
         }
@@ -442,7 +444,8 @@ impl Peer {
                 let Some(timeout) = large_entries::time_for(payload.len()) else {
                     return self.peers.call_encoded(Method::AppendEntries, to, &self.node, payload, deadline).await;
                 };
-                let (peers, node) = (Arc::clone(&self.peers), self.node.clone());
+                let peers = Arc::clone(&self.peers);
+                let node = self.node.clone();
                 let call = async move { peers.call_encoded(Method::AppendEntries, to, &node, payload, timeout).await };
                 Transfer::start(range, call)
             }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Peer;
-use highwater_protocol::internal::RaftMessage;
-use highwater_protocol::internal::raft_server::Raft as RaftService;
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::internal::RaftMessage;
+use highwater_proto::internal::raft_server::Raft as RaftService;
+use highwater_proto::{status_from_error, v1};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ControllerId, ErrorCode, NodeName};
 use openraft::error::{InstallSnapshotError, RaftError};

@@ -8,15 +8,15 @@ use std::time::Duration;
 use highwater_env::Net;
 use highwater_env::Peer;
 use highwater_metadata::{Command, CommandResponse, NodeCommand};
-use highwater_protocol::internal::broker_message::Message as FromBroker;
-use highwater_protocol::internal::controller_message::Message as ToBroker;
-use highwater_protocol::internal::controller_server::Controller as ControllerService;
-use highwater_protocol::internal::{
+use highwater_proto::internal::broker_message::Message as FromBroker;
+use highwater_proto::internal::controller_message::Message as ToBroker;
+use highwater_proto::internal::controller_server::Controller as ControllerService;
+use highwater_proto::internal::{
     AlterPartitionsRequest, AlterPartitionsResponse, BrokerMessage, ControllerMessage, DescribeQuorumRequest,
     DescribeQuorumResponse, DescribeSilentRequest, DescribeSilentResponse, ExecuteRequest, ExecuteResponse, Registered,
     SilentController,
 };
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::{status_from_error, v1};
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, MetadataVersion, NodeName};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;

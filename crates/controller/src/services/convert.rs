@@ -5,8 +5,8 @@ use highwater_metadata::{
     KnownMetadata, LogPresence, MetadataHistory, MetadataTerm, NamedEndpoint, PartitionLogEnd, Registration,
     ReplicaReport,
 };
-use highwater_protocol::internal::{self, AlterPartitionResult, BrokerHeartbeat, RegisterBroker, TopicIdPartition};
-use highwater_protocol::{PartitionKey, ProtocolError, v1};
+use highwater_proto::internal::{self, AlterPartitionResult, BrokerHeartbeat, RegisterBroker, TopicIdPartition};
+use highwater_proto::{PartitionKey, ProtocolError, v1};
 use highwater_types::{
     BrokerEpoch, BrokerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset, PartitionEpoch,
     TopicPartition,

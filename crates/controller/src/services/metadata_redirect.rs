@@ -1,8 +1,8 @@
 //! Tells clients that connect to a controller by mistake where the brokers are.
 
-use highwater_protocol::status_from_error;
-use highwater_protocol::v1::metadata_server::Metadata;
-use highwater_protocol::v1::{self, GetMetadataRequest, MetadataUpdate, WatchMetadataRequest};
+use highwater_proto::status_from_error;
+use highwater_proto::v1::metadata_server::Metadata;
+use highwater_proto::v1::{self, GetMetadataRequest, MetadataUpdate, WatchMetadataRequest};
 use highwater_types::{ControllerId, ErrorCode};
 use tonic::{Request, Response, Status};
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{BrokerState, ClusterImage, CommandError};
-use highwater_protocol::internal::broker_message::Message as FromBroker;
-use highwater_protocol::internal::controller_message::Message as ToBroker;
-use highwater_protocol::internal::{BrokerMessage, ControllerMessage, HeartbeatAck, MetadataDelta};
-use highwater_protocol::v1;
+use highwater_proto::internal::broker_message::Message as FromBroker;
+use highwater_proto::internal::controller_message::Message as ToBroker;
+use highwater_proto::internal::{BrokerMessage, ControllerMessage, HeartbeatAck, MetadataDelta};
+use highwater_proto::v1;
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, MetadataVersion};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};

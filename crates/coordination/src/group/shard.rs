@@ -151,7 +151,8 @@ impl GroupShard {
             Request::Share(group, request) if request.may_create_group() => group,
             _ => return Ok(()),
         };
-        let (found, max) = (self.group_count(), self.config.groups_max);
+        let found = self.group_count();
+        let max = self.config.groups_max;
         if found < max || self.groups.contains_key(group) || self.classic.contains_key(group) {
             return Ok(());
         }
@@ -175,7 +176,8 @@ impl GroupShard {
         });
         let mut out = ClassicEffects::default();
         let config = &self.config;
-        let (timers, history) = (&mut self.timers, &mut self.history);
+        let timers = &mut self.timers;
+        let history = &mut self.history;
         let result =
             ClassicOperation { id, now, config, timers, history, group: &mut group, out: &mut out }.checked(act);
         if !group.is_idle() {

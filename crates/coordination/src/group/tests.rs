@@ -1042,11 +1042,13 @@ fn requests_too_large_for_one_record_or_batch_are_rejected() {
 
 #[test]
 fn a_replaced_coordinator_prolongs_no_session_beyond_that_at_its_successor() {
-    let (step, session) = (Duration::from_millis(100), GroupConfig::default().session_timeout);
+    let step = Duration::from_millis(100);
+    let session = GroupConfig::default().session_timeout;
     let mut world = World::new();
     let epoch = world.beat(joining(1)).unwrap().epoch.get();
     // A replaced coordinator responds until it writes a record, which is never committed.
-    let (mut replaced, mut now) = (world.shard.clone(), world.now);
+    let mut replaced = world.shard.clone();
+    let mut now = world.now;
     let mut responded_at = now.elapsed;
     while replaced.handle(now, RequestId(0), Request::Heartbeat(beat(1, epoch))).write.is_none() {
         responded_at = now.elapsed;

@@ -38,7 +38,8 @@ impl SharePartition {
         }
         let is_finished = |offset: Offset| offset < self.end && !self.window.entries().contains_key(&offset);
         let finished: Vec<&LogRecord> = records.iter().filter(|record| is_finished(record.offset)).collect();
-        let (unfinished, added) = (self.unfinished(), finished.len());
+        let unfinished = self.unfinished();
+        let added = finished.len();
         if added > self.config.pending_max.saturating_sub(unfinished) {
             return Err(RedriveError::WindowFull { unfinished, added });
         }

@@ -145,8 +145,10 @@ impl SharePartition {
     }
 
     fn take_change(&mut self) -> WindowChange {
-        let (replaces_from, end) = (self.unsaved.stored_end, self.end_to_store());
-        let (mut records, mut finished) = (Vec::new(), Vec::new());
+        let replaces_from = self.unsaved.stored_end;
+        let end = self.end_to_store();
+        let mut records = Vec::new();
+        let mut finished = Vec::new();
         for offset in std::mem::take(&mut self.unsaved.changed) {
             match self.window.entries().get(&offset) {
                 Some(entry) => records.push((offset, self.to_stored(entry))),

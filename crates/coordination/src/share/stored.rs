@@ -100,7 +100,8 @@ impl StoredWindow {
         &self,
         epoch_end: impl Fn(LeaderEpoch) -> Result<(LeaderEpoch, Offset), E>,
     ) -> Result<Offset, E> {
-        let (mut epoch, mut end) = (self.leader_epoch, self.end);
+        let mut epoch = self.leader_epoch;
+        let mut end = self.end;
         loop {
             let (found, end_in_log) = epoch_end(epoch)?;
             end = end.min(end_in_log);

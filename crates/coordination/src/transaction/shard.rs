@@ -182,7 +182,8 @@ impl TransactionShard {
             return Err(Error::InvalidTimeout { timeout_ms, max_ms });
         }
         let Some(transaction) = self.transactions.get(&id) else {
-            let (found, max) = (self.transactions.len(), self.config.ids_max);
+            let found = self.transactions.len();
+            let max = self.config.ids_max;
             if found >= max {
                 return Err(Error::TooManyIds { id, found, max });
             }

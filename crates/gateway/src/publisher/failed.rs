@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::TopicName;
 
 use super::check_request;

@@ -12,7 +12,7 @@
 
 use std::num::NonZeroU32;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::partition_for_key;
 
 /// The coordinator accepts 4096 bytes of metadata with a committed offset. This leaves room for `first=`.

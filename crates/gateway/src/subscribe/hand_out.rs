@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{ConsumeError, ErrorCode, GroupConsumer, StalledPartition, TopicName};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_security::QuotaKey;
 use tokio::time::{sleep, timeout};
 use v1::subscribe_response::Response;
@@ -57,7 +57,9 @@ async fn poll_until_failure(
     consumer: &mut GroupConsumer,
 ) -> v1::Error {
     let mut was_waiting = false;
-    let (mut reporter, mut stalls, mut report) = (StallReporter::default(), Vec::<StalledPartition>::new(), None);
+    let mut reporter = StallReporter::default();
+    let mut stalls = Vec::<StalledPartition>::new();
+    let mut report = None;
     loop {
         if let Err(error) = check_permissions(stream, consumer) {
             return error;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Client, ErrorCode, GroupCommitter, PartitionId, RebalanceListener, TopicName, async_trait};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

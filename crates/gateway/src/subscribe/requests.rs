@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{GroupCommitter, GroupConfig, OffsetReset, Subscription};
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};

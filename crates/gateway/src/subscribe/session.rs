@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use highwater_client::{
     ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, TopicId, TopicName,
 };
-use highwater_protocol::v1;
+use highwater_proto::v1;
 
 use crate::error::invalid;
 use crate::subscribe::delivered::DeliveredPartition;
@@ -129,7 +129,8 @@ impl SubscriberSession {
         if named.offset < 0 {
             return Err(invalid(format!("{} is not an offset; they are numbered from 0", named.offset)));
         }
-        let (offset, stated) = (Offset::new(named.offset), wire::parse_topic_id(&named.topic_id)?);
+        let offset = Offset::new(named.offset);
+        let stated = wire::parse_topic_id(&named.topic_id)?;
         // Records from brokers of 0.4.0 have no topic id, and their leader epoch reads as 0.
         let epoch = stated.and(named.leader_epoch).map(LeaderEpoch::new);
         let unknown = |why: &str| {

@@ -2,7 +2,7 @@ use bytes::Bytes;
 use highwater_client::{
     ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, TimestampMs, TopicId, TopicName,
 };
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 
 use super::session::{PartitionKey, SubscriberSession};
 

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use highwater_client::{Confirmation, ErrorCode, QueueDelivery};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::share::RELEASE_DELAY_MAX;
 use tokio::time::Instant;
 use v1::WorkDecision as Decision;
@@ -99,7 +99,9 @@ impl Deliveries {
     }
 
     fn check(&self, request: &v1::WorkAcknowledge) -> Result<(), v1::Error> {
-        let (count, max, last) = (request.delivery_ids.len(), self.records_max, self.last_id);
+        let count = request.delivery_ids.len();
+        let max = self.records_max;
+        let last = self.last_id;
         if count > max {
             return Err(invalid(format!("an acknowledgement has at most {max} deliveries, not {count}: send several")));
         }
@@ -145,7 +147,8 @@ impl Deliveries {
 
     /// Takes known results of about `bytes_max` bytes.
     pub fn take_results(&mut self, bytes_max: usize) -> Vec<v1::WorkResult> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max
             && let Some(result) = self.results.pop_front()
         {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{QueueConfig, QueueDelivery, QueueWorker};
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_security::QuotaKey;
 use tokio::sync::mpsc::Permit;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -123,12 +123,15 @@ impl WorkStream<'_> {
         worker: &QueueWorker,
         requests: &mut Streaming<v1::WorkRequest>,
     ) -> Result<LastRequest, v1::Error> {
-        let (state, responses) = (self.state, self.responses);
+        let state = self.state;
+        let responses = self.responses;
         let mut attend_at = Instant::now() + ATTEND_WAIT;
-        let (mut reporter, mut stalls) = (StallReporter::default(), None);
+        let mut reporter = StallReporter::default();
+        let mut stalls = None;
         loop {
             self.pass_on_credit(worker);
-            let (has_results, may_read) = (self.deliveries.has_results(), self.deliveries.has_room_for_results());
+            let has_results = self.deliveries.has_results();
+            let may_read = self.deliveries.has_room_for_results();
             tokio::select! {
                 biased;
                 () = state.ending.cancelled() => return Err(ending()),

@@ -1,7 +1,7 @@
 //! Tests that the errors of clients are noted, so that `highwater explain` can find them.
 
 use highwater_client::ErrorCode;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_security::{ClientIdentity, ErrorLog};
 use parking_lot::Mutex;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use highwater_client::{ErrorCode, Operation, ResourceType};
 use highwater_gateway::GatewayLimits;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_security::{Authorizer, ClientIdentity};
 use highwater_types::RequestError;
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use highwater_client::ErrorCode;
 use highwater_gateway::GatewayLimits;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 
 use crate::fake::{OnProduce, error, soon, until};
 use crate::permissions::publish;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{ErrorCode, Operation};
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_security::{ClientIdentity, QuotaKey, UsageMeter};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -90,7 +90,8 @@ async fn a_reader_without_quota_gets_its_records_later_unless_it_loses_its_permi
             continue;
         }
         test.quotas.set_used_up(None);
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         while let Some(response) = soon(responses.message()).await.unwrap() {
             records += response.records.len();
             bytes += response.encoded_len();

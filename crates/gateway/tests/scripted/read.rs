@@ -1,7 +1,7 @@
 //! Tests of the call `Read`.
 
 use highwater_client::ErrorCode;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 
 use crate::fake::{OnFetch, soon};
 use crate::subscribe::TestGateway;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use highwater_client::ErrorCode;
 use highwater_env::{Env, ListenerRole, Net as _, TcpNet, incoming};
 use highwater_gateway::{ClientControl, Gateway, GatewayLimits};
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;

@@ -2,7 +2,7 @@
 
 use highwater_client::{ErrorCode, Operation};
 use highwater_gateway::GatewayLimits;
-use highwater_protocol::{error_from_status, v1};
+use highwater_proto::{error_from_status, v1};
 use highwater_security::QuotaKey;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -23,7 +23,8 @@ impl Worker {
         let (requests, sent) = mpsc::unbounded_channel();
         let responses = test.connect().await.work(UnboundedReceiverStream::new(sent)).await.unwrap().into_inner();
         let worker = Self { requests, responses };
-        let (group_id, topics) = ("g".to_owned(), vec!["t".to_owned()]);
+        let group_id = "g".to_owned();
+        let topics = vec!["t".to_owned()];
         worker.ask(Request::Join(v1::WorkJoin { group_id, topics, credit, report_stalls: true, ..Default::default() }));
         worker
     }

@@ -76,7 +76,8 @@ impl<'a> Reasons<'a> {
             MoveReason::Racks => format!("broker {old} shared a rack with another replica, and broker {new} does not"),
             MoveReason::DiskSpace => {
                 let percent = |broker| self.disks.get(broker).map_or(0, BrokerDisks::percent_used);
-                let (used, new_used) = (percent(old), percent(new));
+                let used = percent(old);
+                let new_used = percent(new);
                 format!("the disks of broker {old} were {used} % full, and those of broker {new} {new_used} %")
             }
             MoveReason::Removal | MoveReason::Requested | MoveReason::Unknown => reason.to_string(),
@@ -89,7 +90,8 @@ impl<'a> Reasons<'a> {
             MoveReason::Traffic => {
                 let stated = |broker| self.traffic.and_then(|traffic| traffic.get(broker));
                 let rate = |broker| format_bytes(stated(broker).map_or(0, BrokerTraffic::total_bytes));
-                let (bytes, new_bytes) = (rate(old), rate(new));
+                let bytes = rate(old);
+                let new_bytes = rate(new);
                 format!(
                     "clients of broker {old} had a traffic of {bytes}/s, and those of broker {new} {new_bytes}/s, so \
                      the two brokers exchange partitions"

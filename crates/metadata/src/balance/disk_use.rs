@@ -31,7 +31,8 @@ struct BrokerUse {
 
 impl BrokerUse {
     fn new(disks: &BrokerDisks, small_replicas: u64) -> Self {
-        let (total, used) = (disks.total_bytes(), disks.used_bytes());
+        let total = disks.total_bytes();
+        let used = disks.used_bytes();
         // If only some of its disks are too full, the broker moves replicas between its disks.
         let must_give = used > part_of(total, DISK_USE_MAX) || disks.data_dirs.iter().all(DataDirSpace::is_too_full);
         Self {

@@ -49,7 +49,8 @@ impl Planner<'_> {
     pub(super) fn spread_leaders(&mut self, steps_max: usize, only_worthwhile: bool) -> usize {
         let brokers = self.possible_leaders();
         let counts: Vec<usize> = brokers.iter().map(|broker| self.leaders.get(*broker)).collect();
-        let (most, fewest) = (counts.iter().copied().max().unwrap_or(0), counts.iter().copied().min().unwrap_or(0));
+        let most = counts.iter().copied().max().unwrap_or(0);
+        let fewest = counts.iter().copied().min().unwrap_or(0);
         if most < fewest + 2 || (only_worthwhile && !is_worthwhile(most, fewest)) {
             return 0;
         }

@@ -99,7 +99,8 @@ pub(super) fn restore_topic(
     }
     let mut records = tiers::apply_configs(image, &topic)?;
     let is_tiered = topic.config().tier.is_enabled;
-    let (mut partitions, mut snapshots) = (Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
+    let mut snapshots = Vec::new();
     for ((tp, state), source) in topic.iter().zip(&restore.partitions) {
         let uploaded_at = source.newest.as_ref().map(|newest| newest.uploaded_at);
         partitions.push(RestoredPartition { start: source.start, end: source.end(), uploaded_at });
@@ -174,7 +175,8 @@ pub(super) fn release_snapshot(image: &ClusterImage, tp: TopicPartition) -> Deci
 }
 
 fn purge_source(image: &ClusterImage, source: TopicId, directories: &[String]) -> Record {
-    let (deleted_at, inherited) = (Some(TimestampMs::NONE), directories.to_vec());
+    let deleted_at = Some(TimestampMs::NONE);
+    let inherited = directories.to_vec();
     let purge =
         Purge { since: image.version, deleted_at, inherited, is_started: false, borrowed: BorrowedObjects::default() };
     Record::PurgeChanged { topic: source, purge: Some(purge) }

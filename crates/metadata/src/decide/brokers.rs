@@ -66,7 +66,8 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         return Ok(Decision::new(Vec::new(), response(known.broker_epoch)));
     }
     if registration.feature_level < image.feature_level {
-        let (supported, level) = (registration.feature_level, image.feature_level);
+        let supported = registration.feature_level;
+        let level = image.feature_level;
         return Err(CommandError::BrokerTooOld { broker, supported, level });
     }
     if let Some(known) = known.filter(|known| !known.fenced && !holds_lock_of(known, registration)) {

@@ -33,7 +33,9 @@ pub(super) fn alter(
             configs.log_level_until = value.as_ref().map(|_| log_level_until);
         }
     }
-    let (defaults, mut records, mut topics) = (configs.topic_defaults(), Vec::new(), Vec::new());
+    let defaults = configs.topic_defaults();
+    let mut records = Vec::new();
+    let mut topics = Vec::new();
     if configs != image.cluster_configs {
         records.push(Record::ClusterConfigured { configs });
     }

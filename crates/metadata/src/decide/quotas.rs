@@ -55,7 +55,8 @@ mod tests {
     #[test]
     fn quotas_are_set_and_removed_and_a_repeated_change_writes_nothing() {
         let mut image = ClusterImage::default();
-        let (produce, fetch) = (QuotaKey::ProducerByteRate, QuotaKey::ConsumerByteRate);
+        let produce = QuotaKey::ProducerByteRate;
+        let fetch = QuotaKey::ConsumerByteRate;
         let set = [change("alice", produce, Some(5.0)), change("alice", fetch, Some(6.0))];
         assert_eq!((apply(&mut image, &set), apply(&mut image, &set)), (2, 0));
         assert_eq!(image.quotas.get(&set[1].entity, fetch), set[1].value);

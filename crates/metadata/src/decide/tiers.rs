@@ -15,8 +15,11 @@ use crate::{
 /// Checks the configs that `topic` is about to get, and returns the records that follow from them. `image` has the
 /// earlier configs, unless the topic is new.
 pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<Vec<Record>, CommandError> {
-    let (id, name, config) = (topic.id, &topic.name, topic.config());
-    let (before, after) = (tier_config(image, id), config.tier);
+    let id = topic.id;
+    let name = &topic.name;
+    let config = topic.config();
+    let before = tier_config(image, id);
+    let after = config.tier;
     let reject = |why: &str| Err(invalid_config(format!("topic {name}: {why}")));
     if after.is_enabled && config.cleanup_policy.compacts() {
         return reject("a compacted topic can't have remote.storage.enable=true; backup.enable=true backs it up");
@@ -61,7 +64,8 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
 
 /// Returns the records that follow from the configs that `topic` is about to get, without any check.
 pub(super) fn follow_configs(image: &ClusterImage, topic: &TopicState) -> Vec<Record> {
-    let (before, after) = (tier_config(image, topic.id), topic.config().tier);
+    let before = tier_config(image, topic.id);
+    let after = topic.config().tier;
     let mut records = match (before.is_enabled, after.is_enabled) {
         (false, true) => vec![Record::TieringEnabled { topic: topic.id, inherited: Vec::new() }],
         (true, false) => vec![Record::TieringDisabled { topic: topic.id }],

@@ -177,7 +177,8 @@ pub(super) fn alter_topic(
         check_not_internal(name)?;
     }
     let mut new = old.clone();
-    let (mut own, defaults) = (old.own_configs(), image.cluster_configs.topic_defaults());
+    let mut own = old.own_configs();
+    let defaults = image.cluster_configs.topic_defaults();
     changes.apply(&mut own, &defaults)?;
     new.set_configs(own, &defaults);
     let mut records = if new == *old { Vec::new() } else { configure(image, old, &mut new)? };
@@ -209,7 +210,8 @@ pub(super) fn configure(
     if let Err(error @ ConfigError::BadValue { .. }) = TopicConfig::from_overrides(&new.configs) {
         return Err(invalid_config(format!("topic {}: {error}", new.name)));
     }
-    let (configs, defaulted) = (new.configs.clone(), new.defaulted.clone());
+    let configs = new.configs.clone();
+    let defaulted = new.defaulted.clone();
     let mut records = vec![Record::TopicConfigured { topic: old.id, configs, defaulted }];
     records.extend(tiers::apply_configs(image, new)?);
     apply_configs_to_partitions(image, old, new, &mut records);

@@ -46,7 +46,8 @@ impl<'a> PartitionDiff<'a> {
     }
 
     fn leader_changed(&self, at: TimestampMs) -> Option<EventKind> {
-        let (from, to) = (self.old.leader, self.new.leader);
+        let from = self.old.leader;
+        let to = self.new.leader;
         if from == to {
             return None;
         }
@@ -71,7 +72,8 @@ impl<'a> PartitionDiff<'a> {
     }
 
     fn leader_cause(&self) -> LeaderCause {
-        let (old, new) = (self.old, self.new);
+        let old = self.old;
+        let new = self.new;
         if new.leader.is_some() && new.unclean != old.unclean {
             return LeaderCause::Unclean;
         }
@@ -144,7 +146,8 @@ impl<'a> PartitionDiff<'a> {
 
     /// Returns the moves that have ended or begun. A move that another one replaces counts as cancelled.
     fn moves(&self, at: TimestampMs) -> Vec<EventKind> {
-        let (original, old_target) = (self.old.original_replicas(), self.old.target_replicas());
+        let original = self.old.original_replicas();
+        let old_target = self.old.target_replicas();
         let new_target = self.new.target_replicas();
         let has_other_target = !has_same_brokers(&old_target, &new_target);
         let ended = |target: &[BrokerId], is_cancelled, took_ms| {

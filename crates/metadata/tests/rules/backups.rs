@@ -12,8 +12,10 @@ const SOURCE: TopicId = TopicId::from_u128(5);
 
 /// Restores two partitions with the offsets 10..100, whose source was in leader epoch 3.
 fn restore(name: &str, source: TopicId, configs: &[(&str, &str)], own: bool) -> AdminCommand {
-    let (leader_epoch, time) = (LeaderEpoch::new(3), TimestampMs::new(1));
-    let (key, end) = ("key".to_owned(), Offset::new(100));
+    let leader_epoch = LeaderEpoch::new(3);
+    let time = TimestampMs::new(1);
+    let key = "key".to_owned();
+    let end = Offset::new(100);
     let newest =
         Some(TierObject { key, bytes: 1, end, last_epoch: leader_epoch, max_timestamp: time, uploaded_at: time });
     AdminCommand::RestoreTopic(TopicRestore {
@@ -82,7 +84,8 @@ fn objects_stay_for_the_copy_of_a_copy() {
     let first = cluster.topic_partition();
     cluster.run(&restore("second", first.topic, TIERED, false)).unwrap();
     let second = partition(&cluster, "second", 0).topic;
-    let (catalog, mut other) = (Catalog::new(&cluster.image, 1, false), Cluster::new(1));
+    let catalog = Catalog::new(&cluster.image, 1, false);
+    let mut other = Cluster::new(1);
     let owner = catalog.find_topics("t").next().unwrap();
     assert_eq!(catalog.unrestored_reader(owner, &other.image).map(|reader| reader.id), Some(second));
     other.run(&restore("second", second, TIERED, false)).unwrap();
@@ -128,7 +131,8 @@ fn no_image_has_a_restored_topic_without_its_tier() {
         cluster.image.replay(&Record::from_json(&record.to_json()).unwrap()).unwrap();
     }
     let tp = partition(&cluster, "r", 1);
-    let (tier, epoch) = (cluster.image.tier(tp).unwrap(), cluster.image.partition(tp).unwrap().leader_epoch);
+    let tier = cluster.image.tier(tp).unwrap();
+    let epoch = cluster.image.partition(tp).unwrap().leader_epoch;
     assert_eq!((tier.start.get(), tier.end().get(), epoch.get(), tier.is_in_doubt(epoch)), (10, 100, 65_539, false));
     assert_eq!(decide(&cluster.image, &restore("r", SOURCE, TIERED, true), 2).unwrap().records, []);
     let other = cluster.run(&restore("r", TopicId::from_u128(6), TIERED, false));
@@ -144,7 +148,8 @@ fn objects_have_one_owner_and_only_an_owner_cancels_their_purge() {
     delete(&mut cluster, "t");
     cluster.run(&restore("r", source, TIERED, false)).unwrap();
 
-    let (mut late, since) = (cluster.clone(), cluster.image.tiers.purges[&source].since);
+    let mut late = cluster.clone();
+    let since = cluster.image.tiers.purges[&source].since;
     let start_purge = NodeCommand::AdvancePurge { topic: source, since, is_complete: false };
     expire_restored_records(&mut late, "r", 0);
     assert!(late.run(&start_purge).unwrap_err().to_string().contains("topic r still reads"));
@@ -186,7 +191,8 @@ fn catalog_with_group(cluster: &Cluster, offset: i64) -> Catalog {
 
 #[test]
 fn offsets_are_restored_only_into_restored_topics_and_up_to_their_ends() {
-    let (old, mut new) = (Cluster::with_topic(1, TIERED), Cluster::with_topic(2, TIERED));
+    let old = Cluster::with_topic(1, TIERED);
+    let mut new = Cluster::with_topic(2, TIERED);
     assert_eq!(catalog_with_group(&old, 50).groups_to_restore(&new.image), []);
     delete(&mut new, "t");
     new.run(&restore("t", old.topic_partition().topic, TIERED, false)).unwrap();
@@ -199,7 +205,9 @@ fn offsets_are_restored_only_into_restored_topics_and_up_to_their_ends() {
 #[test]
 fn a_catalog_keeps_deleted_topics_and_the_groups_of_a_silent_coordinator() {
     let mut cluster = Cluster::with_topic(1, TIERED);
-    let (previous, before, now) = (catalog_with_group(&cluster, 1), cluster.image.clone(), TimestampMs::new(9));
+    let previous = catalog_with_group(&cluster, 1);
+    let before = cluster.image.clone();
+    let now = TimestampMs::new(9);
     cluster.fence(1);
     assert!(!Catalog::is_outdated(&before, &cluster.image));
     cluster.now = Some(now);
@@ -216,7 +224,8 @@ fn a_catalog_keeps_deleted_topics_and_the_groups_of_a_silent_coordinator() {
 #[test]
 fn a_catalog_names_all_ancestors_of_a_topic_with_the_offsets_that_they_share() {
     let ancestor = |topic, ends: [i64; 2]| Ancestor { topic, ends: ends.map(Offset::new).into() };
-    let (mut cluster, first) = (Cluster::new(1), TopicId::from_u128(4));
+    let mut cluster = Cluster::new(1);
+    let first = TopicId::from_u128(4);
     let AdminCommand::RestoreTopic(mut command) = restore("t", SOURCE, TIERED, false) else { unreachable!() };
     command.history.source_ancestors.push(ancestor(first, [50, 150]));
     cluster.run(&AdminCommand::RestoreTopic(command)).unwrap();

@@ -273,7 +273,8 @@ fn a_broker_with_thousands_of_partitions_that_dies_gives_few_events_and_keeps_th
         (0..20).for_each(|n| _ = cluster.place(&format!("t{n}"), 200, 3).unwrap())
     });
     assert_eq!(created.len(), 20);
-    let (led, replicas) = (cluster.image.led_by(b(2)), cluster.image.partitions_of(b(2)).count());
+    let led = cluster.image.led_by(b(2));
+    let replicas = cluster.image.partitions_of(b(2)).count();
     assert!(led > 500 && replicas > 2000, "{led} {replicas}");
     let events = events_at(&mut cluster, 10, |cluster| die(cluster, 2));
     let counts = events.iter().map(|kind| match kind {

@@ -108,7 +108,8 @@ fn the_first_group_config_or_queue_raises_the_level_once_no_broker_is_too_old() 
 #[test]
 fn a_command_that_changes_nothing_does_not_raise_the_level() {
     let mut cluster = Cluster::new(1);
-    let (set, unset) = (strings(&[ORDERED]), Default::default());
+    let set = strings(&[ORDERED]);
+    let unset = Default::default();
     cluster.run(&AdminCommand::AlterGroupConfigs { group: group("g"), set, unset, validate_only: true }).unwrap();
     cluster.run(&alter("g", &[], &[ORDERED.0])).unwrap();
     assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL);

@@ -9,7 +9,9 @@ const ON: (&str, &str) = ("remote.storage.enable", "true");
 const OFF: (&str, &str) = ("remote.storage.enable", "false");
 
 fn object(end: i64) -> TierObject {
-    let (max_timestamp, uploaded_at, last_epoch) = (TimestampMs::NONE, TimestampMs::NONE, LeaderEpoch::FIRST);
+    let max_timestamp = TimestampMs::NONE;
+    let uploaded_at = TimestampMs::NONE;
+    let last_epoch = LeaderEpoch::FIRST;
     TierObject { key: end.to_string(), bytes: 1, end: Offset::new(end), last_epoch, max_timestamp, uploaded_at }
 }
 
@@ -19,7 +21,8 @@ fn uploaded(previous: Option<i64>, end: i64) -> NewestObject {
 
 impl Cluster {
     fn tier_commit(&self, start: i64, newest: NewestObject) -> TierCommit {
-        let (partition, leader_epoch) = (self.topic_partition(), self.partition().leader_epoch);
+        let partition = self.topic_partition();
+        let leader_epoch = self.partition().leader_epoch;
         let since = self.image.tiers.topics[&partition.topic].since;
         TierCommit { partition, leader_epoch, since, start: Offset::new(start), bytes: None, newest, deleted: None }
     }
@@ -84,7 +87,8 @@ fn a_tier_in_doubt_changes_only_by_a_listing() {
 #[test]
 fn disabling_needs_consent_and_enabling_again_waits_for_the_purge() {
     let mut cluster = Cluster::with_topic(1, &[ON]);
-    let (topic, delayed) = (cluster.topic_partition().topic, cluster.tier_commit(0, uploaded(None, 10)));
+    let topic = cluster.topic_partition().topic;
+    let delayed = cluster.tier_commit(0, uploaded(None, 10));
     assert!(cluster.commit_tier(0, uploaded(None, 10)));
     for rejected in [OFF, ("cleanup.policy", "compact"), ("backup.enable", "true")] {
         assert!(matches!(cluster.alter(&[rejected], 0), Err(CommandError::InvalidConfig { .. })), "{rejected:?}");
@@ -125,7 +129,9 @@ fn restored(has_catalogs: bool) -> Cluster {
     if has_catalogs {
         cluster.run(&NodeCommand::BeginBackups).unwrap();
     }
-    let (at, next_broker_epoch, next_producer_id) = (cluster.image.version, BrokerEpoch::new(0), ProducerId::new(0));
+    let at = cluster.image.version;
+    let next_broker_epoch = BrokerEpoch::new(0);
+    let next_producer_id = ProducerId::new(0);
     let record = Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id };
     cluster.image.replay(&record).unwrap();
     cluster

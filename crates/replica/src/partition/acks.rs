@@ -9,7 +9,7 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
-use highwater_replication::AckOutcome;
+use highwater_replication_core::AckOutcome;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};

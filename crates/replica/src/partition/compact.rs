@@ -63,7 +63,7 @@ impl LockedState {
     }
 
     pub(super) fn compaction_limits(&self, now: TimestampMs, keys_max: usize) -> CompactionLimits {
-        let in_sync = |view: &highwater_replication::PartitionView| {
+        let in_sync = |view: &highwater_replication_core::PartitionView| {
             view.replicas.iter().all(|replica| view.isr.contains(replica))
         };
         CompactionLimits {

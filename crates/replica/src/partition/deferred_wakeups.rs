@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use highwater_replication::AckOutcome;
+use highwater_replication_core::AckOutcome;
 
 use super::append::ToAppend;
 use super::fetch_waiters::FetchWakeups;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_replication::Leader;
+use highwater_replication_core::Leader;
 use highwater_storage::Log;
 use highwater_types::{BrokerId, Offset};
 

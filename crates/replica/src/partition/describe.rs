@@ -1,7 +1,7 @@
 //! Descriptions of partitions, for administrators and metrics.
 
 use highwater_metadata::LogExtent;
-use highwater_replication::{ReplicaProgress, last_epoch};
+use highwater_replication_core::{ReplicaProgress, last_epoch};
 use highwater_types::{LeaderEpoch, Offset};
 
 use super::{Partition, PartitionError};
@@ -62,7 +62,7 @@ impl Partition {
     }
 
     /// Returns the positions of this replica's log and its high watermark, in any role.
-    pub fn positions(&self) -> Result<(highwater_replication::LogOffsets, Offset), PartitionError> {
+    pub fn positions(&self) -> Result<(highwater_replication_core::LogOffsets, Offset), PartitionError> {
         let state = self.lock();
         Ok((super::log_offsets(state.log.get()?), state.high_watermark()))
     }

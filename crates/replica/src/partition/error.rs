@@ -6,7 +6,7 @@ use std::sync::Arc;
 use highwater_coordination::ProducerIdentity;
 use highwater_metadata::ClusterImage;
 use highwater_record::BatchError;
-use highwater_replication::{AckOutcome, EpochEnd, FetchError};
+use highwater_replication_core::{AckOutcome, EpochEnd, FetchError};
 use highwater_storage::{AppendError, CorruptRange, LogError, ProducerStateError, ReadError};
 use highwater_tier::TierError;
 use highwater_types::mutation::{self, Mutation};

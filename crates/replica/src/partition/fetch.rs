@@ -194,7 +194,8 @@ impl LockedState {
         if self.snapshot.is_partial_at(high_watermark) && !bounds.to_log_end {
             return Err(PartitionError::OffsetNotAvailable);
         }
-        let (log, start) = (self.log.get()?, self.log_start());
+        let log = self.log.get()?;
+        let start = self.log_start();
         let end = log.end_offset();
         let asked = from.offset;
         self.check_start_is_known(asked)?;

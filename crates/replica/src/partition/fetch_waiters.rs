@@ -178,7 +178,8 @@ mod tests {
     fn watches_do_not_pile_up_in_an_idle_partition() {
         let waiter = FetchWaiter::new(mpsc::unbounded_channel().0);
         let [lasting, dropped] = [0, 1].map(|index| partition_of(TopicId::from_u128(1), index));
-        let (mut watches, watch) = (FetchWatches::default(), waiter.watch(lasting));
+        let mut watches = FetchWatches::default();
+        let watch = waiter.watch(lasting);
         for _ in 0..10_000 {
             watches.register(&watch);
             watches.register(&waiter.watch(dropped));
@@ -195,7 +196,8 @@ mod tests {
         waiter.set_token(7);
         let [a, b] = [0, 1].map(|index| waiter.watch(partition_of(TopicId::from_u128(1), index)));
         for changed in [vec![&a, &a, &b], vec![&b]] {
-            let (mut watches, mut wakeups) = (FetchWatches::default(), FetchWakeups::default());
+            let mut watches = FetchWatches::default();
+            let mut wakeups = FetchWakeups::default();
             for watch in &changed {
                 watches.register(watch);
                 watches.fire(&mut wakeups);

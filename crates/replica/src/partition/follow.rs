@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use highwater_record::Batch;
-use highwater_replication::{EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse};
+use highwater_replication_core::{
+    EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse,
+};
 use highwater_storage::{ReadError, ReadPlan};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
@@ -104,7 +106,8 @@ impl Partition {
             Err(error) => return Err(error.into()),
         };
         let can_wait = records.needs_io() && leader.can_copy_slowly(fetch.follower);
-        let (high_watermark, log_start) = (leader.high_watermark(), state.log_start());
+        let high_watermark = leader.high_watermark();
+        let log_start = state.log_start();
         Ok(ReplicaRead { high_watermark, log_start, log_end, records, can_wait })
     }
 
@@ -144,7 +147,8 @@ impl Partition {
     /// Returns the leader, and the fetch to send to it. `None` if this broker does not follow anybody.
     pub fn follower_fetch(&self, broker_epoch: BrokerEpoch) -> Option<(BrokerId, FollowerFetch)> {
         let state = self.lock();
-        let (follower, log) = (state.role.follower()?, state.log.open()?);
+        let follower = state.role.follower()?;
+        let log = state.log.open()?;
         let mut fetch = follower.fetch(broker_epoch, log_offsets(log), log.epochs());
         // The leader waits for this offset before it confirms a delete-records request. Only the durable start
         // is safe from a crash.

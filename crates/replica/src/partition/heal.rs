@@ -62,7 +62,8 @@ impl Partition {
     ) -> Option<Result<FileRead, CorruptRange>> {
         let state = self.lock();
         let log = state.log.open()?;
-        let (from, below) = (offsets.start.max(log.start_offset()), offsets.end.min(log.end_offset()));
+        let from = offsets.start.max(log.start_offset());
+        let below = offsets.end.min(log.end_offset());
         (from < below.min(state.high_watermark())).then(|| log.read_file(from, below, max_bytes, true))
     }
 

@@ -85,8 +85,10 @@ impl LockedState {
     }
 
     fn check_log(&self, tp: TopicPartition, log: &Log) {
-        let (start, end) = (log.start_offset(), log.end_offset());
-        let (high_watermark, awaited) = (self.high_watermark(), self.waiting.last_awaited());
+        let start = log.start_offset();
+        let end = log.end_offset();
+        let high_watermark = self.high_watermark();
+        let awaited = self.waiting.last_awaited();
         invariant!(
             start <= high_watermark && high_watermark <= end,
             "{tp} has the offsets {start}..{end}, and its role has the high watermark {high_watermark}"

@@ -1,7 +1,7 @@
 //! The one way in which a leader adds records to its log: [`LockedState::append_as_leader`].
 
 use highwater_record::Batch;
-use highwater_replication::Leader;
+use highwater_replication_core::Leader;
 use highwater_storage::{AppendError, Appended};
 use highwater_types::LeaderEpoch;
 

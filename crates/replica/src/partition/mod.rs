@@ -2,7 +2,7 @@
 //! that wait for it.
 //!
 //! All state is behind one mutex, and no call blocks for longer than a write to the page cache. Fsyncs and reads from
-//! files are returned as jobs, which the caller runs without the lock. The crate `highwater-replication` decides; its
+//! files are returned as jobs, which the caller runs without the lock. The crate `highwater-replication-core` decides; its
 //! decisions are carried out before the lock is released. Tasks are woken after the lock is released
 //! (`DeferredWakeups`).
 //!
@@ -56,7 +56,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_metrics::Counter;
 use highwater_record::EpochHistory;
-use highwater_replication::{Effects, Leader, LogOffsets, Proposal, ProposalOutcome};
+use highwater_replication_core::{Effects, Leader, LogOffsets, Proposal, ProposalOutcome};
 use highwater_storage::{DataDir, FlushHandle, Flusher, Log};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TimestampMs, TopicConfig, TopicPartition};
@@ -433,11 +433,11 @@ fn divergence_of_reader(
     log_end: Offset,
     asked: LeaderEpoch,
     offset: Offset,
-) -> Option<highwater_replication::EpochEnd> {
+) -> Option<highwater_replication_core::EpochEnd> {
     let (epoch, end) = if mutation::is_on(Mutation::FollowerEpochsForConsumers) {
         epochs.end_of(asked, log_end)?
     } else {
         epochs.end_for_consumer(asked, log_end)?
     };
-    (epoch < asked || end < offset).then_some(highwater_replication::EpochEnd { epoch, end })
+    (epoch < asked || end < offset).then_some(highwater_replication_core::EpochEnd { epoch, end })
 }

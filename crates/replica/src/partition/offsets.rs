@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use highwater_metadata::{NewestObject, TierCommit};
-use highwater_replication::EpochEnd;
+use highwater_replication_core::EpochEnd;
 use highwater_storage::{NewestSearch, ReadError, TimestampFound, TimestampSearch};
 use highwater_tier::Tier;
 use highwater_types::mutation::{self, Mutation};
@@ -142,7 +142,8 @@ impl Partition {
     pub fn record_leader_epoch(&self, found: &FoundOffset) -> Option<LeaderEpoch> {
         let mut state = self.lock();
         state.as_leader(self.context.me, found.leader_epoch).ok()?;
-        let (log, offset) = (state.log.open()?, found.offset?);
+        let log = state.log.open()?;
+        let offset = found.offset?;
         log.epochs().epoch_at(offset).or_else(|| state.epochs_back_to(log, LeaderEpoch::FIRST)?.epoch_at(offset))
     }
 
@@ -218,7 +219,9 @@ impl Partition {
     /// Checks the offset. Unless the topic is tiered, moves the start of the log, which hides the records at once.
     fn begin_delete(&self, before: Option<Offset>) -> Result<Deletion, PartitionError> {
         self.with_state(|state, wakeups| {
-            let (policy, start, term) = (state.config.cleanup_policy, state.log_start(), state.tier_term(self.tp));
+            let policy = state.config.cleanup_policy;
+            let start = state.log_start();
+            let term = state.tier_term(self.tp);
             let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
             if !policy.deletes() && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
                 return Err(PartitionError::OnlyCompacted);
@@ -254,7 +257,9 @@ impl LockedState {
         at: OffsetAt,
         isolation: IsolationLevel,
     ) -> Result<OffsetLookUp, PartitionError> {
-        let (start, tier, known) = (self.log_start(), self.tier_to_search(), self.check_start_is_known(Offset::ZERO));
+        let start = self.log_start();
+        let tier = self.tier_to_search();
+        let known = self.check_start_is_known(Offset::ZERO);
         let (leader, log) = self.as_leader(me, asked)?;
         if !matches!(at, OffsetAt::Latest) {
             known?;

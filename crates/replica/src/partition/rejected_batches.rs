@@ -73,7 +73,8 @@ impl RejectedBatches {
 
     /// Notes that the batch was rejected with a retriable error.
     pub(super) fn on_rejected(&mut self, header: &BatchHeader, now: Duration) {
-        let (id, epoch) = (header.producer_id, header.producer_epoch);
+        let id = header.producer_id;
+        let epoch = header.producer_epoch;
         let replaces = match self.oldest.get(&id) {
             Some(oldest) => oldest.is_not_before(header) || oldest.epoch < epoch || oldest.is_abandoned(now),
             None => id != ProducerId::NONE,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use highwater_metadata::PartitionLogEnd;
-use highwater_replication::{AliveBrokers, Follower, Leader, LeaderConfig, PartitionView, last_epoch};
+use highwater_replication_core::{AliveBrokers, Follower, Leader, LeaderConfig, PartitionView, last_epoch};
 use highwater_storage::{AppendError, LogConfig, PageCacheUse};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicConfig};
@@ -63,7 +63,8 @@ impl Partition {
     /// has records of epoch 9. Once 9 is reported, the controllers choose a later epoch.
     pub(crate) fn later_epoch(&self) -> Option<LeaderEpoch> {
         let state = self.lock();
-        let (log, view) = (state.log.open().filter(|_| state.role.is_none())?, state.role.view()?);
+        let log = state.log.open().filter(|_| state.role.is_none())?;
+        let view = state.role.view()?;
         let latest = log.epochs().latest()?;
         (view.leader == Some(self.context.me) && latest > view.leader_epoch).then_some(latest)
     }

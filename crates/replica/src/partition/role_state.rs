@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_replication::{Follower, Leader, PartitionView};
+use highwater_replication_core::{Follower, Leader, PartitionView};
 use highwater_types::Offset;
 
 /// See the [module](self).

@@ -70,7 +70,9 @@ impl SnapshotReader<'_> {
     /// Returns about 1 MiB of batches, with the base offset of the first one. `None` at the end. Fails if this broker has
     /// stopped leading, or if retention has deleted the records.
     pub async fn next_block(&mut self) -> Result<Option<(Offset, Bytes)>, PartitionError> {
-        let (partition, from, end) = (self.pause.0, self.next, self.offsets.end);
+        let partition = self.pause.0;
+        let from = self.next;
+        let end = self.offsets.end;
         if from >= end {
             return Ok(None);
         }
@@ -103,7 +105,8 @@ impl SnapshotReader<'_> {
 fn without_transactions(batches: &[Batch], aborted: &[AbortedTransaction]) -> Bytes {
     let mut out = BytesMut::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
     for batch in batches {
-        let (header, position) = (batch.header(), out.len());
+        let header = batch.header();
+        let position = out.len();
         let has_batch = |transaction: &AbortedTransaction| {
             transaction.producer_id == header.producer_id
                 && (transaction.first_offset..=transaction.last_offset).contains(&header.last_offset())
@@ -207,10 +210,15 @@ mod tests {
     async fn consumers_get_nothing_until_the_whole_snapshot_is_committed() {
         let mut test = TestReplicas::start().await;
         let tp = partition_of(test.create_topic(1, &[2, ME], &[("backup.enable", "true")]).await, 0);
-        let (start, end, last_epoch, time) = (Offset::new(5), Offset::new(7), LeaderEpoch::FIRST, TimestampMs::NONE);
+        let start = Offset::new(5);
+        let end = Offset::new(7);
+        let last_epoch = LeaderEpoch::FIRST;
+        let time = TimestampMs::NONE;
         let snapshot =
             TierObject { key: String::new(), bytes: 1, end, last_epoch, max_timestamp: time, uploaded_at: time };
-        let (topic, source, snapshots) = (tp.topic, TopicId::NIL, vec![(tp.partition, snapshot)]);
+        let topic = tp.topic;
+        let source = TopicId::NIL;
+        let snapshots = vec![(tp.partition, snapshot)];
         let change = BackupChange::TopicRestored {
             topic,
             source,
@@ -249,7 +257,8 @@ mod tests {
         let mut test = TestReplicas::start().await;
         let configs = [("backup.enable", "true"), ("cleanup.policy", "compact"), ("segment.bytes", "1048576")];
         let tp = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
-        let (partition, now) = (test.partition(tp), test.clock.timestamp());
+        let partition = test.partition(tp);
+        let now = test.clock.timestamp();
         let reader = partition.begin_snapshot().await.unwrap();
         for _ in 0..4 {
             let mut builder = BatchBuilder::new(Compression::None, None);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use highwater_replication::PartitionView;
+use highwater_replication_core::PartitionView;
 
 use super::{LockedState, Partition};
 

@@ -3,7 +3,7 @@
 //! The requests that wait for an acknowledgement are in queues, by the offset at which their records end. So each
 //! request is looked up once when the leader has synced its log that far, and once for each step of each follower.
 
-use highwater_replication::Leader;
+use highwater_replication_core::Leader;
 use highwater_types::{BrokerId, Durability, Offset};
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_replication::{AckOutcome, AckQueue};
+use highwater_replication_core::{AckOutcome, AckQueue};
 use highwater_types::Offset;
 use tokio::sync::oneshot;
 

@@ -206,7 +206,8 @@ mod tests {
             state.partition_epoch = state.partition_epoch.next();
             test.replay(Record::PartitionChanged { partition, state });
         }
-        let (mut applied, mut led) = (std::pin::pin!(test.apply()), 0);
+        let mut applied = std::pin::pin!(test.apply());
+        let mut led = 0;
         loop {
             let is_done = futures::poll!(applied.as_mut()).is_ready();
             let before = std::mem::replace(&mut led, all.iter().filter(|tp| test.partition(**tp).is_leader()).count());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, PartitionState, TopicState};
-use highwater_replication::{AliveBrokers, PartitionView};
+use highwater_replication_core::{AliveBrokers, PartitionView};
 use highwater_types::{TopicConfig, TopicPartition, is_internal_topic};
 
 use crate::partition::{Assignment, TierView};
@@ -11,7 +11,8 @@ use crate::partition::{Assignment, TierView};
 /// Returns `None` if `image` lacks the partition.
 pub(super) fn assignment_of(image: &ClusterImage, tp: TopicPartition) -> Option<Assignment> {
     let topic = image.topic(tp.topic)?;
-    let (config, alive) = (Arc::new(topic.config()), Arc::new(image.active_brokers()));
+    let config = Arc::new(topic.config());
+    let alive = Arc::new(image.active_brokers());
     Some(assignment(image, topic, (tp, topic.partition(tp.partition)?), config, alive))
 }
 

@@ -208,7 +208,8 @@ impl Partitions {
             lost.retain(|tp| !image.partition(*tp).is_none_or(is_heard));
             returned.retain(|tp| image.partition(*tp).is_some_and(|state| state.lost_storage(me).is_some()));
         }
-        let (map, returned) = (self.all(), self.returned());
+        let map = self.all();
+        let returned = self.returned();
         self.doubtful.lock().retain(|tp| {
             // Partitions that are not in the metadata keep their doubt on the disk.
             let (Some(partition), Some(state)) = (map.get(tp), image.partition(*tp)) else { return false };

@@ -72,7 +72,8 @@ mod tests {
                 eventually(|| test.partition(tp).positions().unwrap().0.durable.get() == 1).await;
             }
             let segment = test.partition(tp).dir().partition_path(tp).join("00000000000000000000.log");
-            let (image, disk) = (test.image.clone(), test.kill().await);
+            let image = test.image.clone();
+            let disk = test.kill().await;
             if is_corrupt {
                 disk.flip_bit(&segment, 2 * batch(&["a"]).len() as u64 - 2, 0).unwrap();
             }

@@ -211,7 +211,8 @@ impl Partitions {
         log: Box<Log>,
         high_watermark: Offset,
     ) {
-        let (tp, from) = (partition.tp(), partition.dir());
+        let tp = partition.tp();
+        let from = partition.dir();
         let now = self.context.clock.timestamp();
         let old_dir = Arc::clone(&from);
         let finishing = run_on(&**to.disk(), move || copy.finish(&old_dir, log, high_watermark, now));

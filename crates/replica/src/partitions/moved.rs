@@ -50,7 +50,8 @@ pub(super) struct ReplacedLog {
 
 impl ReplacedLog {
     async fn put_back(self) {
-        let (partition, path) = (self.log.partition, self.path.display());
+        let partition = self.log.partition;
+        let path = self.path.display();
         match self.dir.put_back(partition, self.path.clone()).await {
             Ok(()) => {
                 tracing::info!(%partition, %path, "the leader is gone, so the log that was set aside is put back")
@@ -143,7 +144,8 @@ impl Partitions {
         for ReplacedLog { log, dir, path } in self.replaced.lock().extract_if(.., |old| is_unneeded(&old.log)) {
             self.directory_work.spawn(async move {
                 if let Err(error) = dir.delete_set_aside(path.clone()).await {
-                    let (partition, path) = (log.partition, path.display());
+                    let partition = log.partition;
+                    let path = path.display();
                     tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it by hand");
                 }
             });
@@ -212,7 +214,8 @@ async fn remove_directory(partition: &Partition, disposal: Disposal) -> Option<O
 }
 
 async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
-    let (tp, dir) = (partition.tp(), partition.dir());
+    let tp = partition.tp();
+    let dir = partition.dir();
     if let Disposal::Replace(log) = disposal
         && dir.has_partition(tp)
     {

@@ -83,7 +83,9 @@ impl Partitions {
 
     /// Returns a partition without a role for a log that was just opened in `dir`.
     pub(super) fn partition_for(&self, log: Log, dir: &DirWithFlusher) -> Arc<Partition> {
-        let (tp, context, data_dir) = (log.partition(), Arc::clone(&self.context), Arc::clone(&dir.data_dir));
+        let tp = log.partition();
+        let context = Arc::clone(&self.context);
+        let data_dir = Arc::clone(&dir.data_dir);
         let Some(flusher) = &*dir.flusher.lock() else {
             return Partition::unusable(tp, context, data_dir, "the broker is shutting down");
         };

@@ -80,7 +80,8 @@ mod tests {
         let mut test = TestReplicas::start().await;
         let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
         test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
-        let (failed, _unanswered) = (test.partition(tp), test.append(tp, Acks::All, None, batch(&["b"])));
+        let failed = test.partition(tp);
+        let _unanswered = test.append(tp, Acks::All, None, batch(&["b"]));
         let job = failed.begin_sync().unwrap();
         failed.finish_sync(job, Err(io::Error::from_raw_os_error(EMFILE)));
         assert!(test.partitions.unusable().contains(&tp));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use highwater_replication::FollowerFetch;
+use highwater_replication_core::FollowerFetch;
 use highwater_storage::{ReadError, ReadPlan};
 use highwater_types::{BrokerId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{Backoff, KeyedLogLimiter};
-use highwater_protocol::internal::{
+use highwater_proto::internal::{
     ForgottenPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest, ReplicaFetchResponse,
 };
-use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, topic_id_bytes};
+use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, topic_id_bytes};
 use highwater_record::split;
-use highwater_replication::{FetchPosition, FollowerReaction};
+use highwater_replication_core::{FetchPosition, FollowerReaction};
 use highwater_storage::{AppendError, LogError, is_out_of_descriptors};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, RequestError, TopicPartition};
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_replication::FetchPosition;
+use highwater_replication_core::FetchPosition;
 use highwater_types::TopicPartition;
 use tokio::time::Instant;
 

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_record::{Batch, split_prefix};
 use highwater_storage::{CorruptRange, HealError};
 use highwater_types::reach::{self, Mark};

@@ -7,7 +7,7 @@
 //! - [`Throttles`](crate::Throttles) keep new replicas, and those that were away for long, from slowing down producers.
 //! - [`heal`] repairs corrupt records with those of the leader.
 //!
-//! The crate `highwater-replication` decides, under the lock of each partition. This module carries records and
+//! The crate `highwater-replication-core` decides, under the lock of each partition. This module carries records and
 //! positions of many partitions at once.
 //!
 //! **Invariants**

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use highwater_replication::FollowerFetch;
+use highwater_replication_core::FollowerFetch;
 use highwater_types::{Offset, TopicPartition};
 
 use crate::partition::{ChangedPartitions, Partition, PartitionChange, Subscription};

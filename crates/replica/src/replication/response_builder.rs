@@ -1,9 +1,9 @@
 //! Encodes a leader's response to a follower, without copying the records.
 
 use bytes::Bytes;
-use highwater_protocol::internal::ReplicaFetchPartitionResult;
-use highwater_protocol::vectored::VectoredMessage;
-use highwater_replication::FollowerFetch;
+use highwater_proto::internal::ReplicaFetchPartitionResult;
+use highwater_proto::vectored::VectoredMessage;
+use highwater_replication_core::FollowerFetch;
 use highwater_types::{Offset, TopicPartition};
 
 use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};

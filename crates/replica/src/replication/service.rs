@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use futures::future::{Ready, ready};
 use highwater_env::Peer;
-use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, vectored};
+use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, vectored};
 use highwater_transport::ConnectionInfo;
 use highwater_types::{BrokerEpoch, BrokerId};
 use tokio::sync::mpsc;

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Peer;
-use highwater_protocol::internal::{ReplicaFetchPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest};
-use highwater_protocol::vectored::VectoredMessage;
-use highwater_protocol::{Inbound, PartitionKey, status_from_error};
-use highwater_replication::FollowerFetch;
+use highwater_proto::internal::{ReplicaFetchPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest};
+use highwater_proto::vectored::VectoredMessage;
+use highwater_proto::{Inbound, PartitionKey, status_from_error};
+use highwater_replication_core::FollowerFetch;
 use highwater_storage::{ReadError, ReadPlan};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, NodeName, RequestError, TopicPartition};
 use tokio::sync::mpsc;
@@ -234,7 +234,8 @@ impl ReplicaFetchSession {
     ) -> Option<Status> {
         let context = Arc::clone(&self.context);
         let dirty = Arc::clone(&self.fetches.dirty);
-        let (mut silence_alarm, mut positions_alarm) = (Alarm::new(), Alarm::new());
+        let mut silence_alarm = Alarm::new();
+        let mut positions_alarm = Alarm::new();
         loop {
             let has_response = self.has_response();
             let due = self.positions_due;

@@ -1,9 +1,9 @@
 //! Converts fetches and responses to and from their protobuf messages.
 
-use highwater_protocol::internal::{ReplicaFetchPartition, ReplicaFetchPartitionResult};
-use highwater_protocol::{PartitionKey, ProtocolError, topic_id_bytes, v1};
+use highwater_proto::internal::{ReplicaFetchPartition, ReplicaFetchPartitionResult};
+use highwater_proto::{PartitionKey, ProtocolError, topic_id_bytes, v1};
 use highwater_record::Batch;
-use highwater_replication::{EpochEnd, FetchPosition, FollowerFetch, LeaderError, LeaderResponse};
+use highwater_replication_core::{EpochEnd, FetchPosition, FollowerFetch, LeaderError, LeaderResponse};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, RequestError, TopicPartition};
 
 /// Field numbers of `ReplicaFetchResponse.partitions` and `ReplicaFetchPartitionResult.records`.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{LogLimiter, Net, TcpNet, foreign_channel};
-use highwater_protocol::otlp;
-use highwater_protocol::otlp::trace_service_client::TraceServiceClient;
+use highwater_proto::otlp;
+use highwater_proto::otlp::trace_service_client::TraceServiceClient;
 use highwater_types::{HostPort, innermost_cause};
 use tokio::time::{sleep, timeout};
 

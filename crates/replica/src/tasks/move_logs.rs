@@ -37,7 +37,9 @@ pub(crate) async fn run(mover: LogMover) {
             _ = interval.tick() => mover.partitions.relieve_full_disk(),
         }
         while let Some((partition, to)) = mover.partitions.next_log_move() {
-            let (owned, tp, new_dir) = (mover.clone(), partition.tp(), Arc::clone(&to));
+            let owned = mover.clone();
+            let tp = partition.tp();
+            let new_dir = Arc::clone(&to);
             // If this task is stopped, the move must still come to an end.
             let moving =
                 mover.partitions.spawn_directory_work(async move { move_log(&owned, &partition, &new_dir).await });

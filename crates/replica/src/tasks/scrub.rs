@@ -96,7 +96,8 @@ impl Scrubber {
 
     async fn run_pass(&self, progress: ScrubProgress) {
         let Some((first, first_offset)) = progress.next else { return };
-        let (mut logs, mut bytes) = (Vec::new(), 0);
+        let mut logs = Vec::new();
+        let mut bytes = 0;
         let note_log = |partition: &Partition| {
             if Arc::ptr_eq(&partition.dir(), &self.dir) {
                 bytes += partition.replica_size().map_or(0, |size| size.bytes.max(READ_BYTES_MIN));
@@ -123,7 +124,8 @@ impl Scrubber {
     async fn scrub_log(&self, tp: TopicPartition, mut from: Offset, pass: &mut Pass) {
         let find = || self.partitions.find(tp).ok();
         let Some((offsets, _)) = find().and_then(|partition| partition.positions().ok()) else { return };
-        let (mut suspected, mut retries) = (None, 0);
+        let mut suspected = None;
+        let mut retries = 0;
         while let Some(partition) = find()
             && let Some(planned) = partition.plan_scrub(from..offsets.end, READ_BYTES)
         {
@@ -171,7 +173,8 @@ impl Scrubber {
     }
 
     async fn save(&self, pass: &mut Pass) {
-        let (dir, progress) = (Arc::clone(&self.dir), pass.progress);
+        let dir = Arc::clone(&self.dir);
+        let progress = pass.progress;
         if dir.status().offline_reason().is_none()
             && let Err(error) = run_on(&**self.dir.disk(), move || dir.save_scrub_progress(progress)).await.flatten()
         {

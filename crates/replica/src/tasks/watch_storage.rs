@@ -88,7 +88,8 @@ async fn wait_until_offline(dir: Arc<DataDir>) -> Arc<DataDir> {
 /// Updates the free space of a data dir, maintains its journal, and restores log files that are missing there.
 async fn check_data_dir(partitions: &Arc<Partitions>, dir: &Arc<DataDir>, journal_bytes: u64, number: usize) {
     let was_full = dir.status().is_full();
-    let (target, all) = (Arc::clone(dir), Arc::clone(partitions));
+    let target = Arc::clone(dir);
+    let all = Arc::clone(partitions);
     let files = partitions.files_to_check(dir, number);
     let looked = run_on(&**dir.disk(), move || {
         let refreshed = target.refresh_space().and_then(|()| target.check_place());

@@ -217,7 +217,8 @@ mod tests {
 
     impl TestReplicas {
         fn new() -> Self {
-            let (now, observed) = (Duration::ZERO, Duration::ZERO);
+            let now = Duration::ZERO;
+            let observed = Duration::ZERO;
             Self { rate: CopyRate::new(now), now, observed, load: ProducerLoad::default(), took: Histogram::default() }
         }
 

@@ -29,7 +29,8 @@ impl Deletion {
 
 impl TierTask {
     pub(super) async fn delete_objects(&self) {
-        let (mut backoff, mut deletion) = (new_backoff(), Deletion::default());
+        let mut backoff = new_backoff();
+        let mut deletion = Deletion::default();
         loop {
             let result = Box::pin(self.follow_start(&mut deletion)).await;
             self.pause_after(Activity::Deletion, result.map(|()| false), &mut backoff).await;
@@ -87,7 +88,8 @@ impl TierTask {
     }
 
     fn owned_directories(&self) -> Vec<Directory> {
-        let (image, tp) = (self.replicas.partitions.image(), self.term.partition);
+        let image = self.replicas.partitions.image();
+        let tp = self.term.partition;
         let inherited = image.inherited_directories(tp.topic).iter();
         inherited.map(|topic| Directory::inside(topic, tp.partition)).chain([self.directory.clone()]).collect()
     }

@@ -21,7 +21,8 @@ struct Checked {
 
 impl TierTask {
     pub(super) async fn apply_retention(&self) {
-        let (mut backoff, mut checked) = (new_backoff(), None);
+        let mut backoff = new_backoff();
+        let mut checked = None;
         loop {
             let result = Box::pin(self.check_retention(&mut checked)).await;
             self.pause_after(Activity::Retention, result.map(|()| false), &mut backoff).await;
@@ -65,7 +66,8 @@ impl TierTask {
 
     /// Returns whether the topic still has `config`, and may delete records by it.
     fn is_current(&self, config: &TopicConfig) -> bool {
-        let (image, topic) = (self.replicas.partitions.image(), self.term.partition.topic);
+        let image = self.replicas.partitions.image();
+        let topic = self.term.partition.topic;
         !image.backups.has_old_configs(topic) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
     }
 }

@@ -32,8 +32,10 @@ impl Tiering {
         least: TimestampMs,
         greatest: TimestampMs,
     ) -> Result<Option<TimestampFound>, TierError> {
-        let (mut low, mut high) = (i128::from(least.get()), i128::from(greatest.get()));
-        let (mut probe, mut newest) = (high, None);
+        let mut low = i128::from(least.get());
+        let mut high = i128::from(greatest.get());
+        let mut probe = high;
+        let mut newest = None;
         while low <= high {
             match self.first_since(tier, TimestampMs::new(probe as i64)).await? {
                 Some(found) => (low, newest) = (i128::from(found.timestamp.get()).max(probe) + 1, Some(found)),

@@ -65,7 +65,8 @@ impl From<BucketError> for StepError {
 pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>) {
     let mut running: BTreeMap<TopicPartition, (Arc<Partition>, TierTerm, DropGuard)> = BTreeMap::new();
     // A log that is opened again gets its role without a new image.
-    let (mut images, mut interval) = (replicas.partitions.images(), every(PERIOD));
+    let mut images = replicas.partitions.images();
+    let mut interval = every(PERIOD);
     loop {
         tokio::select! {
             biased;
@@ -73,7 +74,8 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>) {
             _ = interval.tick() => {}
         }
         running.retain(|_, (partition, term, _)| partition.tier_term() == Some(*term));
-        let (image, all) = (replicas.partitions.image(), replicas.partitions.all());
+        let image = replicas.partitions.image();
+        let all = replicas.partitions.all();
         for topic in image.tiers.topics.keys().filter_map(|id| image.topic(*id)) {
             for (tp, _) in topic.iter().filter(|(_, state)| state.leader == Some(replicas.partitions.me())) {
                 let Some(partition) = all.get(&tp).filter(|_| !running.contains_key(&tp)) else { continue };
@@ -86,7 +88,8 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>) {
                     topic: topic.name.clone(),
                     directory: Directory::new(&image.cluster_id, tp),
                 };
-                let (end, work) = (CancellationToken::new(), Box::pin(task.run()));
+                let end = CancellationToken::new();
+                let work = Box::pin(task.run());
                 running.insert(tp, (Arc::clone(partition), term, end.clone().drop_guard()));
                 replicas.tasks.spawn(async move { _ = end.run_until_cancelled(work).await });
             }
@@ -98,7 +101,8 @@ impl TierTask {
     async fn run(self) {
         let Some(requested) = self.partition.begin_tier_term() else { return };
         let uploads = async {
-            let (mut backoff, mut last) = (new_backoff(), None);
+            let mut backoff = new_backoff();
+            let mut last = None;
             loop {
                 let result = Box::pin(self.upload_next(&mut last)).await;
                 self.pause_after(Activity::Upload, result, &mut backoff).await;
@@ -130,7 +134,8 @@ impl TierTask {
 
     /// Logs and counts a failure. Returns its kind, if operators are to see it in the tier's status.
     fn log_failure(&self, activity: Activity, error: &StepError) -> Option<TierProblemKind> {
-        let (partition, topic) = (self.term.partition, &self.topic);
+        let partition = self.term.partition;
+        let topic = &self.topic;
         let kind = match error {
             StepError::Tier(error) => Some(error.problem_kind()),
             StepError::Upload(UploadError::Bucket(_)) => Some(TierProblemKind::Unreachable),

@@ -45,7 +45,8 @@ impl Tiered {
     }
 
     async fn with_disk(disk: SimDisk, bucket: SimulatedBucket, image: ClusterImage) -> Self {
-        let (env, settings) = (Env::real(), settings(ME));
+        let env = Env::real();
+        let settings = settings(ME);
         let tier = TierSettings { upload_interval_ms: 0, delete_delay_ms: 0, ..TierSettings::default() };
         let tiering = Some(Tiering::new(Arc::new(bucket.clone()), tier, env.entropy.clone()));
         let (replicas, last_run, mut events) =
@@ -112,8 +113,9 @@ impl Tiered {
     async fn restore_metadata_with(&mut self, changes: &[(&str, &str)]) {
         self.replicas.replay(Record::BackupChanged { change: BackupChange::GenerationChosen(1), catalog: None });
         self.replay_configs(changes);
-        let (at, next_broker_epoch, next_producer_id) =
-            (self.replicas.image.version, BrokerEpoch::new(0), ProducerId::new(0));
+        let at = self.replicas.image.version;
+        let next_broker_epoch = BrokerEpoch::new(0);
+        let next_producer_id = ProducerId::new(0);
         self.replicas.replay(Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id });
         self.replicas.apply().await;
     }
@@ -155,7 +157,8 @@ impl Tiered {
 
     /// Returns the end of the records that a fetch gets.
     async fn fetch(&self, offset: i64, last_fetched_epoch: i32) -> Result<i64, PartitionError> {
-        let (partition, max_bytes) = (self.partition(), 1 << 20);
+        let partition = self.partition();
+        let max_bytes = 1 << 20;
         let from = FetchFrom {
             partition: partition.tp(),
             offset: Offset::new(offset),
@@ -385,7 +388,8 @@ async fn an_untiered_topic_with_old_configs_loses_no_record_and_resets_no_consum
     }
     tiered.delete_before(1).await;
     tiered.restore_metadata_with(&[("retention.ms", "1000")]).await;
-    let (partition, now) = (tiered.partition(), tiered.replicas.clock.expiry_time());
+    let partition = tiered.partition();
+    let now = tiered.replicas.clock.expiry_time();
     partition.apply_retention(now);
     assert_eq!(tiered.fetch(1, -1).await.unwrap(), 2);
     assert!(matches!(tiered.fetch(0, -1).await, Err(PartitionError::StartInDoubt)));

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use highwater_env::Entropy;
 use highwater_metadata::ClusterImage;
-use highwater_protocol::otlp;
-use highwater_protocol::otlp::any_value::Value;
+use highwater_proto::otlp;
+use highwater_proto::otlp::any_value::Value;
 use highwater_types::BrokerId;
 
 use super::span::{Span, Trace};

@@ -21,7 +21,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use highwater_protocol::otlp::any_value::Value;
+use highwater_proto::otlp::any_value::Value;
 use highwater_security::Principal;
 use highwater_types::{BrokerId, Offset, TimestampMs, TopicPartition, TraceParent};
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use highwater_protocol::otlp::any_value::Value;
+use highwater_proto::otlp::any_value::Value;
 use highwater_types::{TopicPartition, TraceParent};
 use tokio::time::Instant;
 

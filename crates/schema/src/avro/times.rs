@@ -26,7 +26,8 @@ impl Unit {
 /// Formats a timestamp, without a time zone. Returns `None` for a year that has more than four digits.
 pub fn format_timestamp(time: i64, unit: Unit) -> Option<String> {
     let digits = unit.extra_digits();
-    let (ms, rest) = (time.div_euclid(10_i64.pow(digits)), time.rem_euclid(10_i64.pow(digits)));
+    let ms = time.div_euclid(10_i64.pow(digits));
+    let rest = time.rem_euclid(10_i64.pow(digits));
     let text = Some(utc::format(ms)).filter(|text| utc::parse(text).is_ok())?;
     let rest = if digits == 0 { String::new() } else { format!("{rest:0width$}", width = digits as usize) };
     Some(format!("{}{rest}", text.trim_end_matches('Z')))

@@ -129,7 +129,8 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
 /// Checks that each listener with TLS has the files that it needs, and that no setting names files that nothing uses.
 fn check_listener_tls(security: &SecuritySettings, mistakes: &mut Vec<SettingMistake>) {
     let mut wrong = |setting, what: String| mistakes.push((setting, what));
-    let (certificates, keys) = (&security.listener_certificates.0, &security.listener_certificate_keys.0);
+    let certificates = &security.listener_certificates.0;
+    let keys = &security.listener_certificate_keys.0;
     let overrides: [(_, Vec<&String>); 3] = [
         ("security.listener_certificates", certificates.keys().collect()),
         ("security.listener_client_cas", security.listener_client_cas.0.keys().collect()),

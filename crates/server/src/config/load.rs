@@ -92,7 +92,8 @@ pub fn find_unknown_variables(variables: impl Iterator<Item = String>) -> Vec<Co
     };
     let problem = |variable: String| {
         let (section, key) = variable.strip_prefix("HIGHWATER_")?.split_once('_')?;
-        let (section, key) = (section.to_lowercase(), key.to_lowercase());
+        let section = section.to_lowercase();
+        let key = key.to_lowercase();
         let has_section = SECTIONS.iter().any(|(name, _)| *name == section);
         if !has_section || is_known(&variable) || is_from_kubernetes(&key) {
             return None;

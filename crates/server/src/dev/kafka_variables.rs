@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use highwater_kafka::setting_of_broker_config;
+use highwater_kafka_server::setting_of_broker_config;
 use highwater_settings::{BrokerSettings, Config, Listeners, RawValue, SETTINGS, Setting, SettingValue as _};
 use highwater_types::HostPort;
 use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, TOPIC_DEFAULTS};
@@ -101,7 +101,8 @@ impl Translation {
 
     /// Returns false if the variable asks for something that the node does not do.
     fn apply(&mut self, key: &str, variable: &Variable) -> Result<bool, String> {
-        let (value, items) = (variable.value.as_str(), variable.items().count());
+        let value = variable.value.as_str();
+        let items = variable.items().count();
         let several_nodes =
             || variable.error("it asks for several nodes, and --dev is one; see docs/guides/deployment.md");
         let is_about_security = key.split('.').any(|word| matches!(word, "ssl" | "sasl" | "authorizer" | "security"));
@@ -155,8 +156,9 @@ impl Translation {
         else {
             return Ok(());
         };
-        let (told, mut further, mut further_told) =
-            (advertised.listeners()?, Listeners::default(), Listeners::default());
+        let told = advertised.listeners()?;
+        let mut further = Listeners::default();
+        let mut further_told = Listeners::default();
         let listeners = by.listeners()?;
         if let Some((name, _)) = told.0.iter().find(|(name, _)| listeners.get(name).is_none()) {
             return Err(advertised.error(&format!("{} has no listener {name}", by.name)));

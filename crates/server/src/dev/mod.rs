@@ -111,7 +111,8 @@ fn follow_variables(stored: &Configs, last: &Configs, current: &Configs) -> BTre
 }
 
 fn defaults(is_container: bool) -> Config {
-    let (mut config, any_port) = (Config::default(), HostPort::new(LOOPBACK, 0));
+    let mut config = Config::default();
+    let any_port = HostPort::new(LOOPBACK, 0);
     config.kafka.auto_create_topics = true;
     config.broker.group_initial_rebalance_delay_ms = 0;
     // Only this process uses these ports, so several nodes can run on one machine.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_broker::requests::Caller;
-use highwater_findings::ClientErrorKind;
+use highwater_diagnostics::ClientErrorKind;
 use highwater_metadata::{AdminCommand, CredentialChange};
-use highwater_protocol::v1::coordinator_client::CoordinatorClient;
-use highwater_protocol::v1::insight_client::InsightClient;
-use highwater_protocol::v1::{self, CoordinatorKind};
+use highwater_proto::v1::coordinator_client::CoordinatorClient;
+use highwater_proto::v1::insight_client::InsightClient;
+use highwater_proto::v1::{self, CoordinatorKind};
 use highwater_security::{
     Acl, Operation, PatternType, Permission, Principal, ResourceType, ScramCredential, ScramMechanism,
 };
@@ -165,7 +165,8 @@ async fn only_a_node_can_delete_the_last_acl_through_a_broker_without_super_user
     let node = super::whole::start_alone(&fake, SimDisk::new(1)).await;
     allow(&fake, &node, Operation::Alter, ResourceType::Cluster, highwater_security::CLUSTER_NAME).await;
     let delete_all = async |is_node| {
-        let (caller, filters) = (Caller { is_node, ..Caller::local() }, vec![highwater_security::AclFilter::ALL]);
+        let caller = Caller { is_node, ..Caller::local() };
+        let filters = vec![highwater_security::AclFilter::ALL];
         soon(node.handle.api().admin.delete_acls(&caller, filters)).await
     };
     let error = delete_all(false).await.unwrap_err();
@@ -177,7 +178,9 @@ async fn only_a_node_can_delete_the_last_acl_through_a_broker_without_super_user
 async fn a_password_that_is_set_again_keeps_its_credential_and_its_sessions() {
     let fake = Fake::start(1).await;
     let node = start_secured(&fake).await;
-    let (api, caller, mechanism) = (node.handle.api(), Caller::local(), ScramMechanism::Sha512);
+    let api = node.handle.api();
+    let caller = Caller::local();
+    let mechanism = ScramMechanism::Sha512;
     let set_password = async |password, salt: &[u8]| {
         let users = soon(api.admin.describe_users(&caller)).await.unwrap();
         let current_salt = users.first().map(|user| user.credentials[0].salt.clone()).unwrap_or_default();

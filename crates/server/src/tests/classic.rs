@@ -9,8 +9,8 @@ use highwater_broker::requests::{Caller, CommitOffsets, CoordinatorRequests, Joi
 use highwater_coordination::group::{
     JoinReply, JoinRequest, JoinedMember, LeavingMember, OffsetCommit, Protocol, SyncRequest,
 };
-use highwater_protocol::status_from_error;
-use highwater_protocol::v1::{self, CoordinatorKind};
+use highwater_proto::status_from_error;
+use highwater_proto::v1::{self, CoordinatorKind};
 use highwater_settings::BrokerSettings;
 use highwater_storage::sim::SimDisk;
 use highwater_types::{

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use highwater_env::{Env, channel};
-use highwater_protocol::MESSAGE_SIZE_MAX;
-use highwater_protocol::v1::Acks;
-use highwater_protocol::v1::data_client::DataClient;
+use highwater_proto::MESSAGE_SIZE_MAX;
+use highwater_proto::v1::Acks;
+use highwater_proto::v1::data_client::DataClient;
 use highwater_security::{QuotaEntity, QuotaKey};
 use highwater_storage::sim::SimDisk;
 use highwater_transport::TooSlow;
@@ -27,7 +27,7 @@ async fn connect(test: &TestBroker) -> TcpStream {
 /// Opens a connection and makes a call on it, after which it can't be evicted. It stays open until the result is dropped.
 async fn connect_and_call(test: &TestBroker) -> impl Sized + use<> {
     let mut client = DataClient::new(channel(&Env::real().net, "127.0.0.1", test.port));
-    let requests = futures::stream::empty::<highwater_protocol::v1::ProduceRequest>();
+    let requests = futures::stream::empty::<highwater_proto::v1::ProduceRequest>();
     soon(client.produce(requests)).await.unwrap();
     client
 }
@@ -116,7 +116,8 @@ async fn a_client_gets_in_where_silent_connections_have_filled_the_port() {
 #[tokio::test]
 async fn connections_from_an_address_that_has_used_up_its_quota_are_closed_at_once() {
     let mut test = TestBroker::start().await;
-    let (entity, key) = (QuotaEntity::Ip(None), QuotaKey::ConnectionCreationRate);
+    let entity = QuotaEntity::Ip(None);
+    let key = QuotaKey::ConnectionCreationRate;
     // The first connection is taken, because nothing was used before it.
     test.set_quota(entity.clone(), key, Some(0.0)).await;
     assert!(is_admitted(&test).await);
@@ -134,7 +135,7 @@ async fn another_node_gets_in_where_clients_hold_all_connections() {
     }
     wait_until_closed(connect(&test).await).await;
     let node = DataClient::new(channel(&Env::real().net, "127.0.0.1", test.internal_port));
-    let requests = futures::stream::empty::<highwater_protocol::v1::ProduceRequest>();
+    let requests = futures::stream::empty::<highwater_proto::v1::ProduceRequest>();
     soon(node.clone().produce(requests)).await.unwrap();
 }
 
@@ -146,7 +147,7 @@ async fn another_node_gets_in_where_silent_connections_have_filled_the_port_for_
         silent.push(soon(TcpStream::connect(("127.0.0.1", test.internal_port))).await.unwrap());
     }
     let node = DataClient::new(channel(&Env::real().net, "127.0.0.1", test.internal_port));
-    let requests = futures::stream::empty::<highwater_protocol::v1::ProduceRequest>();
+    let requests = futures::stream::empty::<highwater_proto::v1::ProduceRequest>();
     soon(node.clone().produce(requests)).await.unwrap();
     wait_until_closed(silent.remove(0)).await;
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use highwater_metadata::NodeCommand;
-use highwater_protocol::v1::admin_client::AdminClient;
-use highwater_protocol::v1::coordinator_client::CoordinatorClient;
-use highwater_protocol::v1::{self, CoordinatorKind};
-use highwater_protocol::{error_from_status, topic_id_bytes};
+use highwater_proto::v1::admin_client::AdminClient;
+use highwater_proto::v1::coordinator_client::CoordinatorClient;
+use highwater_proto::v1::{self, CoordinatorKind};
+use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, GROUPS_TOPIC, PartitionId, TRANSACTIONS_TOPIC, TopicPartition};
 use tonic::transport::Channel;

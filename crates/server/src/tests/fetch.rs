@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_types::{ErrorCode, LeaderEpoch, TimestampMs};
 
 use super::harness::*;
@@ -331,6 +331,6 @@ async fn a_stopping_broker_ends_the_stream_with_the_reason() {
     consumer.expect_no_response().await;
     test.tasks.stopping.cancel();
     let status = soon(consumer.responses.message()).await.unwrap_err();
-    let error = highwater_protocol::error_from_status(&status);
+    let error = highwater_proto::error_from_status(&status);
     assert_eq!(error.error_code(), ErrorCode::BrokerShuttingDown);
 }

@@ -6,7 +6,7 @@ use highwater_broker::fetch::{Attempt, FetchRequest, FetchSet, FetchedPartition,
 use highwater_broker::requests::Caller;
 use highwater_env::{Entropy, SeededEntropy};
 use highwater_metadata::{BrokerState, Record};
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_replica::partition::{FetchFrom, PartitionError};
 use highwater_storage::sim::SimDisk;
 use highwater_transport::ConnectionMemory;
@@ -53,7 +53,8 @@ fn pick<T: Copy>(random: &dyn Entropy, all: &[T]) -> T {
 async fn change_partition(test: &mut TestBroker, random: &dyn Entropy, tp: TopicPartition) {
     let partition = test.partition(tp);
     let state = test.image.partition(tp).unwrap().clone();
-    let (leads, end) = (partition.is_leader(), test.log_end(tp));
+    let leads = partition.is_leader();
+    let end = test.log_end(tp);
     match random.below(12) {
         0..=2 if leads => drop(test.produce_to(tp, Acks::Leader, batch(&["a"])).await),
         3..=5 if leads => {
@@ -131,7 +132,9 @@ async fn a_kept_set_responds_as_a_fresh_fetch_does_whatever_changes() {
         image.replay(&Record::BrokerRegistered { broker: in_rack_b }).unwrap();
         let mut test = TestBroker::start_with_image(SimDisk::new(seed), image, |_| {}).await;
         let mut topic = test.create_topic(PARTITIONS, &[ME, 2], &[("min.insync.replicas", "1")]).await;
-        let (mut set, mut listed, mut rack) = (FetchSet::new(mpsc::unbounded_channel().0), Vec::new(), None);
+        let mut set = FetchSet::new(mpsc::unbounded_channel().0);
+        let mut listed = Vec::new();
+        let mut rack = None;
         let mut idle = 0;
         for step in 0..500 {
             let tp = partition_of(topic, random.below(PARTITIONS.into()) as u32);
@@ -148,7 +151,8 @@ async fn a_kept_set_responds_as_a_fresh_fetch_does_whatever_changes() {
                     listed.insert(random.below(listed.len() as u64 + 1) as usize, position(&test, random, tp));
                 }
             }
-            let (records, request) = (&test.parts.records, request(rack));
+            let records = &test.parts.records;
+            let request = request(rack);
             set.replace(listed.iter().copied());
             set.begin_request(0);
             let active = respond(&test, &request, records.fetch_active(&request, &mut set)).await;
@@ -167,7 +171,8 @@ async fn each_request_needs_the_permission_for_its_idle_partitions() {
     let node = start_secured(&fake).await;
     let partitions = ["a", "b"].map(|name| fake.create_topic(name, &[1], &[]));
     eventually(|| partitions.iter().all(|tp| node.leads(*tp))).await;
-    let (records, mut set) = (&node.handle.api().records, FetchSet::new(mpsc::unbounded_channel().0));
+    let records = &node.handle.api().records;
+    let mut set = FetchSet::new(mpsc::unbounded_channel().0);
     set.replace(partitions.map(from_start));
     assert!(records.poll(&request(None), &mut set).is_none());
     set.begin_request(0);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use highwater_protocol::v1;
-use highwater_protocol::v1::data_client::DataClient;
+use highwater_proto::v1;
+use highwater_proto::v1::data_client::DataClient;
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, Offset, TopicPartition};
 use tokio_stream::wrappers::ReceiverStream;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use highwater_broker::requests::Caller;
-use highwater_findings::GroupState;
+use highwater_diagnostics::GroupState;
 use highwater_metrics::Page;
 use highwater_metrics::exposition::Exposition;
-use highwater_protocol::v1::{self, CoordinatorKind};
-use highwater_protocol::{error_from_status, topic_id_bytes};
+use highwater_proto::v1::{self, CoordinatorKind};
+use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, Offset, TopicPartition};
 

@@ -11,8 +11,8 @@ use highwater_broker::{BrokerConfig, BrokerParts};
 use highwater_env::{Env, channel};
 use highwater_grpc::{DataService, start_servers};
 use highwater_metadata::{ClusterImage, QuotaChange, Record};
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 pub(crate) use highwater_replica::testing::{
     ME, batch, batch_at, broker, broker_state, eventually, partition_of, producer_batch, soon,
 };
@@ -65,12 +65,14 @@ impl DataServer {
         let env = Env::real();
         let (parts, last_run, events) = BrokerParts::open(config, &env, &disk.mount()).await.unwrap();
         let ports = Ports::bind(&parts.config, &env).await.unwrap();
-        let (port, internal_port) = (ports.clients.port(), ports.nodes.port());
+        let port = ports.clients.port();
+        let internal_port = ports.nodes.port();
         let stop_accepting = CancellationToken::new();
         let (connections, _kafka) = ports.accept(&parts, &stop_accepting);
         let replication = parts.replicas.replication_service(&parts.config.settings);
         let routes = Routes::new(DataService::new(&parts)).add_service(replication);
-        let (access, security) = (Arc::clone(&parts.access), parts.config.security.clone());
+        let access = Arc::clone(&parts.access);
+        let security = parts.config.security.clone();
         let authentication = Arc::new(Authentication::new(access, security, Some(Arc::new(AnyToken)), &env).unwrap());
         start_servers(connections, routes.clone(), routes, &parts, authentication, &stop_accepting);
         parts.start_local_tasks();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use highwater_broker::requests::{Caller, CoordinatorRequests};
 use highwater_coordination::group::{Heartbeat, HeartbeatReply, Hold, SubscriptionChange};
-use highwater_protocol::v1::{self, CoordinatorKind};
+use highwater_proto::v1::{self, CoordinatorKind};
 use highwater_settings::BrokerSettings;
 use highwater_storage::sim::SimDisk;
 use highwater_types::{GroupId, MemberEpoch, MemberId};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_broker::requests::Caller;
-use highwater_findings::ClusterReport;
+use highwater_diagnostics::ClusterReport;
 use highwater_metadata::NodeCommand;
-use highwater_protocol::error_from_status;
-use highwater_protocol::v1::explain_request::Subject;
-use highwater_protocol::v1::insight_client::InsightClient;
-use highwater_protocol::v1::{self, BrokerStatus};
+use highwater_proto::error_from_status;
+use highwater_proto::v1::explain_request::Subject;
+use highwater_proto::v1::insight_client::InsightClient;
+use highwater_proto::v1::{self, BrokerStatus};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ControllerId, ErrorCode};
 use tonic::transport::Channel;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use highwater_broker::BrokerConfig;
 use highwater_metadata::{ClusterImage, MoveThrottle, Record, ThrottleChange};
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_types::{ErrorCode, LeaderEpoch, TimestampMs, TopicPartition};
 
@@ -101,7 +101,8 @@ async fn a_throttled_log_moves_once_the_throttle_is_removed() {
         assert_eq!(test.produce_to(tp, Acks::All, batch(&[&"x".repeat(200_000)])).await.error, None);
     }
     let throttle = |bytes_per_second| {
-        let (broker, throttle) = (Some(broker(ME)), MoveThrottle::DataDirs);
+        let broker = Some(broker(ME));
+        let throttle = MoveThrottle::DataDirs;
         Record::MoveThrottleChanged(ThrottleChange { broker, throttle, bytes_per_second })
     };
     test.replay(throttle(Some(1)));

@@ -4,9 +4,9 @@ use highwater_metadata::{
     Availability, ClusterImage, LeaderConfirmation, LogSearch, LostStorage, PartitionLogEnd, PartitionState, Record,
     ReplicaLogEnd, TopicState, UncleanReport,
 };
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_replica::partition::PartitionError;
-use highwater_replication::{FetchPosition, LeaderResponse};
+use highwater_replication_core::{FetchPosition, LeaderResponse};
 use highwater_types::{
     BrokerEpoch, LeaderEpoch, MetadataVersion, Offset, ProducerId, TimestampMs, TopicId, TopicPartition,
 };

@@ -1,8 +1,8 @@
 //! Tests of look-ups of offsets, and of deleting records.
 
-use highwater_protocol::topic_id_bytes;
-use highwater_protocol::v1::list_offsets_partition::At;
-use highwater_protocol::v1::{self, Acks};
+use highwater_proto::topic_id_bytes;
+use highwater_proto::v1::list_offsets_partition::At;
+use highwater_proto::v1::{self, Acks};
 use highwater_types::{ErrorCode, Offset, TopicPartition};
 
 use super::harness::*;
@@ -138,6 +138,6 @@ async fn a_look_up_without_a_position_is_malformed() {
     let asked = v1::ListOffsetsPartition { topic_id: topic_id_bytes(topic), ..Default::default() };
     let request = v1::ListOffsetsRequest { isolation_level: 0, partitions: vec![asked] };
     let status = soon(test.client().list_offsets(request)).await.unwrap_err();
-    let error = highwater_protocol::error_from_status(&status);
+    let error = highwater_proto::error_from_status(&status);
     assert_eq!(error.error_code(), ErrorCode::InvalidRequest);
 }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::Poll;
 
-use highwater_protocol::v1::{self, Acks};
+use highwater_proto::v1::{self, Acks};
 use highwater_record::{BatchBuilder, Compression};
 use highwater_types::{ErrorCode, TimestampMs};
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_protocol::v1::{self, Acks};
+use highwater_proto::v1::{self, Acks};
 use highwater_types::{BrokerId, ErrorCode, TimestampMs, TopicPartition};
 
 use super::harness::*;

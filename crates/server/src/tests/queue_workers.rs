@@ -53,7 +53,8 @@ async fn a_queue_is_worked_on_described_redriven_and_reset() {
     let tp = fake.create_topic("t", &[1], &[]);
     eventually(|| node.leads(tp)).await;
     let client = connect(&node).await;
-    let (admin, partition) = (client.admin(), PartitionId::new(0));
+    let admin = client.admin();
+    let partition = PartitionId::new(0);
     let configs = admin.describe_group_configs("g").await.unwrap();
     assert!(configs.iter().any(|config| config.key == "share.ordering" && config.value == "key" && config.overridden));
     let in_an_hour = TimestampMs::new(Env::real().clock.now_ms() + 3_600_000);

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use highwater_metadata::{AdminCommand, QuotaChange};
-use highwater_protocol::v1::queues_client::QueuesClient;
-use highwater_protocol::v1::share_response::Result as ShareResult;
-use highwater_protocol::v1::{self, AcknowledgeType};
-use highwater_protocol::{error_from_status, topic_id_bytes};
+use highwater_proto::v1::queues_client::QueuesClient;
+use highwater_proto::v1::share_response::Result as ShareResult;
+use highwater_proto::v1::{self, AcknowledgeType};
+use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_security::{AclFilter, Operation, QuotaEntity, QuotaKey, QuotaValue, ResourceType};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, FeatureLevel, GroupId, TopicPartition};
@@ -26,13 +26,13 @@ const GROUP: &str = "g";
 const LONG_MS: u32 = 300_000;
 
 /// A broker with the topic "t", and a queue that begins at its first offset.
-struct Scene {
+struct Fixture {
     fake: Fake,
     node: Node,
     tp: TopicPartition,
 }
 
-impl Scene {
+impl Fixture {
     async fn start() -> Self {
         let fake = Fake::start(1).await;
         let node = start_alone(&fake, SimDisk::new(1)).await;
@@ -162,108 +162,110 @@ fn record(offset: i64, value: &str, delivery_count: u32) -> (i64, String, u32) {
 
 #[tokio::test]
 async fn acknowledgements_are_confirmed_while_a_fetch_waits() {
-    let scene = Scene::start().await;
+    let fixture = Fixture::start().await;
     let large = "b".repeat(20_000);
-    scene.produce(&["a", &large]).await;
-    let mut session = scene.session("m").await;
-    session.send(2, scene.fetch(10, LONG_MS));
+    fixture.produce(&["a", &large]).await;
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(10, LONG_MS));
     assert_eq!(session.fetched(2).await, [record(0, "a", 1), record(1, &large, 1)]);
 
     session.send(
         3,
-        v1::ShareRequest { fetch: scene.fetch(10, LONG_MS).fetch, ..scene.acknowledge(0, AcknowledgeType::Accept) },
+        v1::ShareRequest { fetch: fixture.fetch(10, LONG_MS).fetch, ..fixture.acknowledge(0, AcknowledgeType::Accept) },
     );
     assert_eq!(session.acknowledged(3).await, [None]);
-    session.send(4, scene.acknowledge(1, AcknowledgeType::Renew));
+    session.send(4, fixture.acknowledge(1, AcknowledgeType::Renew));
     assert_eq!(session.acknowledged(4).await, [None]);
-    let status = scene.describe().await.remove(0);
+    let status = fixture.describe().await.remove(0);
     assert_eq!((status.start_offset, status.locked, status.oldest[0].member_id.as_str()), (1, 1, "m"));
-    scene.produce(&["c"]).await;
+    fixture.produce(&["c"]).await;
     assert_eq!(session.fetched(3).await, [record(2, "c", 1)]);
-    scene.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn closing_a_session_or_losing_its_stream_releases_its_records() {
-    let scene = Scene::start().await;
-    scene.produce(&["a", "b"]).await;
-    let mut closed = scene.session("m").await;
-    closed.send(2, scene.fetch(10, LONG_MS));
+    let fixture = Fixture::start().await;
+    fixture.produce(&["a", "b"]).await;
+    let mut closed = fixture.session("m").await;
+    closed.send(2, fixture.fetch(10, LONG_MS));
     assert_eq!(closed.fetched(2).await.len(), 2);
-    closed.send(3, scene.fetch(10, LONG_MS));
-    closed.send(4, v1::ShareRequest { close: true, ..scene.acknowledge(0, AcknowledgeType::Accept) });
+    closed.send(3, fixture.fetch(10, LONG_MS));
+    closed.send(4, v1::ShareRequest { close: true, ..fixture.acknowledge(0, AcknowledgeType::Accept) });
     assert_eq!(closed.fetched(3).await, []);
     assert_eq!(closed.acknowledged(4).await, [None]);
     closed.expect_end().await;
 
     for member in ["lost", "next"] {
-        let mut session = scene.session(member).await;
-        session.send(2, scene.fetch(10, LONG_MS));
+        let mut session = fixture.session(member).await;
+        session.send(2, fixture.fetch(10, LONG_MS));
         assert_eq!(session.fetched(2).await.into_iter().map(|(offset, ..)| offset).collect::<Vec<_>>(), [1]);
     }
-    eventually(|| scene.node.handle.api().shares.session_count() == 0).await;
+    eventually(|| fixture.node.handle.api().shares.session_count() == 0).await;
 }
 
 #[tokio::test]
 async fn a_malformed_request_ends_its_session_and_a_wrong_acknowledgement_does_not() {
-    let scene = Scene::start().await;
-    let mut unopened = scene.stream().await;
-    unopened.send(1, scene.fetch(1, 0));
+    let fixture = Fixture::start().await;
+    let mut unopened = fixture.stream().await;
+    unopened.send(1, fixture.fetch(1, 0));
     assert_eq!(unopened.rejected(1).await, ErrorCode::InvalidRequest);
 
-    let mut with_delay = scene.acknowledge(0, AcknowledgeType::Accept);
+    let mut with_delay = fixture.acknowledge(0, AcknowledgeType::Accept);
     with_delay.acknowledgements[0].ranges[0].delay_ms = Some(5);
-    let mut short_id = scene.acknowledge(0, AcknowledgeType::Accept);
+    let mut short_id = fixture.acknowledge(0, AcknowledgeType::Accept);
     short_id.acknowledgements[0].topic_id.truncate(3);
-    let closing_fetch = v1::ShareRequest { close: true, ..scene.fetch(1, 0) };
-    for wrong in [open("m"), scene.acknowledge(0, AcknowledgeType::Unspecified), with_delay, short_id, closing_fetch] {
-        let mut session = scene.session("m").await;
+    let closing_fetch = v1::ShareRequest { close: true, ..fixture.fetch(1, 0) };
+    for wrong in [open("m"), fixture.acknowledge(0, AcknowledgeType::Unspecified), with_delay, short_id, closing_fetch]
+    {
+        let mut session = fixture.session("m").await;
         session.send(2, wrong);
         assert_eq!(session.rejected(2).await, ErrorCode::InvalidRequest);
     }
 
-    let mut session = scene.session("m").await;
-    session.send(2, scene.fetch(1, LONG_MS));
-    session.send(3, scene.fetch(1, LONG_MS));
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(1, LONG_MS));
+    session.send(3, fixture.fetch(1, LONG_MS));
     assert_eq!(session.fetched(2).await, []);
     assert_eq!(session.rejected(3).await, ErrorCode::InvalidRequest);
 
-    scene.produce(&["a"]).await;
-    let (mut holder, mut other) = (scene.session("holder").await, scene.session("other").await);
-    holder.send(2, scene.fetch(1, LONG_MS));
+    fixture.produce(&["a"]).await;
+    let mut holder = fixture.session("holder").await;
+    let mut other = fixture.session("other").await;
+    holder.send(2, fixture.fetch(1, LONG_MS));
     assert_eq!(holder.fetched(2).await.len(), 1);
     for request_id in [2, 3] {
-        other.send(request_id, scene.acknowledge(0, AcknowledgeType::Accept));
+        other.send(request_id, fixture.acknowledge(0, AcknowledgeType::Accept));
         assert_eq!(other.acknowledged(request_id).await, [Some(ErrorCode::InvalidRecordState)]);
     }
-    let _replacement = scene.session("holder").await;
-    holder.send(3, scene.acknowledge(0, AcknowledgeType::Accept));
+    let _replacement = fixture.session("holder").await;
+    holder.send(3, fixture.acknowledge(0, AcknowledgeType::Accept));
     assert_eq!(holder.rejected(3).await, ErrorCode::ShareSessionNotFound);
 }
 
 #[tokio::test]
 async fn a_worker_that_has_used_up_its_quota_can_acknowledge_and_gets_no_records() {
-    let scene = Scene::start().await;
+    let fixture = Fixture::start().await;
     let value = Some(QuotaValue::new(1.0).unwrap());
     let changes = vec![QuotaChange { entity: QuotaEntity::User(None), key: QuotaKey::ConsumerByteRate, value }];
-    scene.fake.run(&AdminCommand::AlterQuotas { changes, validate_only: false }).unwrap();
-    eventually(|| scene.node.handle.api().quotas.has_quotas()).await;
-    scene.produce(&["a", "b"]).await;
-    let mut session = scene.session("m").await;
-    session.send(2, scene.fetch(10, LONG_MS));
+    fixture.fake.run(&AdminCommand::AlterQuotas { changes, validate_only: false }).unwrap();
+    eventually(|| fixture.node.handle.api().quotas.has_quotas()).await;
+    fixture.produce(&["a", "b"]).await;
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(10, LONG_MS));
     assert_eq!(session.fetched(2).await, [record(0, "a", 1)], "one record is sent however small the quota is");
-    session.send(3, scene.fetch(10, 0));
+    session.send(3, fixture.fetch(10, 0));
     assert_eq!(session.fetched(3).await, []);
-    session.send(4, scene.fetch(10, LONG_MS));
-    session.send(5, scene.acknowledge(0, AcknowledgeType::Accept));
+    session.send(4, fixture.fetch(10, LONG_MS));
+    session.send(5, fixture.acknowledge(0, AcknowledgeType::Accept));
     assert_eq!(session.acknowledged(5).await, [None]);
 }
 
 #[tokio::test]
 async fn a_session_ends_with_a_retriable_error_when_the_broker_stops() {
-    let scene = Scene::start().await;
-    let mut session = scene.session("m").await;
-    scene.node.stop().await;
+    let fixture = Fixture::start().await;
+    let mut session = fixture.session("m").await;
+    fixture.node.stop().await;
     let error = error_from_status(&soon(session.responses.message()).await.unwrap_err());
     assert_eq!(error.error_code(), ErrorCode::BrokerShuttingDown);
     assert!(error.retriable);
@@ -273,22 +275,22 @@ async fn a_session_ends_with_a_retriable_error_when_the_broker_stops() {
 async fn an_open_session_loses_its_permissions_with_their_acls() {
     let fake = Fake::start(1).await;
     let node = start_secured(&fake).await;
-    let scene = Scene::create_queue(fake, node).await;
-    allow(&scene.fake, &scene.node, Operation::Read, ResourceType::Group, GROUP).await;
-    let mut session = scene.session("m").await;
-    session.send(2, scene.fetch(1, LONG_MS));
+    let fixture = Fixture::create_queue(fake, node).await;
+    allow(&fixture.fake, &fixture.node, Operation::Read, ResourceType::Group, GROUP).await;
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(1, LONG_MS));
     let ShareResult::Fetched(fetched) = session.next(2).await else { panic!("the topic is denied, not the request") };
     assert_eq!(error_code(&fetched.partitions[0].error), ErrorCode::TopicNotAuthorized);
 
-    scene.fake.run(&AdminCommand::DeleteAcls { filters: vec![AclFilter::ALL], must_leave_one: false }).unwrap();
-    eventually(|| scene.node.handle.api().partitions.image().access.acls.is_empty()).await;
-    session.send(3, scene.fetch(1, LONG_MS));
+    fixture.fake.run(&AdminCommand::DeleteAcls { filters: vec![AclFilter::ALL], must_leave_one: false }).unwrap();
+    eventually(|| fixture.node.handle.api().partitions.image().access.acls.is_empty()).await;
+    session.send(3, fixture.fetch(1, LONG_MS));
     assert_eq!(session.rejected(3).await, ErrorCode::GroupNotAuthorized);
 
     // A node that is a member for a thin client has the permissions of that client.
     let join = async |principal: &str| {
         let request = v1::GroupHeartbeatRequest { principal: principal.to_owned(), ..joining() };
-        let joined = soon(QueuesClient::new(scene.node.channel_of_node()).share_heartbeat(request)).await;
+        let joined = soon(QueuesClient::new(fixture.node.channel_of_node()).share_heartbeat(request)).await;
         joined.map(drop).map_err(|status| error_from_status(&status).error_code())
     };
     assert_eq!((join("User:alice").await, join("User:admin").await), (Err(ErrorCode::GroupNotAuthorized), Ok(())));
@@ -301,19 +303,19 @@ fn joining() -> v1::GroupHeartbeatRequest {
 
 #[tokio::test]
 async fn a_finished_record_is_redriven_and_offsets_are_deleted_once_the_group_is_empty() {
-    let scene = Scene::start().await;
-    assert_eq!(scene.fake.image().feature_level, FeatureLevel::QUEUES);
-    soon(scene.client().share_heartbeat(joining())).await.unwrap();
-    let listed = ask_until_ready(|| async { coordinator(&scene.node).list_groups(v1::ListGroupsRequest {}).await });
+    let fixture = Fixture::start().await;
+    assert_eq!(fixture.fake.image().feature_level, FeatureLevel::QUEUES);
+    soon(fixture.client().share_heartbeat(joining())).await.unwrap();
+    let listed = ask_until_ready(|| async { coordinator(&fixture.node).list_groups(v1::ListGroupsRequest {}).await });
     assert_eq!(listed.await.unwrap().groups[0].kind(), v1::GroupKind::Share);
-    scene.produce(&["a"]).await;
-    let mut session = scene.session("m").await;
-    session.send(2, scene.fetch(1, LONG_MS));
+    fixture.produce(&["a"]).await;
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(1, LONG_MS));
     assert_eq!(session.fetched(2).await, [record(0, "a", 1)]);
-    session.send(3, scene.acknowledge(0, AcknowledgeType::Reject));
+    session.send(3, fixture.acknowledge(0, AcknowledgeType::Reject));
     assert_eq!(session.acknowledged(3).await, [None]);
 
-    let topic_id = topic_id_bytes(scene.tp.topic);
+    let topic_id = topic_id_bytes(fixture.tp.topic);
     let redrive = v1::RedriveRequest {
         group_id: GROUP.into(),
         topic_id: topic_id.clone(),
@@ -321,28 +323,28 @@ async fn a_finished_record_is_redriven_and_offsets_are_deleted_once_the_group_is
         offsets: vec![0],
         stop_at_missing: false,
     };
-    assert!(soon(scene.client().redrive(redrive)).await.unwrap().get_ref().missing_offsets.is_empty());
-    session.send(4, scene.fetch(1, LONG_MS));
+    assert!(soon(fixture.client().redrive(redrive)).await.unwrap().get_ref().missing_offsets.is_empty());
+    session.send(4, fixture.fetch(1, LONG_MS));
     assert_eq!(session.fetched(4).await, [record(0, "a", 1)]);
 
     let delete = v1::DeleteQueueOffsetsRequest { group_id: GROUP.into(), topic_ids: vec![topic_id] };
-    let rejected = soon(scene.client().delete_queue_offsets(delete.clone())).await.unwrap_err();
+    let rejected = soon(fixture.client().delete_queue_offsets(delete.clone())).await.unwrap_err();
     assert_eq!(error_from_status(&rejected).error_code(), ErrorCode::NonEmptyGroup);
     session.send(5, v1::ShareRequest { close: true, ..Default::default() });
     session.acknowledged(5).await;
-    soon(scene.client().share_heartbeat(v1::GroupHeartbeatRequest { member_epoch: -1, ..joining() })).await.unwrap();
-    soon(scene.client().delete_queue_offsets(delete)).await.unwrap();
-    assert_eq!(scene.describe().await, []);
+    soon(fixture.client().share_heartbeat(v1::GroupHeartbeatRequest { member_epoch: -1, ..joining() })).await.unwrap();
+    soon(fixture.client().delete_queue_offsets(delete)).await.unwrap();
+    assert_eq!(fixture.describe().await, []);
 }
 
 #[tokio::test]
 async fn group_configs_are_checked_and_take_effect_at_once() {
     const LOCK_DURATION: &str = "share.record.lock.duration.ms";
-    let scene = Scene::start().await;
+    let fixture = Fixture::start().await;
     let alter = async |key: &str, value: &str, validate_only| {
         let set = HashMap::from([(key.to_owned(), value.to_owned())]);
         let request = v1::AlterGroupConfigsRequest { group_id: GROUP.into(), set, unset: Vec::new(), validate_only };
-        let altered = soon(scene.client().alter_group_configs(request)).await;
+        let altered = soon(fixture.client().alter_group_configs(request)).await;
         altered.map(drop).map_err(|status| error_from_status(&status).error_code())
     };
     let dead_letters = ("errors.deadletterqueue.topic.name", "dlq.missing");
@@ -352,35 +354,35 @@ async fn group_configs_are_checked_and_take_effect_at_once() {
     assert_eq!(alter("share.ordering", "key", true).await, Ok(()));
     assert_eq!(alter(LOCK_DURATION, " 7000", false).await, Ok(()));
     assert_eq!(alter("share.session.timeout.ms", "45000", false).await, Ok(()));
-    assert_eq!(scene.fake.image().group_configs.of_group(&GroupId::new(GROUP).unwrap()).len(), 2);
+    assert_eq!(fixture.fake.image().group_configs.of_group(&GroupId::new(GROUP).unwrap()).len(), 2);
 
     let request = v1::DescribeGroupConfigsRequest { group_id: GROUP.into() };
-    let configs = soon(scene.client().describe_group_configs(request)).await.unwrap().into_inner().configs;
+    let configs = soon(fixture.client().describe_group_configs(request)).await.unwrap().into_inner().configs;
     let entry = |key: &str| configs.iter().find(|entry| entry.name == key).map(|entry| (&*entry.value, entry.is_set));
     assert_eq!((entry(LOCK_DURATION), entry("share.ordering")), (Some(("7000", true)), Some(("none", false))));
-    let joined = soon(scene.client().share_heartbeat(joining())).await.unwrap().into_inner();
+    let joined = soon(fixture.client().share_heartbeat(joining())).await.unwrap().into_inner();
     assert_eq!(joined.session_timeout_ms, 45_000);
-    let mut session = scene.stream().await;
+    let mut session = fixture.stream().await;
     session.send(1, open("m"));
     assert_eq!(soon(session.responses.message()).await.unwrap().unwrap().lock_duration_ms, 7000);
 }
 
 #[tokio::test]
 async fn a_member_gets_one_record_after_its_locks_have_expired_and_a_discarded_fetch_does_not_count() {
-    let scene = Scene::start().await;
+    let fixture = Fixture::start().await;
     let set = HashMap::from([("share.record.lock.duration.ms".to_owned(), "1000".to_owned())]);
-    scene.produce(&["a", "b"]).await;
-    let mut closing = scene.session("closing").await;
-    closing.send(2, scene.fetch(10, LONG_MS));
+    fixture.produce(&["a", "b"]).await;
+    let mut closing = fixture.session("closing").await;
+    closing.send(2, fixture.fetch(10, LONG_MS));
     assert_eq!(closing.fetched(2).await.len(), 2);
     closing.send(3, v1::ShareRequest { close: true, discarded_fetch_id: Some(2), ..Default::default() });
     closing.acknowledged(3).await;
 
     let request = v1::AlterGroupConfigsRequest { group_id: GROUP.into(), set, ..Default::default() };
-    soon(scene.client().alter_group_configs(request)).await.unwrap();
-    let mut slow = scene.session("slow").await;
+    soon(fixture.client().alter_group_configs(request)).await.unwrap();
+    let mut slow = fixture.session("slow").await;
     for (id, expected) in [(2, vec![record(0, "a", 1), record(1, "b", 1)]), (3, vec![record(0, "a", 2)])] {
-        slow.send(id, scene.fetch(10, LONG_MS));
+        slow.send(id, fixture.fetch(10, LONG_MS));
         assert_eq!(slow.fetched(id).await, expected);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_security::{QuotaEntity, QuotaKey};
 
 use super::harness::*;

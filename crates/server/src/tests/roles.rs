@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use highwater_metadata::Record;
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_record::split;
 use highwater_replica::partition::{ChangedPartitions, PartitionChange};
-use highwater_replication::{EpochEnd, FetchPosition, LeaderResponse};
+use highwater_replication_core::{EpochEnd, FetchPosition, LeaderResponse};
 use highwater_types::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 use super::harness::*;

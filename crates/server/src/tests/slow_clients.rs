@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use highwater_env::{Env, channel};
 use highwater_metadata::DEFAULT_LISTENER;
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::v1::{Acks, FetchRequest, ListOffsetsRequest};
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::{Acks, FetchRequest, ListOffsetsRequest};
 use highwater_settings::SecurityProtocol;
 use highwater_storage::sim::SimDisk;
 use highwater_transport::{SMALL_RESPONSE_BYTES, TooSlow};
@@ -87,7 +87,8 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
         request.metadata_mut().insert("authorization", "Bearer alice".parse().unwrap());
         soon(DataClient::new(channel).list_offsets(request)).await.unwrap();
     };
-    let (user, outsider) = (connect(), connect());
+    let user = connect();
+    let outsider = connect();
     log_in(user.clone()).await;
     // The client that never authenticates responds to pings, calls the health check, and makes a call without
     // authentication.

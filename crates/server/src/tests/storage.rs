@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use highwater_metadata::{Availability, ClusterImage, LostStorage, Record};
-use highwater_protocol::v1::Acks;
+use highwater_proto::v1::Acks;
 use highwater_storage::sim::{Crash, SimDisk, SimLatency};
 use highwater_types::{BrokerEpoch, ControllerId, ErrorCode, ProducerId, TimestampMs, TopicPartition};
 
@@ -307,7 +307,8 @@ async fn lost_replicas_are_reported_as_returned_when_their_data_dir_is_back() {
 async fn lost_replicas_return_although_the_broker_lacks_the_file_descriptors_to_open_them() {
     let mut test = TestBroker::start().await;
     let topic = test.create_topic(40, &[ME], &[]).await;
-    let (mut image, open_files) = (test.image.clone(), test.disk.open_files());
+    let mut image = test.image.clone();
+    let open_files = test.disk.open_files();
     let served_epoch = image.broker(broker(ME)).unwrap().broker_epoch;
     served_since(&mut image);
     for tp in (0..40).map(|index| partition_of(topic, index)) {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use highwater_env::{ListenerRole, Net as _, TcpNet, incoming};
-use highwater_protocol::otlp::trace_service_server::{TraceService, TraceServiceServer};
-use highwater_protocol::otlp::{self, ExportTraceServiceRequest, ExportTraceServiceResponse};
-use highwater_protocol::v1::Acks;
+use highwater_proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
+use highwater_proto::otlp::{self, ExportTraceServiceRequest, ExportTraceServiceResponse};
+use highwater_proto::v1::Acks;
 use highwater_record::{BatchBuilder, Compression};
 use highwater_settings::{Ratio, TracingSettings};
 use highwater_storage::sim::SimDisk;

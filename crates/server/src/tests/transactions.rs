@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_broker::requests::{Caller, EndTransaction, names};
-use highwater_protocol::internal::transaction_markers_client::TransactionMarkersClient;
-use highwater_protocol::internal::{TransactionMarker, WriteMarkersRequest};
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::v1::{self, Acks};
-use highwater_protocol::{error_from_status, topic_id_bytes};
+use highwater_proto::internal::transaction_markers_client::TransactionMarkersClient;
+use highwater_proto::internal::{TransactionMarker, WriteMarkersRequest};
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::{self, Acks};
+use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_record::TransactionResult;
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, TopicPartition};

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use highwater_broker::{BrokerConfig, Fatal};
 use highwater_env::{Env, channel};
 use highwater_metadata::NodeCommand;
-use highwater_protocol::v1::data_client::DataClient;
-use highwater_protocol::v1::metadata_client::MetadataClient;
-use highwater_protocol::v1::{self, Acks};
+use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::metadata_client::MetadataClient;
+use highwater_proto::v1::{self, Acks};
 use highwater_settings::BrokerSettings;
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, HostPort, TopicPartition};
@@ -225,7 +225,8 @@ async fn a_broker_is_not_unfenced_with_a_data_dir_that_cannot_note_the_run() {
     config.settings.data_dirs = vec!["/one".into(), "/two".into()];
     let disk = SimDisk::new(1);
     let node = start_with_config(&fake, 1, disk.clone(), |first| *first = config.clone()).await;
-    let (broker, broker_epoch) = (BrokerId::new(1), node.handle.api().link.broker_epoch());
+    let broker = BrokerId::new(1);
+    let broker_epoch = node.handle.api().link.broker_epoch();
     node.stop().await;
     fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
 

@@ -305,9 +305,11 @@ impl RunningPass {
     /// Completes the new segment of a group. Returns `None` if nothing would change.
     fn finish_group(&mut self, group: GroupRewrite) -> Result<Option<Rewritten>, CompactionError> {
         let GroupRewrite { old, reader: SegmentsReader { modified, .. }, writer, removed_markers } = group;
-        let (disk, dir) = (self.plan.disk.clone(), self.plan.dir.clone());
+        let disk = self.plan.disk.clone();
+        let dir = self.plan.dir.clone();
         let first = &old[0];
-        let (base, end) = (first.base(), old[old.len() - 1].end);
+        let base = first.base();
+        let end = old[old.len() - 1].end;
         let is_changed = writer.is_changed || old.len() > 1;
         if !is_changed {
             remove_files(&*disk, &writer.temporary).map_err(CompactionError::Io)?;

@@ -103,7 +103,8 @@ pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// the rules. Call it with all data dirs at the start of the broker, before a log is opened. Blocks.
 pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> Result<(), DataDirError> {
     for index in 0..dirs.len() {
-        let (here, copied) = (Arc::clone(&dirs[index].0), std::mem::take(&mut dirs[index].1.copied));
+        let here = Arc::clone(&dirs[index].0);
+        let copied = std::mem::take(&mut dirs[index].1.copied);
         let io = |source| DataDirError::Io { path: here.path.clone(), source };
         if !copied.is_empty() {
             // If the process died in step 3, the name of the copy may exist in the page cache only. With the original

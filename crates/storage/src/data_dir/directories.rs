@@ -28,7 +28,8 @@ impl Directories {
     /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies, and those
     /// without a log.
     pub(super) fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        let (mut found, mut unneeded) = (Self::default(), Vec::new());
+        let mut found = Self::default();
+        let mut unneeded = Vec::new();
         let (directories, files): (Vec<_>, Vec<_>) = disk.read_dir(path)?.into_iter().partition(|entry| entry.is_dir);
         for placeholder in files.iter().filter_map(|file| Placeholder::parse(&file.name)) {
             found.placeholders.insert(placeholder.partition, placeholder);

@@ -71,7 +71,8 @@ impl DataDir {
             return self.remove_journal();
         }
         let journals = self.meta.lock().journals.wrapping_add(1);
-        let (id, file) = (JournalId::new(&self.path, journals), self.disk.open(&path, OpenMode::Create).map_err(io)?);
+        let id = JournalId::new(&self.path, journals);
+        let file = self.disk.open(&path, OpenMode::Create).map_err(io)?;
         Journal::format(&*file, id).and_then(|()| self.disk.sync_dir_blocking(&self.path)).map_err(io)?;
         self.change_meta(|meta| (meta.format_version, meta.journals) = (FormatVersion::JOURNAL, journals))?;
         self.journal.start(file, id, pages);

@@ -32,7 +32,8 @@ impl DataDir {
     /// Returns `None`, and creates nothing, if the journal is not running, before [`DataDir::begin_run`], or if the
     /// disk fails, is short of file descriptors, or would have no room for the files. Use [`DataDir::open_log_in_epoch`] then.
     pub async fn create_logs(self: &Arc<Self>, logs: Vec<NewLog>) -> Option<Vec<Log>> {
-        let (run, journal) = (*self.current_run.get()?, self.journal.id()?);
+        let run = *self.current_run.get()?;
+        let journal = self.journal.id()?;
         if self.check_online().is_err() || self.status.is_full() {
             return None;
         }

@@ -27,8 +27,10 @@ impl DataDir {
 
     /// Undoes [`set_aside`](Self::set_aside), which has returned `path`. The partition must have no other directory.
     pub async fn put_back(&self, partition: TopicPartition, path: PathBuf) -> io::Result<()> {
-        let (disk, dir, aside, to) =
-            (self.disk.clone(), self.path.clone(), path.clone(), self.partition_path(partition));
+        let disk = self.disk.clone();
+        let dir = self.path.clone();
+        let aside = path.clone();
+        let to = self.partition_path(partition);
         disk::run_on(&*self.disk, move || disk.rename(&aside, &to).and_then(|()| disk.sync_dir_blocking(&dir)))
             .await??;
         self.set_aside.lock().remove(&path);
@@ -37,7 +39,8 @@ impl DataDir {
 
     /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
     pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
-        let (disk, aside) = (self.disk.clone(), path.clone());
+        let disk = self.disk.clone();
+        let aside = path.clone();
         disk::run_on(&*self.disk, move || disk.remove_dir_all(&aside)).await??;
         self.set_aside.lock().remove(&path);
         Ok(())
@@ -52,7 +55,8 @@ impl DataDir {
     pub async fn delete_partition(self: &Arc<Self>, partition: TopicPartition) -> Result<(), DataDirError> {
         let path = self.partition_path(partition);
         let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
-        let (this, disk) = (Arc::clone(self), self.disk.clone());
+        let this = Arc::clone(self);
+        let disk = self.disk.clone();
         let done = disk::run_on(&*self.disk, move || {
             if disk.exists(&deleted) {
                 disk.remove_dir_all(&deleted)?;

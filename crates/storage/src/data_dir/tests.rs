@@ -71,7 +71,8 @@ fn a_data_dir_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged(
     ] {
         let hardware = SimDisk::new(1);
         open(&hardware).unwrap().0.write_clean_marker(BrokerEpoch::FIRST).unwrap();
-        let (disk, meta_path) = (hardware.mount(), Path::new(PATH).join(META_FILE));
+        let disk = hardware.mount();
+        let meta_path = Path::new(PATH).join(META_FILE);
         disk::replace_file(&*disk, &meta_path, meta.as_bytes()).unwrap();
         let message = open(&hardware).err().unwrap().to_string();
         assert!(message.contains(PATH) && message.contains(advice), "{message}");

@@ -169,7 +169,8 @@ impl ReadAhead {
         }
         let mut pieces = Vec::new();
         for (start, chunk) in chunks {
-            let (from, to) = (offset.max(start), end.min(start + READ_AHEAD_BYTES));
+            let from = offset.max(start);
+            let to = end.min(start + READ_AHEAD_BYTES);
             let piece = match chunk.as_deref().and_then(Chunk::load) {
                 Some(bytes) => bytes.slice((from - start) as usize..(to - start) as usize),
                 None => read_file(from, (to - from) as usize)?.into(),
@@ -318,7 +319,8 @@ mod tests {
 
     #[test]
     fn a_chunk_is_served_from_memory_until_its_readers_have_gone_on() {
-        let (ahead, file) = (ReadAhead::default(), file_with(&content()));
+        let ahead = ReadAhead::default();
+        let file = file_with(&content());
         let announce = || ahead.announce(FILE, 0, || file.try_clone().ok());
         let is_from_memory =
             |file, offset| ahead.read(file, offset, 1, |_, _| Err(io::ErrorKind::Other.into())).is_ok();
@@ -337,7 +339,8 @@ mod tests {
 
     #[test]
     fn a_buffer_counts_against_the_bound_while_a_response_refers_to_it() {
-        let (ahead, file) = (ReadAhead::default(), file_with(&content()));
+        let ahead = ReadAhead::default();
+        let file = file_with(&content());
         let announce = || {
             // The speed of this machine must not matter.
             *ahead.speed.lock() = DiskSpeed::default();
@@ -375,7 +378,9 @@ mod tests {
 
     #[test]
     fn what_is_overwritten_or_cut_off_after_it_was_read_ahead_is_not_served() {
-        let (disk, dir, content) = (RealDisk::new(), tempfile::tempdir().unwrap(), content());
+        let disk = RealDisk::new();
+        let dir = tempfile::tempdir().unwrap();
+        let content = content();
         let read_ahead = |name: &str| {
             let file = disk.open(&dir.path().join(name), OpenMode::Create).unwrap();
             file.write_at(0, &[IoSlice::new(&content)]).unwrap();

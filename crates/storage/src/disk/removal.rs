@@ -157,8 +157,10 @@ mod tests {
 
     #[test]
     fn a_removed_file_is_freed_once_its_last_reader_has_closed_it() {
-        let (disk, dir) = (disk_with_space(), tempfile::tempdir().unwrap());
-        let (path, next_path) = (dir.path().join("a"), dir.path().join("b"));
+        let disk = disk_with_space();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let next_path = dir.path().join("b");
         let file = create(&path);
         let readers = [(); 2].map(|()| disk.open(&path, OpenMode::Read).unwrap());
         disk.remove_file(&path).unwrap();
@@ -186,7 +188,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_replaced_is_freed_and_one_with_another_name_keeps_its_content() {
-        let (disk, dir) = (disk_with_space(), tempfile::tempdir().unwrap());
+        let disk = disk_with_space();
+        let dir = tempfile::tempdir().unwrap();
         let [path, backup, new] = ["a", "backup", "new"].map(|name| dir.path().join(name));
         create(&path);
         fs::hard_link(&path, &backup).unwrap();

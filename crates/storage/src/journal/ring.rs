@@ -131,7 +131,8 @@ impl Ring {
             return None;
         }
         let entries = std::mem::take(&mut self.gathered);
-        let (first_page, needed_from) = (self.next, self.needed_from());
+        let first_page = self.next;
+        let needed_from = self.needed_from();
         self.next += format::pages_for(entries.len());
         invariant!(
             first_page < self.next && self.next <= needed_from + self.capacity,

@@ -461,7 +461,8 @@ fn a_log_that_was_away_when_its_journal_was_replaced_is_in_doubt() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);
-    let (place, away) = (f.dir.partition_path(partition(0)), Path::new("/data/away"));
+    let place = f.dir.partition_path(partition(0));
+    let away = Path::new("/data/away");
     f.hardware.mount().rename(&place, away).unwrap();
     drop(Fixture::open(f.hardware.clone(), 0, 1 << 20));
     f.hardware.mount().rename(away, &place).unwrap();
@@ -472,7 +473,8 @@ fn a_log_that_was_away_when_its_journal_was_replaced_is_in_doubt() {
 fn a_journal_that_is_removed_or_truncated_takes_the_data_dir_offline() {
     for fault in ["removed", "truncated"] {
         let f = Fixture::new(1, 1 << 20);
-        let (disk, path) = (f.hardware.mount(), Path::new(JOURNAL));
+        let disk = f.hardware.mount();
+        let path = Path::new(JOURNAL);
         let done = if fault == "removed" {
             disk.remove_file(path)
         } else {

@@ -123,7 +123,8 @@ impl LogCopy {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let dir: Arc<Path> = to.copying_path(partition).into();
-        let (disk, path) = (Arc::clone(to.disk()), Arc::clone(&dir));
+        let disk = Arc::clone(to.disk());
+        let path = Arc::clone(&dir);
         let created = disk::run_on(&**to.disk(), move || {
             // An earlier attempt may have left something.
             remove_directory(&*disk, &path)?;
@@ -272,7 +273,8 @@ impl LogCopy {
         for entry in source.disk.read_dir(from_dir)? {
             let is_left_out = is_unfinished && entry.name == checkpoint::FILE_NAME;
             if !entry.is_dir && segment_of(&entry.name).is_none() && !is_left_out {
-                let (from, to) = (from_dir.join(&entry.name), self.dir.join(&entry.name));
+                let from = from_dir.join(&entry.name);
+                let to = self.dir.join(&entry.name);
                 copy_file(&*source.disk, &from, &*to_disk, &to)?.sync_blocking()?;
             }
         }

@@ -53,7 +53,8 @@ impl Log {
     /// Returns an empty log without files. Its placeholder must be durable in `data_dir`.
     pub(crate) fn in_memory(disk: Arc<dyn Disk>, data_dir: &Path, placeholder: Placeholder, config: LogConfig) -> Self {
         let dir: Arc<Path> = data_dir.join(placeholder.partition.to_string()).into();
-        let (segment, file) = (Segment::new(dir.clone(), Offset::ZERO), Arc::new(MemoryFile::default()));
+        let segment = Segment::new(dir.clone(), Offset::ZERO);
+        let file = Arc::new(MemoryFile::default());
         let empty = RecoveredLog {
             sealed: Default::default(),
             active: ActiveSegment::resume(segment, file, Offset::ZERO, 0, Indexer::default()),
@@ -170,7 +171,8 @@ impl Log {
 
     /// The checkpoint comes last, so a directory that has one in the page cache has all records there.
     fn copy_memory_to_files(&mut self) -> io::Result<()> {
-        let (disk, dir) = (&*self.disk, &*self.dir);
+        let disk = &*self.disk;
+        let dir = &*self.dir;
         disk.create_dir_all(dir)?;
         log_directory::write_owner(disk, dir, DirectoryOwner { partition: self.partition, origin: self.origin })?;
         let epoch_file = EpochFile::create(disk, dir, &self.epochs)?;

@@ -26,7 +26,9 @@ impl Log {
         self.check_segments(0..1);
         self.check_segments(self.sealed.len().saturating_sub(2)..self.sealed.len());
 
-        let (tp, start, end) = (self.partition, self.start, self.end_offset());
+        let tp = self.partition;
+        let start = self.start;
+        let end = self.end_offset();
         let epochs = self.epochs.entries();
         invariant!(
             epochs.first().is_none_or(|(_, first)| start <= *first)
@@ -59,7 +61,8 @@ impl Log {
             checkpoint.start_offset <= start && checkpoint.recovery_point <= flushed.max(start),
             "{tp} starts at {start}, is flushed to {flushed}, and has {checkpoint:?}"
         );
-        let (base, bytes) = (self.active.base(), self.active.len);
+        let base = self.active.base();
+        let bytes = self.active.len;
         invariant!(
             base <= end && (base == end) == (bytes == 0),
             "the active segment of {tp} has the offsets {base}..{end} in {bytes} bytes"
@@ -77,7 +80,8 @@ impl Log {
             return;
         }
         for index in indexes.start..indexes.end.min(self.sealed.len()) {
-            let (base, end) = (self.sealed[index].base(), self.sealed[index].end);
+            let base = self.sealed[index].base();
+            let end = self.sealed[index].end;
             let next = self.sealed.get(index + 1).map_or(self.active.base(), SealedSegment::base);
             invariant!(
                 base < end && end == next,

@@ -156,7 +156,8 @@ impl FileSync {
         }
         if let Some(path) = &self.placeholder {
             let remove = || {
-                let (disk, path) = (self.disk.clone(), path.clone());
+                let disk = self.disk.clone();
+                let path = path.clone();
                 async move { disk::run_on(&*self.disk, move || placeholder::remove_durably(&*disk, &path)).await? }
             };
             with_descriptor(remove).await?;

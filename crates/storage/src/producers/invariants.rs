@@ -57,7 +57,8 @@ impl ProducerStates {
 
     /// Checks that the transactions belong to a log with the offsets `log`. A transaction may begin before its start.
     pub(crate) fn check_within(&self, tp: TopicPartition, log: Range<Offset>) {
-        let (open, ended) = (self.open.last(), self.ended.last_key_value());
+        let open = self.open.last();
+        let ended = self.ended.last_key_value();
         invariant!(
             open.is_none_or(|first| *first < log.end)
                 && ended.is_none_or(|(first, marker)| first < marker && *marker < log.end),

@@ -204,7 +204,8 @@ mod tests {
     }
 
     fn draw(seed: u64, kinds: &[FaultKind]) -> Schedule {
-        let (start, end) = (Duration::from_secs(2), Duration::from_secs(120));
+        let start = Duration::from_secs(2);
+        let end = Duration::from_secs(120);
         Schedule::draw(seed, &shape(), &kinds.iter().copied().collect(), start, end)
     }
 

@@ -89,7 +89,8 @@ impl HistoryBuilder {
         self.whole_at(0, partition(), from, to, Duration::from_secs(seconds))
     }
     pub fn whole_at(self, reader: u32, partition: PartitionName, from: i64, to: i64, began: Duration) -> Self {
-        let (from, to) = (Offset::new(from), Offset::new(to));
+        let from = Offset::new(from);
+        let to = Offset::new(to);
         self.event(Event::ReadWhole { reader, partition, from, to, began })
     }
     /// A record is sent, acknowledged at `offset`, and read there by reader 0.

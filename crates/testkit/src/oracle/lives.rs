@@ -89,7 +89,8 @@ pub fn split_lives(events: &[Timed]) -> Cow<'_, [Timed]> {
 
 impl Splitter<'_> {
     fn split(&mut self, timed: &Timed) -> Vec<Event> {
-        let (at, mut event) = (timed.at, timed.event.clone());
+        let at = timed.at;
+        let mut event = timed.event.clone();
         let is_certain = match &mut event {
             // The records of uncertain lives are left out, so their offsets look unused.
             Event::Topic { topic, synced, removal, .. } if self.topics.contains_key(topic) => {
@@ -277,7 +278,9 @@ mod tests {
     fn a_successor_must_not_have_the_records_of_the_deleted_topic() {
         assert_eq!(recreate(first_life()).read_by(7, id(1, 1), 0).anomalies(), [], "it may have been fetched before");
         let history = recreate(first_life());
-        let (from, to, began) = (Offset::ZERO, Offset::new(1), history.now());
+        let from = Offset::ZERO;
+        let to = Offset::new(1);
+        let began = history.now();
         let whole = Event::ReadWhole { reader: 7, partition: partition(), from, to, began };
         assert_eq!(history.read_by(7, id(1, 1), 0).event(whole).anomalies(), [Anomaly::Foreign]);
     }
@@ -291,7 +294,8 @@ mod tests {
     fn an_offset_that_is_committed_to_the_successor_skips_its_records() {
         let assigned = Event::Assigned { group: "g".into(), member: 1, partition: partition() };
         let history = recreate(first_life()).event(assigned).stored(id(1, 3), 0);
-        let (offset, began) = (Offset::new(2), history.now());
+        let offset = Offset::new(2);
+        let began = history.now();
         let committed = Event::Committed { group: "g".into(), member: 1, partition: partition(), offset, began };
         assert_eq!(history.event(committed).anomalies(), [Anomaly::PositionSkipped]);
     }

@@ -112,7 +112,7 @@ fn check_compacted(facts: &Facts<'_>, partition: &PartitionName, whole: &WholeRe
         let anomaly = match (outcome.tombstone, found) {
             // The key was deleted, and compaction has removed the tombstone as well.
             (true, None) => continue,
-            (true, Some(_)) => Anomaly::BackFromTheDead,
+            (true, Some(_)) => Anomaly::KeyResurrected,
             // A tombstone whose outcome is unknown may have deleted the key.
             (false, None)
                 if unknown.get(key).is_some_and(|outcomes| outcomes.iter().any(|outcome| outcome.tombstone)) =>
@@ -243,7 +243,7 @@ mod tests {
         let deleted = put(table(), 1, 0).put(id(1, 2), "k", true).acked(id(1, 2), 1);
         assert_eq!(deleted.clone().whole(0, 2).anomalies(), []);
         assert_eq!(deleted.clone().read(id(1, 2), 1).whole(0, 2).anomalies(), []);
-        assert_eq!(deleted.read(id(1, 1), 0).whole(0, 2).anomalies(), [Anomaly::BackFromTheDead]);
+        assert_eq!(deleted.read(id(1, 1), 0).whole(0, 2).anomalies(), [Anomaly::KeyResurrected]);
         let perhaps = put(table(), 1, 0).put(id(1, 2), "k", true).unknown(id(1, 2));
         assert_eq!(perhaps.whole(0, 2).anomalies(), []);
     }

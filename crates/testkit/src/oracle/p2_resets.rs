@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn a_diverged_position_must_be_noticed_unless_its_record_is_deleted() {
-        let (offset, leader_epoch) = (Offset::new(1), highwater_types::LeaderEpoch::FIRST);
+        let offset = Offset::new(1);
+        let leader_epoch = highwater_types::LeaderEpoch::FIRST;
         let missed = Event::DivergenceMissed { partition: partition(), offset, leader_epoch };
         let history = |before| HistoryBuilder::default().event(Event::DeleteRecords { partition: partition(), before });
         assert_eq!(history(Offset::ZERO).event(missed.clone()).anomalies(), [Anomaly::DivergenceMissed]);

@@ -192,7 +192,8 @@ mod tests {
 
     fn anomalies(steps: &[Step]) -> Vec<Anomaly> {
         let events = steps.iter().zip(0..).map(|(step, second)| {
-            let (group, partition) = ("g".into(), partition());
+            let group = "g".into();
+            let partition = partition();
             let commit = |client| CommitId { client, number: 0 };
             match *step {
                 Step::Assigned { member, generation } => Event::AssignedIn { group, member, partition, generation },
@@ -204,7 +205,8 @@ mod tests {
                     Event::CommitEnded { commit: commit(client), result, written: Some(Duration::from_secs(written)) }
                 }
                 Step::Fetched(offset) => {
-                    let (offset, asked) = ((offset >= 0).then(|| Offset::new(offset)), Duration::from_secs(second));
+                    let offset = (offset >= 0).then(|| Offset::new(offset));
+                    let asked = Duration::from_secs(second);
                     Event::OffsetFetched { group, partition, offset, asked }
                 }
             }

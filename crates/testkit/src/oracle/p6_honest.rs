@@ -23,7 +23,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let found = found.filter(|seen| !facts.may_be_lost(ack.partition, ack.offset, seen));
         let instead = found.and_then(|seen| seen.id).filter(|found| found != id).or(other);
         if let Some(instead) = instead {
-            let (partition, offset) = (ack.partition, ack.offset);
+            let partition = ack.partition;
+            let offset = ack.offset;
             let conflict = if found.is_some_and(|seen| seen.id == Some(instead)) {
                 format!("where {instead} was read")
             } else {

@@ -11,7 +11,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
                 // A record with an unknown outcome may be in the log of a former leader that had old ACLs. P6 covers
                 // records that were rejected.
                 if let Some(ack) = facts.outcomes.get(id).and_then(|outcome| outcome.acknowledged.as_ref()) {
-                    let (partition, offset) = (ack.partition, ack.offset);
+                    let partition = ack.partition;
+                    let offset = ack.offset;
                     let what =
                         format!("{id} was acknowledged at {partition}@{offset}, and ACLs forbid its user to write");
                     violations.push(Violation::new(Anomaly::GrantedWithoutPermission, ack.at, what));

@@ -60,7 +60,7 @@ pub enum Anomaly {
     /// A compacted topic has lost the newest acknowledged value of a key, and has nothing newer in its place.
     ValueLost,
     /// A deleted key has its old value again.
-    BackFromTheDead,
+    KeyResurrected,
     /// A broker deleted committed records that no other broker provably had.
     DeletedWithoutCopy,
     /// The disk of a leader, or of an in-sync replica after the faults, lacks committed records.
@@ -213,7 +213,7 @@ impl Anomaly {
         match self {
             Self::Lost
             | Self::ValueLost
-            | Self::BackFromTheDead
+            | Self::KeyResurrected
             | Self::DeletedWithoutCopy
             | Self::DeletedBeforeUpload
             | Self::IncompleteTier

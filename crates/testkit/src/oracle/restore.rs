@@ -14,7 +14,8 @@ use crate::history::{Event, PartitionName, QueueEvent, Removal, ReportedResult, 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for timed in facts.events {
         let Event::Restored(restored) = &timed.event else { continue };
-        let (name, unread) = (&restored.partition, PartitionFacts::default());
+        let name = &restored.partition;
+        let unread = PartitionFacts::default();
         let known = facts.partitions.get(name).unwrap_or(&unread);
         let comparison = Comparison { facts, restored, name, known };
         let findings = [
@@ -42,7 +43,8 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     fn missing_range(&self) -> Option<String> {
-        let (uploaded, offsets) = (self.restored.uploaded.as_ref()?, &self.restored.offsets);
+        let uploaded = self.restored.uploaded.as_ref()?;
+        let offsets = &self.restored.offsets;
         (!uploaded.is_empty() && (offsets.end < uploaded.end || offsets.start > uploaded.start))
             .then(|| format!("the offsets from {} to {} were uploaded", uploaded.start, uploaded.end))
     }

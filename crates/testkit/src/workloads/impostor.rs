@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use highwater_env::{Net, channel};
-use highwater_protocol::internal::broker_message::Message;
-use highwater_protocol::internal::controller_client::ControllerClient;
-use highwater_protocol::internal::raft_client::RaftClient;
-use highwater_protocol::internal::{BrokerMessage, RaftMessage, RegisterBroker};
-use highwater_protocol::v1;
+use highwater_proto::internal::broker_message::Message;
+use highwater_proto::internal::controller_client::ControllerClient;
+use highwater_proto::internal::raft_client::RaftClient;
+use highwater_proto::internal::{BrokerMessage, RaftMessage, RegisterBroker};
+use highwater_proto::v1;
 use highwater_types::{FeatureLevel, HostPort};
 use tokio::sync::watch;
 use tokio::time::timeout;

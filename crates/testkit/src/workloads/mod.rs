@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::History;
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The pause before a failed request is sent again.
 pub const PAUSE: Duration = Duration::from_millis(200);
@@ -135,9 +135,9 @@ pub fn is_caused_by_administrator(history: &History, topic: &str, code: ErrorCod
 }
 
 /// Awaits `future`, and with this chance sets a deadline of a few round trips. Returns `None` if the future was dropped.
-pub async fn maybe_cancel<T>(dice: &Dice, percent: u64, future: impl Future<Output = T>) -> Option<T> {
-    if dice.chance(percent) {
-        timeout(dice.millis(0..dice.pick(&[3, 20, 100])), future).await.ok()
+pub async fn maybe_cancel<T>(rng: &Rng, percent: u64, future: impl Future<Output = T>) -> Option<T> {
+    if rng.chance(percent) {
+        timeout(rng.millis(0..rng.pick(&[3, 20, 100])), future).await.ok()
     } else {
         Some(future.await)
     }

@@ -102,7 +102,8 @@ pub async fn read_whole_as(
     topic: &str,
     deadline: Duration,
 ) -> Result<u64, ReadError> {
-    let (until, name) = (Instant::now() + deadline, &Arc::from(topic));
+    let until = Instant::now() + deadline;
+    let name = &Arc::from(topic);
     let admin = client.admin();
     let began = history.now();
     let starts = offsets(super::retry(deadline, || admin.list_offsets(topic, OffsetAt::Earliest)).await?);
@@ -273,7 +274,8 @@ pub async fn read_from_now(
     mut stopping: watch::Receiver<bool>,
 ) {
     while super::sleep_unless_stopped(&mut stopping, PAUSE).await {
-        let (asked, timestamp_ms) = (history.now(), clock.now_ms());
+        let asked = history.now();
+        let timestamp_ms = clock.now_ms();
         let mut consumer = client.consumer(ConsumerConfig::default());
         let mut found = BTreeSet::new();
         let read = async {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::{future, stream};
 use highwater_client::{Client, OffsetAt};
 use highwater_env::{Net, channel};
-use highwater_protocol::error_from_status;
-use highwater_protocol::v1::{
+use highwater_proto::error_from_status;
+use highwater_proto::v1::{
     self, AssignmentChangeKind, records_client::RecordsClient, subscribe_request::Request, subscribe_response::Response,
 };
 use highwater_types::Offset;
@@ -19,8 +19,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::{PAUSE, sleep_unless_stopped};
-use crate::dice::Dice;
 use crate::history::{Event, History, PartitionName, checksum, record_id};
+use crate::rng::Rng;
 
 /// A broker may take this long to accept the subscriber, and may be silent for this long after that. There are always
 /// records to send.
@@ -51,12 +51,12 @@ struct Habits {
 impl Habits {
     const EAGER: Self = Self { credit: CREDIT, work: Duration::ZERO, commits_offsets: false, lifetime: None };
 
-    fn draw(dice: &Dice) -> Self {
+    fn draw(rng: &Rng) -> Self {
         Self {
-            credit: dice.pick(&[1, 5, CREDIT]),
-            work: dice.millis(0..dice.pick(&[0, 100, 2_000])),
-            commits_offsets: dice.chance(50),
-            lifetime: Some(dice.millis(0..dice.pick(&[1_000, 8_000]))),
+            credit: rng.pick(&[1, 5, CREDIT]),
+            work: rng.millis(0..rng.pick(&[0, 100, 2_000])),
+            commits_offsets: rng.chance(50),
+            lifetime: Some(rng.millis(0..rng.pick(&[1_000, 8_000]))),
         }
     }
 }
@@ -74,7 +74,7 @@ pub struct Subscriber {
     /// True if the group has `OFFSET_RESET_LATEST`.
     pub starts_at_latest: bool,
     /// Decides the habits of each stream, until `is_load_over`. Later streams read as fast as they can.
-    pub dice: Dice,
+    pub rng: Rng,
     pub is_load_over: watch::Receiver<bool>,
     /// Each stream is a new reader in the history. Their numbers begin with this one.
     pub first_reader: u32,
@@ -119,7 +119,7 @@ impl Subscriber {
         reader: u32,
         mut stopping: watch::Receiver<bool>,
     ) -> Option<StreamEnd> {
-        let habits = if *self.is_load_over.borrow() { Habits::EAGER } else { Habits::draw(&self.dice) };
+        let habits = if *self.is_load_over.borrow() { Habits::EAGER } else { Habits::draw(&self.rng) };
         let opened = Instant::now();
         let reset = if self.starts_at_latest { v1::OffsetReset::Latest } else { v1::OffsetReset::Earliest };
         // The offsets and the time of each commit that has no result yet.

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use futures::stream;
 use highwater_env::{Net, channel};
-use highwater_protocol::error_from_status;
-use highwater_protocol::v1::{self, records_client::RecordsClient};
+use highwater_proto::error_from_status;
+use highwater_proto::v1::{self, records_client::RecordsClient};
 use highwater_types::Offset;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::{PAUSE, maybe_cancel, sleep_unless_stopped};
-use crate::dice::Dice;
 use crate::history::{AckedBy, Event, History, PartitionName, RecordId, checksum, payload};
+use crate::rng::Rng;
 
 /// A broker may take this long to respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ pub struct Publisher {
     pub has_ids: bool,
     /// A request is sent again for this long, through other brokers, before the publisher gives it up.
     pub patience: Duration,
-    pub dice: Dice,
+    pub rng: Rng,
 }
 
 /// The requests that have no results yet, by their correlation ids.
@@ -56,12 +56,12 @@ impl Publisher {
                     idempotent: self.has_ids,
                 });
             }
-            let count = if self.has_ids { self.dice.pick(&[1, 1, 3, 5]) } else { 1 };
+            let count = if self.has_ids { self.rng.pick(&[1, 1, 3, 5]) } else { 1 };
             let requests = (next..next + count).map(|number| (number, self.request(number))).collect();
             next += count;
             let is_settled = self.send_until_response(requests).await;
             // After a request that was given up, the next one can't be given a sequence number.
-            if self.has_ids && (!is_settled || self.dice.chance(REPLACE_PERCENT)) {
+            if self.has_ids && (!is_settled || self.rng.chance(REPLACE_PERCENT)) {
                 (self.writer, next) = (self.writer + 1, 1);
             }
         }
@@ -92,9 +92,9 @@ impl Publisher {
         let until = Instant::now() + self.patience;
         let mut is_unknown = false;
         let why = loop {
-            let (host, port) = self.dice.pick(&self.brokers);
+            let (host, port) = self.rng.pick(&self.brokers);
             let call = timeout(RESPONSE_MAX, self.call(&host, port, &mut pending));
-            let error = match maybe_cancel(&self.dice, CANCEL_PERCENT, call).await {
+            let error = match maybe_cancel(&self.rng, CANCEL_PERCENT, call).await {
                 Some(Ok(Ok(()))) => return true,
                 Some(Ok(Err(error))) => Some(error),
                 Some(Err(_)) | None => None,

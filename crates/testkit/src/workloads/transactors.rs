@@ -10,8 +10,8 @@ use highwater_client::{
 use tokio::sync::watch;
 
 use super::{BackgroundTask, PAUSE, maybe_cancel};
-use crate::dice::Dice;
 use crate::history::{Event, History, RecordId, ReportedResult, TransactionId, checksum, payload};
+use crate::rng::Rng;
 
 /// The number of records that a transaction appends to each partition.
 const PER_PARTITION: u64 = 2;
@@ -51,8 +51,8 @@ pub struct TransactionLoad {
     pub held: Option<Duration>,
     /// True if each record has a key that no other has, as a compacted topic needs it.
     pub has_keys: bool,
-    /// If set, these dice decide where the writer drops a transaction or one of its futures, as `?` and `timeout` do.
-    pub cancellations: Option<Arc<Dice>>,
+    /// If set, this generator decides where the writer drops a transaction or one of its futures, as `?` and `timeout` do.
+    pub cancellations: Option<Arc<Rng>>,
 }
 
 async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bool>) {
@@ -77,7 +77,7 @@ async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bo
         };
         let transaction = load.transact(open, instance, turn, turn % 3 != 2);
         let ended = match &load.cancellations {
-            Some(dice) => maybe_cancel(dice, CANCEL_PERCENT, transaction).await,
+            Some(rng) => maybe_cancel(rng, CANCEL_PERCENT, transaction).await,
             None => Some(transaction.await),
         };
         if let Some(Err((reported, error))) = ended {
@@ -152,7 +152,7 @@ impl TransactionLoad {
         commit: bool,
     ) -> Result<(), (ReportedResult, TransactionError)> {
         match self.open(producer, instance, turn).await {
-            Ok(_dropped) if !commit && self.cancellations.as_ref().is_some_and(|dice| dice.chance(50)) => Ok(()),
+            Ok(_dropped) if !commit && self.cancellations.as_ref().is_some_and(|rng| rng.chance(50)) => Ok(()),
             Ok(open) => open.end(commit).await,
             // The transaction has no records.
             Err(error) => Err((ReportedResult::Aborted, error)),
@@ -194,8 +194,8 @@ impl TransactionLoad {
             {
                 let _ = delivery.await;
             }
-            if let Some(dice) = self.cancellations.as_ref().filter(|dice| dice.chance(20)) {
-                tokio::time::sleep(dice.millis(0..60)).await;
+            if let Some(rng) = self.cancellations.as_ref().filter(|rng| rng.chance(20)) {
+                tokio::time::sleep(rng.millis(0..60)).await;
             }
         }
         if let Some(held) = self.held {

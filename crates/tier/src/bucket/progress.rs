@@ -101,7 +101,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for RequestBody<B> {
                 None => return Poll::Ready(None),
             }
         }
-        let (piece, mut state) = (rest.split_to(rest.len().min(PIECE_BYTES)), progress.0.lock());
+        let piece = rest.split_to(rest.len().min(PIECE_BYTES));
+        let mut state = progress.0.lock();
         state.last_at = Instant::now();
         state.unconfirmed_bytes += piece.len();
         Poll::Ready(Some(Ok(Frame::data(piece))))

@@ -100,7 +100,8 @@ impl Block {
     pub fn headers(&self) -> impl Iterator<Item = (usize, BatchHeader)> {
         let mut next = 0;
         std::iter::from_fn(move || {
-            let (position, header) = (next, BatchHeader::parse(&self.batches[next..]).ok()?);
+            let position = next;
+            let header = BatchHeader::parse(&self.batches[next..]).ok()?;
             next = Some(position + header.total_len()).filter(|end| *end <= self.batches.len())?;
             Some((position, header))
         })

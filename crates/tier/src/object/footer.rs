@@ -68,7 +68,8 @@ impl Fields {
 
     /// Checks all that readers rely on. In particular, each step of a search leads to an object that ends earlier.
     fn is_consistent(&self) -> bool {
-        let (mut offset, mut position) = (self.start, 0_u64);
+        let mut offset = self.start;
+        let mut position = 0_u64;
         for block in &self.blocks {
             if !block.is_consistent() || block.end <= offset || block.section.position != position {
                 return false;
@@ -97,7 +98,9 @@ impl Footer {
         let split = tail.split_last_chunk::<TRAILER_BYTES>().filter(|(_, trailer)| trailer.ends_with(MAGIC));
         let (before, trailer) = split.ok_or_else(|| invalid("it does not end with a footer"))?;
         let mut trailer = &trailer[..];
-        let (length, crc, version) = (trailer.get_u32() as usize, trailer.get_u32(), trailer.get_u16());
+        let length = trailer.get_u32() as usize;
+        let crc = trailer.get_u32();
+        let version = trailer.get_u16();
         if length > FOOTER_BYTES_MAX {
             return Err(invalid("the length of its footer is impossible"));
         }

@@ -104,7 +104,8 @@ impl ObjectWriter {
     /// transaction that overlaps them.
     pub async fn append(mut self, batches: Bytes, aborted: &[Aborted]) -> Result<Self, UploadError> {
         let start = self.next_offset();
-        let (mut end, mut max_timestamp) = (start, TimestampMs::new(i64::MIN));
+        let mut end = start;
+        let mut max_timestamp = TimestampMs::new(i64::MIN);
         for batch in split(batches.clone()).map_err(|error| UploadError::CorruptBatch { offset: start, error })? {
             let header = batch.header();
             if header.base_offset != end {
@@ -159,7 +160,8 @@ struct Parts {
 
 impl Parts {
     fn add<const N: usize>(&mut self, chunks: [Bytes; N]) -> Section {
-        let (position, mut crc) = (self.added, 0);
+        let position = self.added;
+        let mut crc = 0;
         for chunk in chunks.into_iter().filter(|chunk| !chunk.is_empty()) {
             crc = crc32c::crc32c_append(crc, &chunk);
             self.added += chunk.len() as u64;
@@ -171,7 +173,8 @@ impl Parts {
     /// Leaves at least one byte, so that the last part is never empty.
     async fn send_full_parts(&mut self) -> Result<(), BucketError> {
         while self.added - self.sent > PART_BYTES as u64 {
-            let (mut part, mut missing) = (Vec::new(), PART_BYTES);
+            let mut part = Vec::new();
+            let mut missing = PART_BYTES;
             while missing > 0 {
                 let first = self.waiting.front_mut().expect("more than a part waits");
                 let chunk = first.split_to(missing.min(first.len()));

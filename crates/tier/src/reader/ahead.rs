@@ -50,7 +50,8 @@ impl TierReader {
 
     /// Returns the next objects from `offset` on, as far as cached footers name them.
     fn objects_after(&self, tier: &Tier, mut offset: Offset) -> Vec<ObjectRef> {
-        let (mut found, mut searched) = (Vec::new(), tier.newest.clone());
+        let mut found = Vec::new();
+        let mut searched = tier.newest.clone();
         while found.len() < OBJECTS_AHEAD
             && offset < tier.end()
             && let Some(footer) = self.footer_ahead(&searched)

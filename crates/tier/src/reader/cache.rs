@@ -154,7 +154,8 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
         priority: Priority,
         load: &impl Fn() -> Load<V>,
     ) -> Option<Outcome<V>> {
-        let (mut entries, now) = (self.entries.lock(), Instant::now());
+        let mut entries = self.entries.lock();
+        let now = Instant::now();
         if let Some(entry) = entries.get_mut(key) {
             (entry.priority, entry.used) = (entry.priority_at(now).max(priority), now);
             return Some(entry.outcome.clone());
@@ -168,7 +169,9 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
             key.clone(),
             Entry { outcome: outcome.clone(), bytes, is_loaded: false, priority, used: now, held_until: None },
         );
-        let (cache, key, load) = (Arc::clone(self), key.clone(), load());
+        let cache = Arc::clone(self);
+        let key = key.clone();
+        let load = load();
         tokio::spawn(async move {
             let result = load.await;
             cache.on_loaded(&key, result.as_ref().ok().map(|(_, bytes)| *bytes));
@@ -221,7 +224,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_reader_that_gives_up_does_not_keep_others_out() {
-        let (cache, began) = (Cache::new(1), Instant::now());
+        let cache = Cache::new(1);
+        let began = Instant::now();
         let load = || async { Ok(((), 1)) }.boxed();
         assert!(cache.get(&1, 1, load).now_or_never().is_none());
         cache.get(&2, 1, load).await.unwrap();

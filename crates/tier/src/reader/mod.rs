@@ -71,7 +71,8 @@ impl TierReader {
     /// footer for [`read_in`](Self::read_in).
     pub async fn load(&self, tier: &Tier, offset: Offset) -> Result<Arc<Footer>, TierError> {
         let (footer, index) = self.find_block(tier, offset).await?;
-        let (key, entry) = (&footer.fields.key, &footer.fields.blocks[index]);
+        let key = &footer.fields.key;
+        let entry = &footer.fields.blocks[index];
         let block = (key.clone(), entry.section.position);
         self.blocks.reserve(&block, entry.section.bytes, || self.load_block(key, entry)).await?;
         Ok(footer)
@@ -105,7 +106,8 @@ impl TierReader {
         offset: Offset,
         bytes_max: usize,
     ) -> Result<TierRecords, TierError> {
-        let (key, blocks) = (&footer.fields.key, &footer.fields.blocks);
+        let key = &footer.fields.key;
+        let blocks = &footer.fields.blocks;
         let missing = || lacks(key, offset);
         let index = blocks.partition_point(|entry| entry.end <= offset);
         let (entry, later) = blocks[index..].split_first().ok_or_else(missing)?;
@@ -191,7 +193,8 @@ impl TierReader {
     }
 
     fn load_footer(&self, object: &ObjectRef) -> Load<Arc<Footer>> {
-        let (bucket, object) = (Arc::clone(&self.bucket), object.clone());
+        let bucket = Arc::clone(&self.bucket);
+        let object = object.clone();
         Box::pin(async move {
             let footer = Footer::read(&*bucket, &object).await?;
             let bytes = footer.encoded_bytes;
@@ -222,7 +225,9 @@ impl TierReader {
     }
 
     fn load_block(&self, key: &ObjectKey, entry: &BlockEntry) -> Load<Block> {
-        let (bucket, key, entry) = (Arc::clone(&self.bucket), key.clone(), *entry);
+        let bucket = Arc::clone(&self.bucket);
+        let key = key.clone();
+        let entry = *entry;
         Box::pin(async move { Ok((entry.read(&*bucket, &key).await?, entry.section.bytes)) })
     }
 }

@@ -6,7 +6,8 @@ use highwater_types::{MetadataVersion, Offset, TimestampMs};
 use crate::partition::{Partition, new_reader, simulated};
 
 fn key(generation: u32, version: u64, minute: i64) -> CatalogKey {
-    let (backup, version) = (BackupName::new("a/b", generation), MetadataVersion::new(version));
+    let backup = BackupName::new("a/b", generation);
+    let version = MetadataVersion::new(version);
     CatalogKey { backup, restorations: 0, version, number: 0, written_at: TimestampMs::new(minute * 60_000) }
 }
 
@@ -41,7 +42,8 @@ fn catalogs_thin_out_to_one_for_each_hour_of_a_week() {
 
 /// Returns the intact ranges from `start` on, the newest first.
 async fn intact_ranges(partition: &Partition, start: i64) -> Vec<(i64, i64)> {
-    let (mut check, mut ranges) = (TierCheck::new(&*partition.bucket, Offset::new(start)), Vec::new());
+    let mut check = TierCheck::new(&*partition.bucket, Offset::new(start));
+    let mut ranges = Vec::new();
     let mut next = Some(check.range_ending_with(partition.committed.last().unwrap().clone()).await.unwrap());
     while let Some(range) = next {
         ranges.push((range.start.get(), range.newest.end().get()));
@@ -55,7 +57,8 @@ async fn a_missing_or_truncated_object_costs_only_its_own_records() {
     let (bucket, mut partition) = simulated();
     partition.upload_small_objects(70).await;
     for footer in &partition.committed[..69] {
-        let (key, end) = (footer.object().key.to_string(), footer.end().get());
+        let key = footer.object().key.to_string();
+        let end = footer.end().get();
         let expected: Vec<_> = [(end, 70), (0, end - 1)].into_iter().filter(|(start, end)| start < end).collect();
         let object = bucket.with_objects(|objects| objects.remove(&key).unwrap());
         assert_eq!(intact_ranges(&partition, 0).await, expected);

@@ -28,7 +28,8 @@ async fn partitions(count: u32, blocks: i64, latency: Duration) -> (SimulatedBuc
 async fn two_readers_of_one_partition_load_each_block_once_and_ahead() {
     let latency = Duration::from_millis(30);
     let (bucket, partitions) = partitions(1, 81, latency).await;
-    let (reader, began) = (TierReader::new(Arc::new(bucket.clone()), 64 * BLOCK_BYTES), Instant::now());
+    let reader = TierReader::new(Arc::new(bucket.clone()), 64 * BLOCK_BYTES);
+    let began = Instant::now();
     let read = || partitions[0].check_reads(&reader, usize::MAX);
     assert_eq!(tokio::join!(read(), read()), (Ok(()), Ok(())));
     assert_eq!(bucket.calls(Operation::GetObject), 1 + 81);

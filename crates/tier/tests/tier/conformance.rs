@@ -95,7 +95,8 @@ async fn a_directory_conforms() {
 #[tokio::test]
 async fn a_directory_that_is_unmounted_is_neither_created_nor_empty() {
     let parent = tempfile::tempdir().unwrap();
-    let (path, away) = (parent.path().join("tier"), parent.path().join("away"));
+    let path = parent.path().join("tier");
+    let away = parent.path().join("away");
     std::fs::create_dir(&path).unwrap();
     let bucket = open(&format!("file://{}", path.display())).unwrap();
     std::fs::rename(&path, &away).unwrap();

@@ -56,7 +56,8 @@ async fn a_change_of_any_byte_is_noticed() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_object_fails_reads_and_searches_until_it_is_back() {
     let (bucket, partition, key, object) = three_objects().await;
-    let (reader, tier) = (new_reader(&partition), partition.tier());
+    let reader = new_reader(&partition);
+    let tier = partition.tier();
     let other = bucket.with_objects(|objects| objects[&tier.newest.key.to_string()].clone());
     let newer = {
         let (records, json) = split_footer(&object);
@@ -103,7 +104,8 @@ proptest! {
             let mut json = json.to_vec();
             changes.into_iter().for_each(|(index, digit)| json[*index.get(&digits)] = digit);
             bucket.with_objects(|objects| objects.insert(key, [records, &with_trailer(&json, 1)].concat().into()));
-            let (reader, tier) = (new_reader(&partition), partition.tier());
+            let reader = new_reader(&partition);
+            let tier = partition.tier();
             for offset in (0..tier.end().get()).map(Offset::new) {
                 let _ = reader.read(&tier, offset, 100).await;
                 let _ = reader.first_batch_since(&tier, offset, TimestampMs::new(1)).await;

@@ -49,7 +49,8 @@ async fn run(steps: Vec<Step>) {
                 }
             }
             Step::Abort(offsets) => {
-                let (producer_id, first_offset) = (ProducerId::new(offsets), partition.log_end());
+                let producer_id = ProducerId::new(offsets);
+                let first_offset = partition.log_end();
                 partition.aborted.push(Aborted { producer_id, first_offset, last_offset: first_offset.plus(offsets) });
             }
             Step::Elect => partition.elect(),
@@ -83,7 +84,8 @@ async fn run(steps: Vec<Step>) {
 }
 
 async fn check(partition: &Partition) {
-    let (reader, tier) = (new_reader(partition), partition.tier());
+    let reader = new_reader(partition);
+    let tier = partition.tier();
     for bytes_max in [0, 200, usize::MAX] {
         partition.check_reads(&reader, bytes_max).await.unwrap();
     }
@@ -93,7 +95,8 @@ async fn check(partition: &Partition) {
     check_searches(partition, &reader).await;
     check_retention(partition, &reader).await;
 
-    let (footer, end) = (reader.footer(&tier.newest).await.unwrap(), tier.end());
+    let footer = reader.footer(&tier.newest).await.unwrap();
+    let end = tier.end();
     assert_eq!(footer.read_producers(&*partition.bucket).await.unwrap(), format!("producers at {end}"));
     let epochs = footer.epochs();
     for offset in (tier.start.get().min(end.get() - 1)..end.get()).map(Offset::new) {

@@ -57,7 +57,8 @@ impl Partition {
     }
 
     pub fn append(&mut self, records: usize, value_bytes: usize, timestamp: i64) {
-        let (start, timestamp) = (self.log_end(), TimestampMs::new(timestamp));
+        let start = self.log_end();
+        let timestamp = TimestampMs::new(timestamp);
         let mut builder = BatchBuilder::new(Compression::None, None);
         for _ in 0..records {
             builder.append(timestamp, None, Some(&vec![start.get() as u8; value_bytes]), &[]).unwrap();
@@ -75,7 +76,8 @@ impl Partition {
 
     pub fn plan(&mut self, start: Offset) -> ObjectPlan {
         self.attempts += 1;
-        let (directory, leader_epoch) = (self.directory.clone(), self.epochs.latest().unwrap());
+        let directory = self.directory.clone();
+        let leader_epoch = self.epochs.latest().unwrap();
         let key = ObjectKey { directory, end: self.log_end(), leader_epoch, number: self.attempts, nonce: 0xabc };
         ObjectPlan {
             key,

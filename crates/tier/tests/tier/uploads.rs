@@ -14,7 +14,8 @@ async fn gaps_overlaps_and_corrupt_batches_are_not_uploaded() {
     partition.append(2, 5, 0);
     partition.upload(1).await;
     (0..3).for_each(|_| partition.append(2, 5, 0));
-    let (log, previous) = (partition.log.clone(), partition.committed[0].clone());
+    let log = partition.log.clone();
+    let previous = partition.committed[0].clone();
     let mut begin =
         |start| ObjectWriter::begin(Arc::new(bucket.clone()), partition.plan(Offset::new(start)), Some(&previous));
     for start in [0, 4] {

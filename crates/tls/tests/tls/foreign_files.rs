@@ -40,7 +40,8 @@ struct Revoking {
 
 impl Revoking {
     fn start() -> Self {
-        let (dir, signer) = (Ca::new(), Signer::new("Clients", None, 2900));
+        let dir = Ca::new();
+        let signer = Signer::new("Clients", None, 2900);
         let ca = dir.write_text("clients.pem", &signer.pem);
         let revocation_lists = Some(dir.write_text("revoked.pem", &signer.revoke(0, 1, &[])));
         let server = server(dir.node(1), ClientAuth::Required { ca, revocation_lists });
@@ -63,64 +64,72 @@ impl Revoking {
 
 #[tokio::test]
 async fn the_newest_revocation_list_of_a_ca_counts_wherever_it_stands() {
-    let scene = Revoking::start();
-    let (old, new) = (scene.signer.revoke(127, 2, &[]), scene.signer.revoke(256, 2, &[7]));
+    let fixture = Revoking::start();
+    let old = fixture.signer.revoke(127, 2, &[]);
+    let new = fixture.signer.revoke(256, 2, &[7]);
     let of_other_ca = Signer::new("Other", None, 2900).revoke(999, 9, &[7]);
-    assert_eq!(scene.connects_with(&[&of_other_ca, &old, &old]).await, Ok(true));
-    assert_eq!(scene.connects_with(&[&old, &of_other_ca, &new]).await, Ok(false));
-    assert_eq!(scene.connects_with(&[&new, &old]).await, Ok(false));
-    assert_eq!(scene.connects_with(&[old.trim_end(), &new]).await, Ok(false), "no line feed between the lists");
-    assert_eq!(scene.connects_with(&[&old, "\u{feff}", &new]).await, Ok(false), "a byte order mark");
-    assert_eq!(scene.connects_with(&[&new, &scene.signer.revoke(257, 3, &[])]).await, Ok(true), "a hold was lifted");
+    assert_eq!(fixture.connects_with(&[&of_other_ca, &old, &old]).await, Ok(true));
+    assert_eq!(fixture.connects_with(&[&old, &of_other_ca, &new]).await, Ok(false));
+    assert_eq!(fixture.connects_with(&[&new, &old]).await, Ok(false));
+    assert_eq!(fixture.connects_with(&[old.trim_end(), &new]).await, Ok(false), "no line feed between the lists");
+    assert_eq!(fixture.connects_with(&[&old, "\u{feff}", &new]).await, Ok(false), "a byte order mark");
+    assert_eq!(
+        fixture.connects_with(&[&new, &fixture.signer.revoke(257, 3, &[])]).await,
+        Ok(true),
+        "a hold was lifted"
+    );
 }
 
 #[tokio::test]
 async fn revocation_lists_in_an_unknown_order_or_without_a_number_are_rejected() {
-    let scene = Revoking::start();
-    let first = scene.signer.revoke(5, 2, &[]);
-    for second in [scene.signer.revoke(5, 2, &[7]), scene.signer.revoke(4, 3, &[7])] {
-        let error = scene.connects_with(&[&first, &second]).await.unwrap_err();
+    let fixture = Revoking::start();
+    let first = fixture.signer.revoke(5, 2, &[]);
+    for second in [fixture.signer.revoke(5, 2, &[7]), fixture.signer.revoke(4, 3, &[7])] {
+        let error = fixture.connects_with(&[&first, &second]).await.unwrap_err();
         assert!(error.contains("lists of CN=Clients do not tell which is the newest"), "{error}");
     }
-    let error = scene.connects_with(&[LIST_WITHOUT_NUMBER]).await.unwrap_err();
+    let error = fixture.connects_with(&[LIST_WITHOUT_NUMBER]).await.unwrap_err();
     assert!(error.contains("the list of CN=Old has no CRL number") && error.contains("set crlnumber"), "{error}");
 }
 
 #[tokio::test]
 async fn a_list_of_another_ca_with_the_same_name_is_rejected_and_locks_nobody_out() {
-    let scene = Revoking::start();
-    let (own, foreign) = (scene.signer.revoke(1, 2, &[]), Signer::new("Clients", None, 2900).revoke(9, 9, &[]));
-    let error = scene.connects_with(&[&own, &foreign]).await.unwrap_err();
+    let fixture = Revoking::start();
+    let own = fixture.signer.revoke(1, 2, &[]);
+    let foreign = Signer::new("Clients", None, 2900).revoke(9, 9, &[]);
+    let error = fixture.connects_with(&[&own, &foreign]).await.unwrap_err();
     assert!(error.contains("a list of CN=Clients is not signed by"), "{error}");
-    let echo = Echo::start(&scene.server, ListenerRole::Clients("SSL")).await;
-    assert!(connect_and_ping(&scene.client, "localhost", echo.port).await.is_ok());
+    let echo = Echo::start(&fixture.server, ListenerRole::Clients("SSL")).await;
+    assert!(connect_and_ping(&fixture.client, "localhost", echo.port).await.is_ok());
 
     // Each change that does not take effect is reported, also if the error stays the same.
-    assert!(matches!(scene.server.reload(), ReloadOutcome::Rejected { repeated: true, .. }));
-    scene.dir.write_text("revoked.pem", &[scene.signer.revoke(2, 3, &[7]), foreign].concat());
-    assert!(matches!(scene.server.reload(), ReloadOutcome::Rejected { repeated: false, .. }));
+    assert!(matches!(fixture.server.reload(), ReloadOutcome::Rejected { repeated: true, .. }));
+    fixture.dir.write_text("revoked.pem", &[fixture.signer.revoke(2, 3, &[7]), foreign].concat());
+    assert!(matches!(fixture.server.reload(), ReloadOutcome::Rejected { repeated: false, .. }));
 }
 
 #[tokio::test]
 async fn a_revoked_intermediate_ca_is_not_trusted_although_it_is_in_the_file_of_cas() {
-    let scene = Revoking::start();
-    let (root, dir) = (&scene.signer, &scene.dir);
-    let (sales, other) = (Signer::with_serial("Sales", root, 20), Signer::with_serial("Other", root, 21));
+    let fixture = Revoking::start();
+    let root = &fixture.signer;
+    let dir = &fixture.dir;
+    let sales = Signer::with_serial("Sales", root, 20);
+    let other = Signer::with_serial("Other", root, 21);
     let shop = Signer::with_serial("Shop", &sales, 22);
-    let echo = Echo::start(&scene.server, ListenerRole::Clients("SSL")).await;
+    let echo = Echo::start(&fixture.server, ListenerRole::Clients("SSL")).await;
     let connects = async |signer: &Signer, chain: &str| {
         let client = client(dir, Some(dir.write("bob", &signer.issue(&params("bob"), chain))));
         connect_and_ping(&client, "localhost", echo.port).await.is_ok()
     };
     dir.write_text("clients.pem", &[&*shop.pem, &root.pem, &sales.pem, &other.pem].concat());
     for (number, revoked, is_trusted) in [(1, [22], true), (2, [20], false)] {
-        assert_eq!(scene.connects_with(&[&root.revoke(number, 2, &revoked)]).await, Ok(true));
+        assert_eq!(fixture.connects_with(&[&root.revoke(number, 2, &revoked)]).await, Ok(true));
         let of_sales = [connects(&sales, "").await, connects(&sales, &sales.pem).await, connects(&shop, "").await];
         assert_eq!(of_sales, [is_trusted; 3], "the root revokes {revoked:?}");
         assert!(connects(&other, "").await);
     }
     dir.write_text("clients.pem", &sales.pem);
-    let error = scene.connects_with(&[&root.revoke(2, 2, &[20])]).await.unwrap_err();
+    let error = fixture.connects_with(&[&root.revoke(2, 2, &[20])]).await.unwrap_err();
     assert!(error.contains("clients.pem is revoked, and the file has no other CA"), "{error}");
 }
 

@@ -22,7 +22,8 @@ async fn nodes_that_are_one_step_apart_can_always_connect_in_both_directions() {
     for pair in steps.windows(2) {
         found.push([connect(&ca, pair[0], pair[1]).await, connect(&ca, pair[1], pair[0]).await]);
     }
-    let (plaintext, encrypted) = (Some(false), Some(true));
+    let plaintext = Some(false);
+    let encrypted = Some(true);
     assert_eq!(found, [[plaintext, plaintext], [plaintext, encrypted], [encrypted, encrypted]]);
 }
 
@@ -36,7 +37,8 @@ async fn a_node_that_prefers_tls_reaches_one_without_it_and_one_that_requires_it
 
 #[tokio::test]
 async fn a_node_that_prefers_tls_does_not_fall_back_to_plaintext_on_a_wrong_certificate() {
-    let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
+    let ca = Ca::new();
+    let foreign = Ca::named("Other CA");
     let echo = Echo::start(&node(&foreign, foreign.node(1), Accept), ListenerRole::Nodes).await;
     let error = connect_and_ping(&node(&ca, ca.node(2), Prefer), "localhost", echo.port).await.err().unwrap();
     assert_eq!(error, format!("the certificate of localhost:{} is signed by an unknown CA", echo.port));

@@ -24,7 +24,8 @@ async fn closed(connection: &mut BoxedIo) {
 #[tokio::test]
 async fn the_idle_connection_of_a_revoked_client_is_closed() {
     let ca = Ca::new();
-    let (alice, bob) = (ca.client("alice"), ca.client("bob"));
+    let alice = ca.client("alice");
+    let bob = ca.client("bob");
     let list = |revoked: &[&str]| ca.write_text("revoked.pem", &ca.authority.revocation_list(revoked, 1).unwrap());
     let client_auth = ClientAuth::Requested { ca: ca.files().certificate, revocation_lists: Some(list(&[])) };
     let server = server(ca.node(1), client_auth);
@@ -43,7 +44,8 @@ async fn the_idle_connection_of_a_revoked_client_is_closed() {
 
 #[tokio::test]
 async fn a_connection_is_closed_when_the_certificate_of_its_client_expires() {
-    let (dir, signer) = (Ca::new(), Signer::new("Clients", None, 2900));
+    let dir = Ca::new();
+    let signer = Signer::new("Clients", None, 2900);
     let ca = dir.write_text("clients.pem", &signer.pem);
     let server = server(dir.node(1), ClientAuth::Required { ca, revocation_lists: None });
     let echo = Echo::start(&server, CLIENTS).await;
@@ -63,7 +65,8 @@ async fn a_connection_is_closed_when_the_certificate_of_its_client_expires() {
 
 #[tokio::test]
 async fn a_node_closes_its_connections_in_both_directions_to_a_node_whose_ca_is_removed() {
-    let (kept, removed) = (Ca::new(), Ca::named("Removed CA"));
+    let kept = Ca::new();
+    let removed = Ca::named("Removed CA");
     let pem = |ca: &Ca| std::fs::read_to_string(ca.files().certificate).unwrap();
     let both = kept.write_text("both.pem", &(pem(&kept) + &pem(&removed)));
     let this = node_that_trusts(&both, kept.node(1), ClusterTlsMode::Require);
@@ -83,7 +86,8 @@ async fn a_node_closes_its_connections_in_both_directions_to_a_node_whose_ca_is_
 
 #[tokio::test]
 async fn a_node_whose_certificate_has_expired_still_applies_a_revocation_and_reports_the_revoked_node() {
-    let (dir, signer) = (Ca::new(), Signer::new("Cluster", None, 2900));
+    let dir = Ca::new();
+    let signer = Signer::new("Cluster", None, 2900);
     let ca = dir.write_text("cluster.pem", &signer.pem);
     let revocation_lists = Some(dir.write_text("revoked.pem", &signer.revoke(1, 1, &[])));
     let mut other = broker_params(2);

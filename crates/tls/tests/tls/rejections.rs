@@ -29,7 +29,8 @@ async fn rejected(net: &TlsNet, role: ListenerRole<'_>, client: &dyn Net) -> [St
 
 #[tokio::test]
 async fn a_server_of_an_unknown_ca_is_rejected() {
-    let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
+    let ca = Ca::new();
+    let foreign = Ca::named("Other CA");
     let errors = rejected(&server(ca.node(1), ClientAuth::None), CLIENTS, &client(&foreign, None)).await;
     assert_eq!(
         errors,
@@ -43,9 +44,11 @@ async fn a_server_of_an_unknown_ca_is_rejected() {
 /// The test asserts only a least time, so a slow machine can't make it fail.
 #[tokio::test]
 async fn a_client_whose_handshakes_fail_is_slowed_down_and_others_at_its_address_still_connect() {
-    let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
+    let ca = Ca::new();
+    let foreign = Ca::named("Other CA");
     let mut echo = Echo::start(&server(ca.node(1), ClientAuth::None), CLIENTS).await;
-    let (failing, began) = (client(&foreign, None), Instant::now());
+    let failing = client(&foreign, None);
+    let began = Instant::now();
     for _ in 0..5 {
         assert!(connect_and_ping(&failing, "127.0.0.1", echo.port).await.is_err());
         echo.seen().await.unwrap_err();
@@ -56,7 +59,8 @@ async fn a_client_whose_handshakes_fail_is_slowed_down_and_others_at_its_address
 
 #[tokio::test]
 async fn a_server_whose_ca_only_has_the_name_of_the_known_one_is_rejected() {
-    let (ca, other) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let other = Ca::new();
     let [error, _] = rejected(&server(other.node(1), ClientAuth::None), CLIENTS, &client(&ca, None)).await;
     let problem = "is not signed by the CA that it names; another CA may have the same name";
     assert_eq!(error, format!("the certificate of localhost:PORT {problem}"));
@@ -64,7 +68,8 @@ async fn a_server_whose_ca_only_has_the_name_of_the_known_one_is_rejected() {
 
 #[tokio::test]
 async fn a_client_of_an_unknown_ca_is_rejected_and_hears_why() {
-    let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
+    let ca = Ca::new();
+    let foreign = Ca::named("Other CA");
     let client = client(&ca, Some(foreign.client("mallory")));
     let errors = rejected(&server(ca.node(1), required(&ca)), CLIENTS, &client).await;
     assert_eq!(
@@ -138,7 +143,8 @@ async fn a_host_that_is_not_in_the_certificate_is_rejected_and_the_error_lists_t
 #[tokio::test]
 async fn a_revoked_client_is_rejected_once_the_list_is_read() {
     let ca = Ca::new();
-    let (alice, bob) = (ca.client("alice"), ca.client("bob"));
+    let alice = ca.client("alice");
+    let bob = ca.client("bob");
     let list = |revoked: &[&str]| ca.write_text("revoked.pem", &ca.authority.revocation_list(revoked, 1).unwrap());
     let client_auth = ClientAuth::Required { ca: ca.files().certificate, revocation_lists: Some(list(&[])) };
     let server = server(ca.node(1), client_auth);

@@ -38,7 +38,8 @@ async fn certificates_are_renewed_while_connections_are_open() {
 /// The order of a change of the CA: all nodes trust both, then all get new certificates, then all trust the new one only.
 #[tokio::test]
 async fn the_ca_is_replaced_without_a_moment_in_which_nodes_reject_each_other() {
-    let (old, new) = (Ca::new(), Ca::new());
+    let old = Ca::new();
+    let new = Ca::new();
     let trust = |cas: &[&Ca]| {
         let cas = cas.iter().map(|ca| std::fs::read_to_string(ca.files().certificate).unwrap());
         std::fs::write(old.files().certificate.with_file_name("trusted.pem"), cas.collect::<String>()).unwrap();
@@ -97,15 +98,18 @@ async fn a_broken_file_changes_nothing_and_is_reported() {
 
 #[test]
 fn files_that_do_not_fit_together_are_rejected_at_the_start() {
-    let (ca, other) = (Ca::new(), Ca::named("Other CA"));
+    let ca = Ca::new();
+    let other = Ca::named("Other CA");
     let load = |own: CertificateFiles, list: Option<PathBuf>| {
-        let (ca, mode) = (ca.files().certificate, ClusterTlsMode::Accept);
+        let ca = ca.files().certificate;
+        let mode = ClusterTlsMode::Accept;
         let cluster =
             Some(ClusterTls { own, advertised: AdvertisedNames::default(), ca, revocation_lists: list, mode });
         let loaded = TlsNet::server(Arc::new(TcpNet), ServerTls { cluster, ..ServerTls::default() });
         loaded.err().expect("an error").to_string()
     };
-    let (foreign, trusted) = (other.node(1), ca.files().certificate);
+    let foreign = other.node(1);
+    let trusted = ca.files().certificate;
     let error = load(foreign.clone(), None);
     assert!(error.starts_with(&format!(
         "the certificate in {} is not signed by a CA in {}",

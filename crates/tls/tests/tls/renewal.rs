@@ -28,7 +28,8 @@ struct Node {
 impl Node {
     fn start() -> Self {
         let dir = Ca::new();
-        let (cluster_root, public_root) = (Signer::new("Cluster", None, 2901), Signer::new("Public", None, 2902));
+        let cluster_root = Signer::new("Cluster", None, 2901);
+        let public_root = Signer::new("Public", None, 2902);
         let cluster = Signer::new("Cluster issuing", Some(&cluster_root), 2903);
         let public = Signer::new("Public issuing", Some(&public_root), 2904);
         let roots = [dir.write_text("cluster.pem", &cluster_root.pem), dir.write_text("root.pem", &public_root.pem)];
@@ -43,7 +44,8 @@ impl Node {
             ("SHARED".to_owned(), listener(own.clone(), ClientAuth::Requested { ca, revocation_lists: None })),
             ("PUBLIC".to_owned(), listener(public_own, ClientAuth::None)),
         ];
-        let (ca, mode) = (roots[0].clone(), ClusterTlsMode::Require);
+        let ca = roots[0].clone();
+        let mode = ClusterTlsMode::Require;
         let nodes = ClusterTls { own, advertised, ca, revocation_lists: None, mode };
         let tls = ServerTls { cluster: Some(nodes), clients: clients.into(), monitoring: None };
         Self { dir, net: TlsNet::server(Arc::new(TcpNet), tls).unwrap(), cluster, public, public_root, roots }

@@ -16,7 +16,8 @@ impl Scenario<'_> {
     /// Then the new brokers are removed. The one that is down must stay registered until it has no replicas.
     pub(super) fn cancelled(&mut self) {
         let [stays, one, other] = self.shuffled_ids();
-        let (new, down) = (BROKERS + 1, BROKERS + 2);
+        let new = BROKERS + 1;
+        let down = BROKERS + 2;
         self.change(&[new, down], BrokerChange::Add);
         self.wait((800, 200));
         self.kill(&[broker_host(down)]);

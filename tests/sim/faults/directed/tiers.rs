@@ -25,7 +25,8 @@ impl Scenario<'_> {
     /// reject it. Before that, the leader has records that its followers lack, which it must not upload (T73).
     pub(super) fn deposed_uploader(&mut self) {
         let [leader, one, other] = self.shuffled_brokers();
-        let (deposed, followers) = ([leader.clone()], [one, other]);
+        let deposed = [leader.clone()];
+        let followers = [one, other];
         self.wait((500, 1_000));
         self.cut(&deposed, &followers, Way::Both);
         let is_early = self.chance(50);
@@ -61,7 +62,8 @@ impl Scenario<'_> {
     /// their disks. The first leader wins the unclean election, and must give up its log for the tier (T73).
     pub(super) fn diverged_from_tier(&mut self) {
         let [leader, one, other] = self.shuffled_brokers();
-        let (leader, followers) = ([leader], [one, other]);
+        let leader = [leader];
+        let followers = [one, other];
         self.cut(&leader, &followers, Way::Both);
         self.wait((2_500, 1_000));
         self.kill(&leader);

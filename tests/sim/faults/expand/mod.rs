@@ -15,7 +15,7 @@ use highwater_types::{BrokerId, TopicPartition, is_internal_topic};
 use super::{Action, BucketFault, Episode, Fault, Kind};
 use crate::administration::TopicChange;
 use crate::cluster::broker_host;
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::swarm::Swarm;
 
 /// The state of the cluster when an action begins.
@@ -32,9 +32,9 @@ pub struct Stage<'a> {
 
 /// Returns the steps of the action. Their times count from its beginning.
 pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
-    let dice = Dice::new(action.seed, "steps");
-    let focus = action.focus.or_else(|| draw_focus(&dice, &stage.image));
-    let mut script = Script { dice, stage, focus, lasts: action.lasts, at: Duration::ZERO, steps: Episode::new() };
+    let rng = Rng::new(action.seed, "steps");
+    let focus = action.focus.or_else(|| draw_focus(&rng, &stage.image));
+    let mut script = Script { rng, stage, focus, lasts: action.lasts, at: Duration::ZERO, steps: Episode::new() };
     match action.kind {
         Kind::Crash => script.crash(false),
         Kind::Power => script.crash(true),
@@ -58,16 +58,16 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
         Kind::Administration => {
             let topics =
                 stage.image.topics.values().map(|topic| topic.name.to_string()).filter(|name| !is_internal_topic(name));
-            if let Some(topic) = script.dice.shuffled(topics).pop() {
+            if let Some(topic) = script.rng.shuffled(topics).pop() {
                 script.inject(Fault::ChangeTopic {
                     topic,
-                    change: TopicChange::draw(&script.dice),
+                    change: TopicChange::draw(&script.rng),
                     lasts: action.lasts,
                 });
             }
         }
         Kind::Bucket => {
-            let fault = script.dice.pick(&BucketFault::ALL);
+            let fault = script.rng.pick(&BucketFault::ALL);
             script.for_a_while(Fault::Bucket(fault), Fault::BucketRecovers(fault));
         }
         kind => unreachable!("{kind} is not drawn as an action"),
@@ -76,15 +76,15 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
 }
 
 /// Draws a partition, mostly one that clients write to.
-fn draw_focus(dice: &Dice, image: &ClusterImage) -> Option<TopicPartition> {
-    let wants_internal = dice.chance(20);
+fn draw_focus(rng: &Rng, image: &ClusterImage) -> Option<TopicPartition> {
+    let wants_internal = rng.chance(20);
     let topics = image.topics.values().filter(|topic| is_internal_topic(topic.name.as_str()) == wants_internal);
-    dice.shuffled(topics.flat_map(|topic| topic.iter().map(|(partition, _)| partition))).pop()
+    rng.shuffled(topics.flat_map(|topic| topic.iter().map(|(partition, _)| partition))).pop()
 }
 
 /// An action whose steps are being written.
 struct Script<'a> {
-    dice: Dice,
+    rng: Rng,
     stage: &'a Stage<'a>,
     focus: Option<TopicPartition>,
     lasts: Duration,
@@ -99,7 +99,7 @@ impl Script<'_> {
     }
 
     fn wait(&mut self, millis: Range<u64>) {
-        self.at += self.dice.millis(millis);
+        self.at += self.rng.millis(millis);
     }
 
     /// Injects a fault, and its end after the action's time.
@@ -116,8 +116,8 @@ impl Script<'_> {
     /// Kills the host, or cuts its power if the seed has power losses, or shuts it down.
     fn take_down(&mut self, host: &str) {
         let host = host.to_owned();
-        let power_loss = self.stage.swarm.has(Kind::Power) && self.dice.chance(30);
-        self.inject(if self.dice.chance(20) { Fault::ShutDown { host } } else { Fault::Crash { host, power_loss } });
+        let power_loss = self.stage.swarm.has(Kind::Power) && self.rng.chance(30);
+        self.inject(if self.rng.chance(20) { Fault::ShutDown { host } } else { Fault::Crash { host, power_loss } });
     }
 
     /// Starts the hosts in this order, with pauses in between.
@@ -151,26 +151,26 @@ impl Script<'_> {
             roles.extend([&state.elr, &state.adding, &state.removing].map(Vec::clone));
         }
         roles.retain(|brokers| !brokers.is_empty());
-        broker_host(self.dice.pick(&self.dice.pick(&roles)).get())
+        broker_host(self.rng.pick(&self.rng.pick(&roles)).get())
     }
 
     /// Draws a controller, which is the active one in at least half of the cases.
     fn controller(&self) -> String {
-        let active = self.stage.active_controller.clone().filter(|_| self.dice.chance(50));
-        active.unwrap_or_else(|| self.dice.pick(&self.stage.swarm.controllers()))
+        let active = self.stage.active_controller.clone().filter(|_| self.rng.chance(50));
+        active.unwrap_or_else(|| self.rng.pick(&self.stage.swarm.controllers()))
     }
 
     fn node(&self) -> String {
-        if self.dice.chance(60) { self.broker() } else { self.controller() }
+        if self.rng.chance(60) { self.broker() } else { self.controller() }
     }
 
     /// Draws a node three times out of four, and otherwise a client.
     fn any_host(&self) -> String {
-        if self.dice.chance(25) { self.dice.pick(&self.stage.swarm.clients()) } else { self.node() }
+        if self.rng.chance(25) { self.rng.pick(&self.stage.swarm.clients()) } else { self.node() }
     }
 
     /// Draws one broker, or with this chance all of them.
     fn one_or_all_brokers(&self, percent: u64) -> Vec<String> {
-        if self.dice.chance(percent) { self.dice.shuffled(self.brokers()) } else { vec![self.broker()] }
+        if self.rng.chance(percent) { self.rng.shuffled(self.brokers()) } else { vec![self.broker()] }
     }
 }

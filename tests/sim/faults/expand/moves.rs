@@ -22,21 +22,21 @@ enum Placement {
 impl Script<'_> {
     /// Moves some partitions. Later the moves may be cancelled, or the partitions moved back.
     pub(super) fn move_replicas(&mut self) {
-        let placement = if !self.stage.down.is_empty() && self.dice.chance(60) {
+        let placement = if !self.stage.down.is_empty() && self.rng.chance(60) {
             Placement::AwayFromDown
         } else {
-            self.dice.pick(&[Placement::Anywhere, Placement::Elsewhere])
+            self.rng.pick(&[Placement::Anywhere, Placement::Elsewhere])
         };
-        let share = self.dice.pick(&[20, 50, 100]);
+        let share = self.rng.pick(&[20, 50, 100]);
         let partitions = self.stage.image.partitions();
         let moving: Vec<(TopicPartition, &PartitionState)> =
-            partitions.filter(|(partition, _)| self.focus == Some(*partition) || self.dice.chance(share)).collect();
+            partitions.filter(|(partition, _)| self.focus == Some(*partition) || self.rng.chance(share)).collect();
         let forth = moving.iter().map(|(partition, state)| (*partition, self.place(state, placement))).collect();
         let back = moving.iter().map(|(partition, state)| (*partition, state.target_replicas())).collect();
         self.inject(Fault::Move { targets: forth });
-        match self.dice.below(4) {
+        match self.rng.below(4) {
             0 => {
-                self.wait(0..self.dice.pick(&[20, 300, self.lasts.as_millis() as u64]));
+                self.wait(0..self.rng.pick(&[20, 300, self.lasts.as_millis() as u64]));
                 self.inject(Fault::CancelMoves);
             }
             1 => {
@@ -51,7 +51,7 @@ impl Script<'_> {
     fn place(&self, state: &PartitionState, placement: Placement) -> Vec<BrokerId> {
         let current = state.target_replicas();
         let fewest = current.len().min(2);
-        let mut brokers = self.dice.shuffled(self.stage.brokers.clone());
+        let mut brokers = self.rng.shuffled(self.stage.brokers.clone());
         let is_unwanted = |id: &BrokerId| match placement {
             Placement::Anywhere => false,
             Placement::Elsewhere => current.contains(id),
@@ -60,7 +60,7 @@ impl Script<'_> {
         brokers.sort_by_key(is_unwanted);
         let wanted = brokers.iter().filter(|id| !is_unwanted(id)).count();
         let count = match placement {
-            Placement::Anywhere => self.dice.pick(&[fewest, current.len(), REPLICAS as usize]),
+            Placement::Anywhere => self.rng.pick(&[fewest, current.len(), REPLICAS as usize]),
             Placement::Elsewhere | Placement::AwayFromDown => current.len().min(wanted).max(fewest),
         };
         brokers.truncate(count);
@@ -69,11 +69,11 @@ impl Script<'_> {
 
     /// Moves logs between the data dirs of their brokers. A broker may die while it copies or replaces one.
     pub(super) fn move_logs(&mut self) {
-        self.inject(Fault::MoveLogs { draw: self.dice.seed() });
-        if self.dice.chance(50) {
-            let host = broker_host(self.dice.pick(&self.stage.brokers).get());
-            let power_loss = self.stage.swarm.has(Kind::Power) && self.dice.chance(50);
-            let death = Fault::CrashAtCall { host: host.clone(), calls: 1 + self.dice.below(3_000), power_loss };
+        self.inject(Fault::MoveLogs { draw: self.rng.seed() });
+        if self.rng.chance(50) {
+            let host = broker_host(self.rng.pick(&self.stage.brokers).get());
+            let power_loss = self.stage.swarm.has(Kind::Power) && self.rng.chance(50);
+            let death = Fault::CrashAtCall { host: host.clone(), calls: 1 + self.rng.below(3_000), power_loss };
             self.for_a_while(death, Fault::Restart { host });
         }
     }

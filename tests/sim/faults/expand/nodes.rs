@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::Script;
 use crate::cluster::{BROKERS, broker_host};
-use crate::dice::Dice;
 use crate::faults::{FAR_AHEAD_MS, Fault, Way};
+use crate::rng::Rng;
 
 impl Script<'_> {
     pub(super) fn crash(&mut self, power_loss: bool) {
-        let hosts = match self.dice.below(10) {
+        let hosts = match self.rng.below(10) {
             0..5 => vec![self.node()],
             5 | 6 => return self.crash_at_call(power_loss),
             7 => self.brokers(),
@@ -19,17 +19,17 @@ impl Script<'_> {
         };
         self.for_each(&hosts, |host| Fault::Crash { host, power_loss });
         self.at += self.lasts;
-        self.start_in_turn(&self.dice.shuffled(hosts), 0..300);
+        self.start_in_turn(&self.rng.shuffled(hosts), 0..300);
     }
 
     /// The broker dies in the middle of its disk operations, and perhaps again while it recovers.
     fn crash_at_call(&mut self, power_loss: bool) {
         let host = self.broker();
         let death = |calls: u64| Fault::CrashAtCall { host: host.clone(), calls: 1 + calls, power_loss };
-        self.for_a_while(death(self.dice.below(400)), Fault::Restart { host: host.clone() });
-        if self.dice.chance(50) {
+        self.for_a_while(death(self.rng.below(400)), Fault::Restart { host: host.clone() });
+        if self.rng.chance(50) {
             self.at += self.lasts + Duration::from_millis(2);
-            self.inject(death(self.dice.below(300)));
+            self.inject(death(self.rng.below(300)));
             self.wait(300..1_000);
             self.inject(Fault::Restart { host });
         }
@@ -42,14 +42,14 @@ impl Script<'_> {
 
     pub(super) fn disk(&mut self) {
         let hosts = self.one_or_all_brokers(20);
-        let (failure, power_loss): (fn(String) -> Fault, bool) = match self.dice.below(5) {
+        let (failure, power_loss): (fn(String) -> Fault, bool) = match self.rng.below(5) {
             0 => return self.while_running(&hosts, |host| Fault::FullDisk { host }, |host| Fault::Space { host }),
             1 => return self.while_running(&hosts, |host| Fault::SlowDisk { host }, |host| Fault::FastDisk { host }),
             // After a failed sync, data may be in the page cache and not on the device. Only a power loss shows the
             // difference. A process that is merely restarted would find the data in the cache, on any operating system.
             2 => (|host| Fault::FailSyncs { host }, true),
-            3 => (|host| Fault::FailWrites { host }, self.dice.chance(50)),
-            _ => (|host| Fault::FailReads { host }, self.dice.chance(50)),
+            3 => (|host| Fault::FailWrites { host }, self.rng.chance(50)),
+            _ => (|host| Fault::FailReads { host }, self.rng.chance(50)),
         };
         self.for_each(&hosts, failure);
         self.at += self.lasts;
@@ -70,8 +70,8 @@ impl Script<'_> {
 
     /// Bits flip on the same broker throughout a run, because the copies of the others must be able to heal it.
     pub(super) fn flip_bits(&mut self) {
-        let host = broker_host(1 + Dice::new(self.stage.swarm.seed, "bits").below(BROKERS.into()) as u32);
-        match self.dice.below(4) {
+        let host = broker_host(1 + Rng::new(self.stage.swarm.seed, "bits").below(BROKERS.into()) as u32);
+        match self.rng.below(4) {
             0 => self.inject(Fault::Spoil { host }),
             1 => (0..8).for_each(|_| self.inject(Fault::FlipOldBit { host: host.clone() })),
             _ => self.inject(Fault::FlipBit { host }),
@@ -83,30 +83,31 @@ impl Script<'_> {
     }
 
     pub(super) fn network(&mut self) {
-        let (a, b) = (self.any_host(), self.node());
+        let a = self.any_host();
+        let b = self.node();
         if a == b {
             return self.isolate(a);
         }
-        match self.dice.below(11) {
+        match self.rng.below(11) {
             0 | 1 => self.cut(vec![a], vec![b], self.lasts),
             // The link is cut and restored again and again.
             2 => {
                 while self.at < self.lasts {
-                    let lasts = self.dice.millis(30..630);
+                    let lasts = self.rng.millis(30..630);
                     self.cut(vec![a.clone()], vec![b.clone()], lasts);
-                    self.at += lasts + self.dice.millis(30..630);
+                    self.at += lasts + self.rng.millis(30..630);
                 }
             }
             3 | 4 => self.isolate(b),
             // The nodes are split into two parts. Clients reach both.
             5 => {
-                let mut one = self.dice.shuffled(self.nodes());
-                let other = one.split_off(1 + self.dice.below(one.len() as u64 - 1) as usize);
+                let mut one = self.rng.shuffled(self.nodes());
+                let other = one.split_off(1 + self.rng.below(one.len() as u64 - 1) as usize);
                 self.cut(one, other, self.lasts);
             }
             6 => self.for_a_while(Fault::Hold { a: a.clone(), b: b.clone() }, Fault::Release { a, b }),
             7 => {
-                let ms = 20 + self.dice.below(1_500);
+                let ms = 20 + self.rng.below(1_500);
                 self.for_a_while(Fault::Delay { a: a.clone(), b: b.clone(), ms }, Fault::NoDelay { a, b });
             }
             8 => self.inject(Fault::Reset { host: a, peer: Some(b) }),
@@ -121,34 +122,34 @@ impl Script<'_> {
     }
 
     fn cut(&mut self, from: Vec<String>, to: Vec<String>, lasts: Duration) {
-        let way = if self.dice.chance(60) { Way::Both } else { Way::One };
+        let way = if self.rng.chance(60) { Way::Both } else { Way::One };
         self.inject(Fault::Cut { from: from.clone(), to: to.clone(), way });
         self.steps.push((self.at + lasts, Fault::Heal { from, to, way }));
     }
 
     /// Cuts one host off from all brokers, all controllers or everybody, in both directions or in one.
     fn isolate(&mut self, host: String) {
-        let mut others = self.dice.pick(&[
+        let mut others = self.rng.pick(&[
             self.brokers(),
             self.stage.swarm.controllers(),
             [self.nodes(), self.stage.swarm.clients()].concat(),
         ]);
         others.retain(|other| *other != host);
-        let (from, to) = if self.dice.chance(50) { (vec![host], others) } else { (others, vec![host]) };
+        let (from, to) = if self.rng.chance(50) { (vec![host], others) } else { (others, vec![host]) };
         self.cut(from, to, self.lasts);
     }
 
     /// A clock jumps several times, forward or back, or that of a broker is weeks ahead. It is right in the end.
     pub(super) fn clock(&mut self) {
-        if self.dice.chance(40) {
+        if self.rng.chance(40) {
             let host = self.broker();
             return self
                 .for_a_while(Fault::Clock { host: host.clone(), ms: FAR_AHEAD_MS }, Fault::Clock { host, ms: 0 });
         }
         let host = self.any_host();
         while self.at < self.lasts {
-            let range = self.dice.pick(&[2_000, 60_000, 7_200_000]);
-            self.inject(Fault::Clock { host: host.clone(), ms: self.dice.below(range) as i64 - range as i64 / 2 });
+            let range = self.rng.pick(&[2_000, 60_000, 7_200_000]);
+            self.inject(Fault::Clock { host: host.clone(), ms: self.rng.below(range) as i64 - range as i64 / 2 });
             self.wait(200..2_200);
         }
         self.steps.push((self.lasts, Fault::Clock { host, ms: 0 }));
@@ -157,16 +158,17 @@ impl Script<'_> {
     /// Shuts nodes down and starts them again: one after the other, as in a rolling upgrade, or a single one.
     pub(super) fn rolling_restart(&mut self) {
         let hosts =
-            self.dice.pick(&[self.brokers(), self.stage.swarm.controllers(), vec![self.node()], vec![self.node()]]);
-        for host in self.dice.shuffled(hosts) {
+            self.rng.pick(&[self.brokers(), self.stage.swarm.controllers(), vec![self.node()], vec![self.node()]]);
+        for host in self.rng.shuffled(hosts) {
             self.inject(Fault::Stop { host });
             self.at += self.lasts / 3;
         }
     }
 
     pub(super) fn member(&mut self) {
-        let (host, broker) = (self.dice.pick(&self.stage.swarm.killable_clients()), self.broker());
-        match self.dice.below(5) {
+        let host = self.rng.pick(&self.stage.swarm.killable_clients());
+        let broker = self.broker();
+        match self.rng.below(5) {
             0 | 1 => self.for_a_while(Fault::Crash { host: host.clone(), power_loss: false }, Fault::Restart { host }),
             2 => self.cut(vec![host], vec![broker], self.lasts),
             3 => self.inject(Fault::Reset { host, peer: None }),

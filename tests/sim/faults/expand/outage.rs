@@ -10,16 +10,16 @@ use crate::faults::{Action, Fault, Kind};
 impl Script<'_> {
     /// `kind` says what happens to the disks of some of the brokers while they are down.
     pub(super) fn outage(&mut self, kind: Kind) {
-        let hosts = match self.dice.below(10) {
+        let hosts = match self.rng.below(10) {
             0..3 if kind != Kind::Swapped => vec![self.broker()],
-            3 => self.dice.shuffled(self.replicas_of_focus()),
-            _ => self.dice.shuffled(self.brokers()),
+            3 => self.rng.shuffled(self.replicas_of_focus()),
+            _ => self.rng.shuffled(self.brokers()),
         };
         // The broker that goes down last has most to lose.
         let mut victims: Vec<String> = hosts.iter().rev().cloned().collect();
         // A wrong mount often comes from a configuration that all brokers share.
-        if !self.dice.chance(if kind == Kind::Unmounted { 75 } else { 50 }) {
-            victims.truncate(self.dice.pick(&[1, 2]));
+        if !self.rng.chance(if kind == Kind::Unmounted { 75 } else { 50 }) {
+            victims.truncate(self.rng.pick(&[1, 2]));
         }
         if kind == Kind::OldDisk {
             self.back_up(&victims);
@@ -43,17 +43,18 @@ impl Script<'_> {
         self.wait(50..400);
         self.for_each(hosts, |host| Fault::CopyDisk { host });
         self.start_in_turn(hosts, 0..50);
-        self.wait(self.dice.pick(&[500..4_000, 6_000..12_000, 6_000..12_000]));
+        self.wait(self.rng.pick(&[500..4_000, 6_000..12_000, 6_000..12_000]));
     }
 
     /// Takes the brokers down, at once or one after the other. The operator may move replicas after the first one.
     pub(super) fn go_down(&mut self, hosts: &[String]) {
-        let pause_ms = self.dice.pick(&[0..0, 150..700, 150..700, 150..700]);
+        let pause_ms = self.rng.pick(&[0..0, 150..700, 150..700, 150..700]);
         for (index, host) in hosts.iter().enumerate() {
             self.take_down(host);
             self.wait(pause_ms.clone());
-            if index == 0 && self.stage.swarm.has(Kind::Moves) && self.dice.chance(50) {
-                let (lasts, seed) = (self.lasts, self.dice.seed());
+            if index == 0 && self.stage.swarm.has(Kind::Moves) && self.rng.chance(50) {
+                let lasts = self.lasts;
+                let seed = self.rng.seed();
                 self.wait(1..200);
                 self.inject(Fault::Action(Action { kind: Kind::Moves, lasts, trigger: None, focus: self.focus, seed }));
                 self.wait(700..1_500);
@@ -67,20 +68,20 @@ impl Script<'_> {
 
     /// Starts the brokers, which went down in this order. The first one often is alone for `head_start_ms`.
     pub(super) fn come_back_after(&mut self, mut hosts: Vec<String>, head_start_ms: Range<u64>) {
-        match self.dice.below(5) {
+        match self.rng.below(5) {
             0 | 1 => hosts.reverse(),
             2 | 3 => {}
-            _ => hosts = self.dice.shuffled(hosts),
+            _ => hosts = self.rng.shuffled(hosts),
         }
         let (first, others) = hosts.split_at(1);
-        self.start_in_turn(first, if self.dice.chance(67) { head_start_ms } else { 0..300 });
+        self.start_in_turn(first, if self.rng.chance(67) { head_start_ms } else { 0..300 });
         self.start_in_turn(others, 0..500);
     }
 
     /// The victims run on empty mount points for a while, and then get their disks back.
     fn run_unmounted(&mut self, hosts: Vec<String>, victims: &[String]) {
         let used = &DATA_DIRS[..self.stage.swarm.data_dirs];
-        let data_dirs = if self.dice.chance(70) { used.to_vec() } else { vec![self.dice.pick(used)] };
+        let data_dirs = if self.rng.chance(70) { used.to_vec() } else { vec![self.rng.pick(used)] };
         self.for_each(victims, |host| Fault::Unmount { host, data_dirs: data_dirs.clone() });
         self.come_back(hosts);
         self.wait(300..2_500);

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_coordination::Now;
-use highwater_findings::{Inspected, Inspection};
+use highwater_diagnostics::{Inspected, Inspection};
 use highwater_types::{GroupId, MemberChangeKind, MemberId, TopicPartition};
 
 use self::partition::PartitionWatch;
@@ -136,7 +136,9 @@ impl Backlogs {
         wanted.sort_by_key(|(order, ..)| *order);
         let mut planned = Vec::new();
         for (_, group, partition, watch, member, with_keys) in wanted.into_iter().take(INSPECTIONS_MAX) {
-            let (from, member, former_members) = (watch.first_unread(), member.cloned(), former_members(group));
+            let from = watch.first_unread();
+            let member = member.cloned();
+            let former_members = former_members(group);
             planned.push((group.group.clone(), Inspection { partition, from, with_keys, member, former_members }));
         }
         planned

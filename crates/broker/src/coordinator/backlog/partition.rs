@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_coordination::Now;
 use highwater_coordination::group::PartitionProgress;
-use highwater_findings::{Backlog, Fetches, HotKey, Inspected, LostRecords, Unread};
+use highwater_diagnostics::{Backlog, Fetches, HotKey, Inspected, LostRecords, Unread};
 use highwater_types::{MemberId, Offset, TimestampMs};
 
 use crate::coordinator::lag::ReadableLog;
@@ -148,7 +148,8 @@ impl PartitionWatch {
     }
 
     fn note_commit(&mut self, progress: &PartitionProgress, unit: Duration, now: Duration) {
-        let (old, new) = (self.commits.last, last_commit(progress));
+        let old = self.commits.last;
+        let new = last_commit(progress);
         if old.map(|(offset, _)| offset) == new.map(|(offset, _)| offset) {
             return;
         }

@@ -1,7 +1,7 @@
 //! Plays workloads against the coordinator's samples, which are 30 s apart.
 
 use highwater_coordination::group::{CommittedOffset, PartitionProgress};
-use highwater_findings::{Backlog, Fetches, RepeatedFetch, Unread};
+use highwater_diagnostics::{Backlog, Fetches, RepeatedFetch, Unread};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId};
 
 use super::*;
@@ -48,7 +48,8 @@ fn look(backlogs: &mut Backlogs, second: i64, states: &[State]) -> Vec<Partition
     let partitions = (0..)
         .zip(states)
         .map(|(id, state)| (TopicPartition::new(TopicId::from_u128(1), PartitionId::new(id)), lag(state)));
-    let (group, partitions) = (GroupId::new("g").unwrap(), partitions.collect());
+    let group = GroupId::new("g").unwrap();
+    let partitions = partitions.collect();
     let mut groups = [GroupLag { group, state: "Stable", members: BTreeMap::new(), partitions, changes: Vec::new() }];
     backlogs.observe(&groups, now);
     for (group, asked) in backlogs.plan_inspections(&groups, Inspect::All, now.elapsed) {
@@ -162,7 +163,8 @@ fn a_slow_member_stays_behind_although_it_commits_seldom() {
 #[test]
 fn only_fetches_that_repeat_for_a_while_and_go_on_are_evidence_against_a_record() {
     let with = |times, first_ago, last_ago| {
-        let (first_ago, last_ago) = (Duration::from_secs(first_ago), Duration::from_secs(last_ago));
+        let first_ago = Duration::from_secs(first_ago);
+        let last_ago = Duration::from_secs(last_ago);
         let repeated = Some(RepeatedFetch { offset: Offset::new(5), times, first_ago, last_ago });
         let state = State { fetches: Fetches { repeated, ..Fetches::default() }, ..at(5, 0, 9) };
         first(|_| [state], |lag| lag.backlog.repeated.is_some())

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use highwater_client::{Compression, Offset, OffsetAt, PartitionId, ProducerConfig};
-use highwater_load::{fill, read_to_ends};
+use highwater_loadgen::{fill, read_to_ends};
 
 use super::produce::{own_cpu, own_cpu_since};
 use super::report::{Measured, Report, Settings};

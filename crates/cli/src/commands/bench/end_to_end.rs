@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use clap::Args;
-use highwater_load::Arrivals;
+use highwater_loadgen::Arrivals;
 
 use super::load::LoadArgs;
 use super::produce::{own_cpu_since, usage_at};
@@ -37,7 +37,8 @@ impl EndToEnd {
         let (sent, (servers, client)) = tokio::join!(sending, usage_at(target, warm));
         let sent = sent?;
         let received = arrivals.wait_for(sent.records).await?;
-        let (records, took) = (received.records, received.last.saturating_duration_since(warm));
+        let records = received.records;
+        let took = received.last.saturating_duration_since(warm);
         let measured = Measured {
             records,
             bytes: records * u64::from(self.load.record_size),

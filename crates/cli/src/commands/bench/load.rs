@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{Acks, Compression, ProducerConfig};
-use highwater_load::Load;
+use highwater_loadgen::Load;
 
 use crate::args::{parse_seconds, parse_size, size_within};
 use crate::failure::{Failure, Outcome};

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use highwater_browse::{apply_queue_reset, plan_queue_reset};
 use highwater_client::{GroupAlteration, ProducerConfig, QueueConfig, StartAt};
-use highwater_load::{Load, Stamps, WorkTotals, Workers, WorkersConfig, fill};
+use highwater_loadgen::{Load, Stamps, WorkTotals, Workers, WorkersConfig, fill};
 use highwater_local_cluster::NodeId;
+use highwater_record_tools::{apply_queue_reset, plan_queue_reset};
 use serde::Serialize;
 
 use super::produce::{own_cpu_since, usage_at};
@@ -126,7 +126,8 @@ impl Queue {
     pub async fn run(self, target: &mut BenchTarget) -> Outcome {
         let queue = self.create_queue(target).await?;
         if self.rate.is_none() {
-            let (config, size) = (ProducerConfig::default(), self.record_size as usize);
+            let config = ProducerConfig::default();
+            let size = self.record_size as usize;
             fill(&target.client, config, &target.topic, self.records, size, self.keys).await?;
         }
         let began = Instant::now();
@@ -158,7 +159,8 @@ impl Queue {
         };
         let (written, (servers, client)) = tokio::try_join!(written, usage_and_kill)?;
         workers.wait_for(written, silence_max).await?;
-        let (servers, client_cpu) = (target.usage_since(&servers), own_cpu_since(client));
+        let servers = target.usage_since(&servers);
+        let client_cpu = own_cpu_since(client);
         let done = workers.stop().await?;
         let bytes = done.records * u64::from(self.record_size);
         let measured = Measured { records: done.records, bytes, failed: 0, took: done.took(), client_cpu };
@@ -246,7 +248,8 @@ impl QueueReport {
             format!("{workers} worker(s), {work_ms} ms of work, {keys}, {order}, {locks} locks, prefetch {prefetch}");
         let mut results = Vec::new();
         if let Some(share) = self.share_of_ideal_rate {
-            let (percent, work) = (share * 100.0, self.measured_work_ms);
+            let percent = share * 100.0;
+            let work = self.measured_work_ms;
             results.push(("workers", format!("{percent:.1} % of the ideal rate; the work took {work:.1} ms a record")));
         }
         let deliveries = format!(

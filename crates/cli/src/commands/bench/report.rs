@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use highwater_load::LoadTotals;
+use highwater_loadgen::LoadTotals;
 use serde::Serialize;
 
 use super::load::LoadArgs;

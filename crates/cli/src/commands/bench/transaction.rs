@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use highwater_client::{ProducerRecord, TransactionalConfig};
-use highwater_load::new_histogram;
+use highwater_loadgen::new_histogram;
 
 use super::produce::{own_cpu, own_cpu_since};
 use super::report::{Measured, Report, Settings};

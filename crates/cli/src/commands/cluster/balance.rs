@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use highwater_client::{Admin, BrokerId, BrokerStatus, ErrorCode, ReplicaMove};
 
-use super::carry_out::{AtOnceArgs, MoveGoal, carry_out};
+use super::execute::{ConcurrencyArgs, MoveGoal, execute_moves};
 use super::moves::plan_table;
 use super::removal_plan::{find_broker, find_drained_broker, plan_removal, replan_removal};
 use super::space::check_space;
@@ -31,7 +31,7 @@ pub struct Balance {
     #[arg(long, conflicts_with = "dry_run")]
     now: bool,
     #[command(flatten)]
-    limit: AtOnceArgs,
+    limit: ConcurrencyArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -55,7 +55,7 @@ pub struct RemoveBroker {
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
-    limit: AtOnceArgs,
+    limit: ConcurrencyArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -74,14 +74,14 @@ impl Balance {
         if self.dry_run {
             return Ok(());
         }
-        let count = carry_out(&admin, MoveGoal::Balance, moves, self.limit).await?;
+        let count = execute_moves(&admin, MoveGoal::Balance, moves, self.limit).await?;
         print_line(format!("{count} partition(s) changed; the replicas and leaders are spread evenly"))
     }
 }
 
 impl RemoveBroker {
     /// Returns the command that removes `broker` without asking. With `no_wait`, it only empties a running broker.
-    pub fn new(broker: BrokerId, no_wait: bool, limit: AtOnceArgs, connect: ConnectArgs) -> Self {
+    pub fn new(broker: BrokerId, no_wait: bool, limit: ConcurrencyArgs, connect: ConnectArgs) -> Self {
         Self { id: broker.get(), dry_run: false, no_wait, confirm: ConfirmArgs { yes: true }, limit, connect }
     }
 
@@ -151,7 +151,7 @@ impl RemoveBroker {
 
     /// Carries out `moves`, and further plans until the broker has no replicas.
     async fn move_all_away(&self, admin: &Admin, broker: BrokerId, moves: Vec<ReplicaMove>) -> Outcome {
-        let count = carry_out(admin, MoveGoal::Remove(broker), moves, self.limit).await?;
+        let count = execute_moves(admin, MoveGoal::Remove(broker), moves, self.limit).await?;
         if count == 0 {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use clap::Args;
 use highwater_client::{BrokerId, MoveReason, MovingPartition, ReplicaMove};
 use serde::Serialize;
 
-use super::copied::{Copied, ReplicaSizes};
+use super::progress::{Copied, ReplicaSizes};
 use crate::args::ConnectArgs;
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_bytes, format_table, join_or_dash, print_line, print_message};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use highwater_client::{Admin, BrokerCheck, BrokerId, ReplicaMove};
 
-use super::copied::{ReplicaSizes, bytes_to_copy, sizes_for};
+use super::progress::{ReplicaSizes, bytes_to_copy, sizes_for};
 use crate::failure::{Failure, Outcome};
 use crate::output::format_bytes;
 
@@ -39,7 +39,8 @@ fn find_lacks_of_space(moves: &[ReplicaMove], sizes: &ReplicaSizes, brokers: &[B
         let free: u64 = usable.map(|dir| dir.free_bytes).sum();
         // A broker without a usable data dir can't take an empty replica either.
         let has_space = dirs.is_empty() || free > needed;
-        let (needed, free) = (format_bytes(needed), format_bytes(free));
+        let needed = format_bytes(needed);
+        let free = format_bytes(free);
         (!has_space).then(|| format!("broker {broker} would get {needed}, and has {free} to use"))
     };
     needed.into_iter().filter_map(lack).collect()

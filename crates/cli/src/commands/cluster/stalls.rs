@@ -6,7 +6,7 @@ use std::time::Duration;
 use highwater_client::{BrokerId, MovingPartition, TopicPartition};
 use tokio::time::Instant;
 
-use super::copied::ReplicaSizes;
+use super::progress::ReplicaSizes;
 use crate::failure::Failure;
 use crate::output::{format_duration, join_or_dash};
 

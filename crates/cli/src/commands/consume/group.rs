@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use highwater_browse::StartPosition;
 use highwater_client::{
     Client, GroupCommitter, GroupConfig, OffsetReset, PartitionId, RebalanceListener, TopicName, async_trait,
 };
+use highwater_record_tools::StartPosition;
 use highwater_server::EndSignal;
 
 use super::{Consume, Printer};

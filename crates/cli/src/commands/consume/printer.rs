@@ -2,8 +2,8 @@
 
 use std::io::{BufWriter, Stdout, Write as _};
 
-use highwater_browse::{RecordDecoder, RecordFilter, RecordFormat, RecordSearch};
 use highwater_client::ConsumerRecord;
+use highwater_record_tools::{RecordDecoder, RecordFilter, RecordFormat, RecordSearch};
 use highwater_types::words::printable;
 
 use super::Consume;

@@ -1,8 +1,8 @@
 //! `highwater group reset-offsets`: sets the committed offsets of a group.
 
 use clap::Args;
-use highwater_browse::{PlannedReset, ResetError, ResetTo, StartPosition, apply_reset, plan_reset};
 use highwater_client::{Admin, ErrorCode, GroupProtocol, Offset, PartitionId};
+use highwater_record_tools::{PlannedReset, ResetError, ResetTo, StartPosition, apply_reset, plan_reset};
 use serde::Serialize;
 
 use crate::args::{ConfirmArgs, ConnectArgs};

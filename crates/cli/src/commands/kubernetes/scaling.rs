@@ -8,7 +8,7 @@ use highwater_client::{Admin, BrokerId};
 
 use super::api::{KubernetesApi, StatefulSet};
 use crate::args::ConnectArgs;
-use crate::commands::cluster::{AtOnceArgs, RemoveBroker};
+use crate::commands::cluster::{ConcurrencyArgs, RemoveBroker};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
@@ -24,7 +24,7 @@ struct ReleaseArgs {
     #[arg(long, value_name = "NAME")]
     controller_set: String,
     #[command(flatten)]
-    limit: AtOnceArgs,
+    limit: ConcurrencyArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -137,7 +137,8 @@ async fn wait_for_rollout(api: &KubernetesApi, name: &str) -> Outcome<u32> {
     loop {
         let set = api.stateful_set(name).await?;
         let set = set.ok_or_else(|| Failure::failed(format!("StatefulSet {name} does not exist")))?;
-        let (wanted, status) = (set.spec.replicas, &set.status);
+        let wanted = set.spec.replicas;
+        let status = &set.status;
         let progress = format!(
             "{name} needs {wanted} pod(s), and has {}: {} up to date, {} ready",
             status.replicas, status.updated_replicas, status.ready_replicas

@@ -68,7 +68,8 @@ pub struct Token {
 
 impl Certificate {
     pub async fn run(self, api: &KubernetesApi) -> Outcome {
-        let (name, ca_name) = (&self.secret, &self.ca);
+        let name = &self.secret;
+        let ca_name = &self.ca;
         let current = api.secret(name).await?;
         if current.as_ref().is_some_and(|current| !current.metadata.annotations.contains_key(ISSUED_FOR)) {
             return Err(Failure::usage(format!(
@@ -155,7 +156,9 @@ mod tests {
     use super::*;
 
     fn for_brokers(count: u32, host: &str) -> Certificate {
-        let (secret, ca, hosts) = ("tls".to_owned(), "ca".to_owned(), vec![host.to_owned()]);
+        let secret = "tls".to_owned();
+        let ca = "ca".to_owned();
+        let hosts = vec![host.to_owned()];
         Certificate { secret, ca, brokers: Some(count), controllers: None, hosts, days: 90 }
     }
 

@@ -16,7 +16,9 @@ pub(super) fn dump(path: &Path, is_json: bool, out: &mut impl Write) -> Outcome 
         writeln!(out, "the journal {} has records of {} log(s)", path.display(), content.runs.len())?;
     }
     for (partition, run) in content.runs.iter().flat_map(|(tp, runs)| runs.iter().map(move |run| (tp, run))) {
-        let (first, last, batches) = (run.start(), run.end().plus(-1), run.batches.len());
+        let first = run.start();
+        let last = run.end().plus(-1);
+        let batches = run.batches.len();
         let bytes: u64 = run.batches.iter().map(|batch| batch.bytes().len() as u64).sum();
         if is_json {
             let line = json!({

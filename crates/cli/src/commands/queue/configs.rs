@@ -273,7 +273,8 @@ pub struct Alter {
 
 impl Alter {
     pub async fn run(self) -> Outcome {
-        let (queue, set) = (self.queue.as_str(), self.configs.to_configs()?);
+        let queue = self.queue.as_str();
+        let set = self.configs.to_configs()?;
         if set.is_empty() && self.unset.is_empty() {
             return Err(Failure::usage("nothing to change: give a flag such as --attempts, --config or --unset"));
         }

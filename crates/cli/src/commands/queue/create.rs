@@ -4,8 +4,8 @@
 //! failure. It stores start offsets only in topics in which the queue has none, and so never resets a queue.
 
 use clap::Args;
-use highwater_browse::{StartPosition, apply_queue_reset, dead_letters_to_redrive, plan_queue_reset};
 use highwater_client::{Admin, ErrorCode, StartAt, TopicName};
+use highwater_record_tools::{StartPosition, apply_queue_reset, dead_letters_to_redrive, plan_queue_reset};
 use highwater_types::is_internal_topic;
 use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, normalize_group_config};
 use highwater_types::shell::quote;
@@ -54,7 +54,8 @@ pub struct Create {
 
 impl Create {
     pub async fn run(mut self) -> Outcome {
-        let (queue, set) = (self.queue.as_str(), self.configs.to_configs()?);
+        let queue = self.queue.as_str();
+        let set = self.configs.to_configs()?;
         if self.from.is_none() && set.get(START_KEY).is_some_and(|start| start != "earliest") {
             return Err(Failure::usage(format!(
                 "{START_KEY} applies only to topics that workers add later; say with --from where the queue begins"

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_browse::dead_letters_to_redrive;
 use highwater_client::{
     Admin, ErrorCode, GroupConfigEntry, GroupDescription, MemberDescription, Offset, QueueCounters, QueuePartition,
     RecordState, UnfinishedRecord,
 };
+use highwater_record_tools::dead_letters_to_redrive;
 use highwater_types::share::{ShareConfig, ShareOrdering};
 use highwater_types::utc;
 use highwater_types::words::{count, printable};
@@ -217,7 +217,8 @@ pub async fn print_description(admin: &Admin, description: GroupDescription, out
 
 /// Says what keeps a partition from making progress.
 fn warnings(partition: &QueuePartition) -> Vec<String> {
-    let (status, name) = (&partition.status, format!("{}/{}", partition.topic, partition.partition));
+    let status = &partition.status;
+    let name = format!("{}/{}", partition.topic, partition.partition);
     let mut lines = Vec::new();
     if status.is_window_full {
         let key = status.longest_key_queue.map_or_else(String::new, |(first, records)| {

@@ -1,8 +1,8 @@
 //! `highwater queue redrive`: delivers the dead letters of a queue again.
 
 use clap::Args;
-use highwater_browse::{MissingOriginal, MissingReason, Redrive, RedriveError, RedriveReport};
 use highwater_client::ErrorCode;
+use highwater_record_tools::{MissingOriginal, MissingReason, Redrive, RedriveError, RedriveReport};
 use highwater_types::share::ShareConfig;
 use highwater_types::shell::quote;
 use highwater_types::words::count;

@@ -14,10 +14,10 @@ use clap::Args;
 use futures::StreamExt as _;
 use futures::future::{FutureExt as _, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
-use highwater_browse::{DecodedRecord, RecordFormat};
 use highwater_client::{
     AcknowledgeError, Admin, AdminError, Client, Confirmation, Offset, QueueConfig, QueueDelivery, QueueWorker,
 };
+use highwater_record_tools::{DecodedRecord, RecordFormat};
 use highwater_server::EndSignal;
 use highwater_types::TopicPartition;
 use highwater_types::share::ShareConfig;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
-use highwater_browse::key_from_field;
+use highwater_record_tools::key_from_field;
 
 use crate::failure::{Failure, Outcome};
 

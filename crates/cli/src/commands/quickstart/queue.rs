@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_client::{GroupAlteration, QueueConfig};
-use highwater_load::{WorkTotals, Workers, WorkersConfig};
+use highwater_loadgen::{WorkTotals, Workers, WorkersConfig};
 
 use super::{QuickstartRun, STEP_MAX};
 use crate::failure::{Failure, Outcome};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_load::WorkTotals;
+use highwater_loadgen::WorkTotals;
 
 use super::group::{GroupRunSummary, MEMBERS};
 use super::input::Input;

@@ -45,7 +45,8 @@ impl TakeOver {
         let (from, topics) = self.select(&admin).await?;
         let options = TakeOverOptions { from, force: self.force, accept_loss: self.accept_loss };
         let results = stream::iter(&topics).map(|topic| admin.take_over(topic, &options)).buffered(CONCURRENT_TOPICS);
-        let (mut rows, mut failures) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut failures = Vec::new();
         for (topic, result) in topics.iter().zip(results.collect::<Vec<_>>().await) {
             match result {
                 Ok(false) if !self.topics.is_empty() => failures.push(Failure::failed(format!(

@@ -53,10 +53,13 @@ impl Flush {
     }
 
     async fn wait(&self, admin: &Admin, mut pending: Vec<PendingUpload>) -> Outcome {
-        let (mut progress_at, mut reported_at) = (Instant::now(), Instant::now());
+        let mut progress_at = Instant::now();
+        let mut reported_at = Instant::now();
         while let Some(shown) = pending.iter().max_by_key(|upload| upload.problem.is_some()) {
             let state = printable(shown.problem.as_deref().unwrap_or("uploading"));
-            let (count, topic, partition) = (pending.len(), &shown.topic, shown.partition.partition);
+            let count = pending.len();
+            let topic = &shown.topic;
+            let partition = shown.partition.partition;
             let report = format!("{count} partition(s) are not uploaded; {topic}-{partition}: {state}");
             if pending.iter().any(|upload| upload.problem.is_none()) {
                 progress_at = Instant::now();

@@ -49,13 +49,15 @@ impl MoveDir {
     pub async fn run(self) -> Outcome {
         let admin = self.connect.connect().await?.admin();
         let topic = admin.describe_topic(&self.name).await?.id;
-        let (broker, partition) = (BrokerId::new(self.broker), PartitionId::new(self.partition));
+        let broker = BrokerId::new(self.broker);
+        let partition = PartitionId::new(self.partition);
         admin.move_log(broker, TopicPartition::new(topic, partition), &self.to).await?;
         let mut seen_at = Instant::now();
         loop {
             let mut locations = admin.replica_locations(topic).await?;
             locations.retain(|location| location.broker == broker && location.partition == partition);
-            let (name, to) = (&self.name, &self.to);
+            let name = &self.name;
+            let to = &self.to;
             if !locations.is_empty() {
                 seen_at = Instant::now();
             } else if seen_at.elapsed() >= OBSTACLE_TIMEOUT {

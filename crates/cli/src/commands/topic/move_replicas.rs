@@ -64,7 +64,8 @@ impl MoveReplicas {
     /// Returns the moves of those partitions that do not have these replicas yet.
     fn moves(&self, topic: &TopicMetadata) -> Outcome<Vec<ReplicaMove>> {
         if let Some(unknown) = self.partition.iter().find(|id| **id as usize >= topic.partitions.len()) {
-            let (name, count) = (&self.name, topic.partitions.len());
+            let name = &self.name;
+            let count = topic.partitions.len();
             return Err(Failure::failed(format!(
                 "topic {name} has {count} partition(s), numbered from 0; there is no partition {unknown}"
             )));

@@ -184,7 +184,8 @@ impl TopicOut {
         text.push_str(&format!("\n\n{}", format_table(&heads, rows)));
         for it in &self.partitions {
             if let Some(MoveOut { replicas, reason }) = &it.moving {
-                let (replicas, because) = (join_or_dash(replicas), reason.because());
+                let replicas = join_or_dash(replicas);
+                let because = reason.because();
                 text.push_str(&format!("\npartition {} is moving to the replicas {replicas}{because}", it.partition));
             }
             if let Some(error) = &it.error {
@@ -223,7 +224,8 @@ mod tests {
             removing: ids(&[3]),
             move_reason: MoveReason::DiskSpace,
         };
-        let (id, name) = (TopicId::from_u128(1), "t".parse().unwrap());
+        let id = TopicId::from_u128(1);
+        let name = "t".parse().unwrap();
         TopicOut::from_metadata(&TopicMetadata {
             id,
             name,

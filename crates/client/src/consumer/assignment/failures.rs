@@ -2,7 +2,7 @@
 //! keeps the error for the application.
 
 use highwater_env::Entropy;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_record::BatchError;
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use tokio::time::Instant;
@@ -71,7 +71,8 @@ impl Assignment {
             },
             (ErrorCode::TopicNotAuthorized, _) => {
                 partition.retry_at = Some(now + partition.backoff.next(entropy));
-                let (topic, message) = (partition.topic.to_string(), error.message.clone());
+                let topic = partition.topic.to_string();
+                let message = error.message.clone();
                 self.on_access_lost(
                     asked.id,
                     ConsumeError::Rejected { topic, partition: asked.id.partition, code, message },

@@ -75,7 +75,8 @@ impl CommitQueue {
         state.last_number += 1;
         let unconfirmed = Some(state.last_number);
         for offset in offsets {
-            let (id, at) = (offset.id(), offset.position);
+            let id = offset.id();
+            let at = offset.position;
             let reset =
                 state.resets.get(&id).filter(|(from, to)| at.offset <= *from && *from < to.offset).map(|(_, to)| to);
             // A repeated commit without a leader epoch must not erase the one that shows a truncation.
@@ -117,7 +118,8 @@ impl GroupShared {
         let queued = QueuedCommit { group: Arc::clone(self), number: self.commits.enqueue(&mut offsets) };
         let losses = self.watch_losses();
         tokio::spawn(async move {
-            let (group, number) = (&queued.group, queued.number);
+            let group = &queued.group;
+            let number = queued.number;
             group.commits.wait_for(number - 1).await;
             if deadline <= Instant::now() {
                 return Err(CommitError::timed_out_in_queue(&group.config.group_id));

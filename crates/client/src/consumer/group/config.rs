@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_security::ClientIdentity;
 
 use crate::InvalidSetting;

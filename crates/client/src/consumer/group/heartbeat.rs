@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::consumer::group::membership::NextStep;

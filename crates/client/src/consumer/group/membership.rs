@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::deadline::deadline_after;
-use highwater_protocol::{topic_id_bytes, v1};
+use highwater_proto::{topic_id_bytes, v1};
 use highwater_security::ClientIdentity;
 use highwater_types::{ErrorCode, MemberEpoch, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use highwater_protocol::{PartitionKey as _, ProtocolError, status_from_error, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey as _, ProtocolError, status_from_error, topic_id_bytes, v1};
 use highwater_types::{
     ErrorCode, LeaderEpoch, Offset, Outcome, PartitionId, TimestampMs, TopicId, TopicName, TopicPartition,
 };

@@ -81,7 +81,8 @@ impl StartSearch {
         group: &Arc<GroupShared>,
         new: &Partitions,
     ) -> Option<(FoundStarts, Option<ConsumeError>)> {
-        let (who, wanted) = (group.commit_identity(), new | &self.out_of_range);
+        let who = group.commit_identity();
+        let wanted = new | &self.out_of_range;
         self.stalls.retain(|id, _| wanted.contains(id));
         self.first_epochs.retain(|id, _| wanted.contains(id));
         // In a later epoch, somebody else may have committed other offsets.
@@ -144,7 +145,9 @@ impl StartSearch {
                 self.first_epochs.entry(id).or_insert(partition.leader_epoch);
             }
             let since = before.get(&id).map_or_else(Instant::now, |stall| stall.since);
-            let (topic, partition, code) = (topic.name.clone(), id.partition, error.code());
+            let topic = topic.name.clone();
+            let partition = id.partition;
+            let code = error.code();
             let message = match error {
                 ConsumeError::Unavailable { message, .. } => message,
                 error => fatal.insert(error).to_string(),
@@ -185,7 +188,8 @@ impl Attempt {
         }
         let isolation = group.config.consumer.isolation;
         let positions = start::find_each_position(&group.client, isolation, &starts, Retries::ByCaller).await;
-        let (mut uncommitted, mut new) = (Vec::new(), Vec::new());
+        let mut uncommitted = Vec::new();
+        let mut new = Vec::new();
         for (start, position) in starts.into_iter().zip(positions) {
             match self.limit_to_first_epoch(&start, position).await {
                 Ok(at) if matches!(start.at, StartAt::End | StartAt::Timestamp(_)) => {
@@ -230,7 +234,8 @@ impl Attempt {
         if let Some(error) = found.rejected.get(&id) {
             return Err(self.group_error(error.code, &error.message));
         }
-        let (topic, partition) = (Arc::clone(&self.topics[&id.topic]), id.partition);
+        let topic = Arc::clone(&self.topics[&id.topic]);
+        let partition = id.partition;
         let is_new = !self.out_of_range.contains(&id);
         let at = match (found.committed.get(&id).filter(|_| is_new), self.group.config.offset_reset) {
             (Some(committed), _) => StartAt::Position(offsets::position(committed)),
@@ -241,7 +246,8 @@ impl Attempt {
             (None, OffsetReset::Latest) => StartAt::End,
             (None, OffsetReset::ByDuration(age)) => StartAt::Timestamp(start::time_before_now(&self.group.client, age)),
             (None, OffsetReset::Error) => {
-                let (group, topic) = (self.who.group.clone(), topic.name.to_string());
+                let group = self.who.group.clone();
+                let topic = topic.name.to_string();
                 return Err(ConsumeError::NoOffset { group, topic, partition });
             }
         };
@@ -249,7 +255,8 @@ impl Attempt {
     }
 
     fn group_error(&self, code: ErrorCode, message: &str) -> ConsumeError {
-        let (group, message) = (self.who.group.clone(), message.to_owned());
+        let group = self.who.group.clone();
+        let message = message.to_owned();
         // After these errors, the next heartbeat changes the assignment.
         let is_outdated =
             matches!(code, ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch | ErrorCode::UnknownTopic);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_env::Backoff;
-use highwater_protocol::{MESSAGE_SIZE_MAX, PartitionKey as _, error_from_status, topic_id_bytes, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, PartitionKey as _, error_from_status, topic_id_bytes, v1};
 use highwater_types::{BrokerId, IsolationLevel, Offset, TopicPartition};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};

@@ -30,7 +30,8 @@ impl Accumulator {
         if self.by_id.len() >= self.by_name.len() + REMOVED_TOPICS_MAX {
             self.forget_removed_topics();
         }
-        let (index, entry) = (self.unused.pop().unwrap_or(self.topics.len()), TopicQueues::new(Arc::clone(topic)));
+        let index = self.unused.pop().unwrap_or(self.topics.len());
+        let entry = TopicQueues::new(Arc::clone(topic));
         match self.topics.get_mut(index) {
             Some(unused) => *unused = entry,
             None => self.topics.push(entry),

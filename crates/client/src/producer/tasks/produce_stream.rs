@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tonic::{Status, Streaming};
 
 use crate::channels::StreamChannel;

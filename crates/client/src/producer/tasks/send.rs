@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_protocol::{PartitionKey as _, error_from_status, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey as _, error_from_status, topic_id_bytes, v1};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, TimestampMs, TopicPartition};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};

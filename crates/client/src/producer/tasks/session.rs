@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{ProducerEpoch, ProducerId};
 use tokio::time::{Instant, sleep};
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_env::LogLimiter;
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -140,7 +140,8 @@ impl Driver {
 
     /// Applies the assignment and the metadata. A partition is added once the metadata has its topic.
     fn refresh(&mut self, assigned: &Partitions) {
-        let (image, now) = (self.client.image(), Instant::now());
+        let image = self.client.image();
+        let now = Instant::now();
         let topics = self.config.topics.iter().filter_map(|name| image.topic(name));
         let topics: BTreeMap<_, _> = topics.map(|topic| (topic.id, topic)).collect();
         for id in assigned {
@@ -264,7 +265,8 @@ impl Driver {
             return true;
         }
         let Some(channel) = self.client.channel_for_stream(broker) else { return false };
-        let (group_id, member_id) = (self.config.group_id.clone(), self.member_id.clone());
+        let group_id = self.config.group_id.clone();
+        let member_id = self.member_id.clone();
         let open = v1::OpenShareSession { group_id, member_id, number: self.next_number() };
         self.leaders.entry(broker).or_default().session = Some(Session::new(channel, open));
         true
@@ -275,7 +277,9 @@ impl Driver {
         let id = self.next_number();
         let Some(leader) = self.leaders.get_mut(&broker) else { return };
         let Some(session) = &mut leader.session else { return };
-        let (mut entries, mut fetched, mut to_fetch) = (Vec::new(), Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut fetched = Vec::new();
+        let mut to_fetch = Vec::new();
         for (key, partition) in
             self.partitions.iter_mut().filter(|(_, partition)| partition.target(now) == Some(broker))
         {

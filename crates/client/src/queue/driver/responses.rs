@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use highwater_protocol::{PartitionKey as _, v1};
+use highwater_proto::{PartitionKey as _, v1};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use tokio::time::Instant;
 use v1::share_response::Result as Response;
@@ -36,7 +36,8 @@ impl Driver {
                 let Some(sent) = session.fetch.take_if(|fetch| fetch.id == id) else { return };
                 leader.is_busy = fetched.partitions.iter().any(|partition| !partition.acquired.is_empty());
                 leader.paused_until = (!leader.is_busy && sent.turn.wait.is_zero()).then(|| now + IDLE_PAUSE);
-                let (number, lock_duration) = (session.number, Duration::from_millis(response.lock_duration_ms.into()));
+                let number = session.number;
+                let lock_duration = Duration::from_millis(response.lock_duration_ms.into());
                 self.on_fetched(&sent, number, lock_duration, fetched, now);
             }
             Some(Response::Error(error)) => {
@@ -120,7 +121,8 @@ impl Driver {
         {
             Ok(records) => records,
             Err(source) => {
-                let (topic, partition) = (partition.topic.to_string(), common.partition.partition);
+                let topic = partition.topic.to_string();
+                let partition = common.partition.partition;
                 return self.exchange.fail(ConsumeError::CorruptBatch {
                     topic,
                     partition,
@@ -149,7 +151,9 @@ impl Driver {
     fn on_fetch_rejected(&mut self, key: TopicPartition, error: &v1::Error, now: Instant) {
         self.back_off(key, error, now);
         if let Some(partition) = self.partitions.get(&key).filter(|_| is_fatal(error)) {
-            let (topic, code, message) = (partition.topic.to_string(), error.error_code(), error.message.clone());
+            let topic = partition.topic.to_string();
+            let code = error.error_code();
+            let message = error.message.clone();
             self.exchange.fail(ConsumeError::Rejected { topic, partition: key.partition, code, message });
         }
     }
@@ -160,7 +164,9 @@ impl Driver {
         tracing::debug!(%broker, error = error.message, "a share session has ended");
         let error = v1::Error { retriable: !is_fatal(&error), outcome_unknown: true, ..error };
         if !error.retriable {
-            let (group, code, message) = (self.config.group_id.clone(), error.error_code(), error.message.clone());
+            let group = self.config.group_id.clone();
+            let code = error.error_code();
+            let message = error.message.clone();
             self.exchange.fail(ConsumeError::Group { group, code, message });
         }
         let leader = self.leaders.entry(broker).or_default();

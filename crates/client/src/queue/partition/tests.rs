@@ -84,7 +84,8 @@ fn a_delivery_that_a_delayed_acknowledgement_may_hit_is_discarded() {
             let (mut test, lock) = Test::new();
             test.partition.begin_fetch(id(), 2);
             test.decide(lock, kind);
-            let (entry, sent_at) = (test.send(3).unwrap(), test.now);
+            let entry = test.send(3).unwrap();
+            let sent_at = test.now;
             test.now += LOCK;
             if is_confirmed_first {
                 test.partition.on_confirmed(entry, 3, sent_at, test.now);
@@ -111,7 +112,8 @@ fn a_renewal_is_not_confirmed_for_a_lock_that_another_delivery_has_replaced() {
     let (mut test, lock) = Test::new();
     test.partition.begin_fetch(id(), 2);
     let reply = test.decide(lock, AcknowledgeType::Renew);
-    let (entry, sent_at) = (test.send(3).unwrap(), test.now);
+    let entry = test.send(3).unwrap();
+    let sent_at = test.now;
     test.now += LOCK;
     test.partition.on_confirmed(entry, 3, sent_at, test.now);
     assert_eq!(test.deliver_again(2), Arrival::Replaces);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::{status_from_error, v1};
 use highwater_types::ErrorCode;
 use tonic::{Request, Response, Status};
 use v1::coordinator_server::Coordinator;
@@ -201,7 +201,8 @@ macro_rules! coordinator {
                     let before = state.coordination.transactions.get(&request.transactional_id).map(|t| t.epoch);
                     let response = state.coordination.end(&request)?;
                     if before != Some(response.producer_epoch) {
-                        let (producer, epoch) = (request.producer_id, request.producer_epoch);
+                        let producer = request.producer_id;
+                        let epoch = request.producer_epoch;
                         state.logs.values_mut().for_each(|log| log.end_transaction(producer, epoch, request.commit));
                     }
                     Ok(response)

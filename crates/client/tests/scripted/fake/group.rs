@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::ErrorCode;
 
 use super::error;

@@ -1,6 +1,6 @@
 //! The Insight service of a fake broker.
 
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use tonic::{Request, Response, Status};
 use v1::explain_request::Subject;
 use v1::insight_server::Insight;

@@ -128,7 +128,8 @@ impl FakeLog {
 
     /// Ends a producer's transaction with a marker, if it has written to this log.
     pub fn end_transaction(&mut self, producer: i64, epoch: i32, commit: bool) {
-        let (id, epoch) = (ProducerId::new(producer), ProducerEpoch::new(epoch as i16));
+        let id = ProducerId::new(producer);
+        let epoch = ProducerEpoch::new(epoch as i16);
         let is_its = |batch: &Batch| batch.header().producer_id == id && batch.header().producer_epoch == epoch;
         if self.batches.iter().any(is_its) {
             let result = if commit { TransactionResult::Commit } else { TransactionResult::Abort };

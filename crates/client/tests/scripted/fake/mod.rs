@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder};
 use highwater_env::{ListenerRole, Net as _, TcpNet, incoming};
-use highwater_protocol::v1;
+use highwater_proto::v1;
 use highwater_types::{ErrorCode, TopicId};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -262,7 +262,8 @@ impl Fake {
         let result = {
             let mut state = self.lock();
             let info = &state.topics[topic];
-            let (id, epoch) = (info.topic_id.to_vec(), info.partitions[partition as usize].leader_epoch);
+            let id = info.topic_id.to_vec();
+            let epoch = info.partitions[partition as usize].leader_epoch;
             let log = state.logs.entry((id, partition)).or_default();
             log.epoch = epoch;
             change(log)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use highwater_protocol::{status_from_error, v1};
+use highwater_proto::{status_from_error, v1};
 use highwater_record::{BatchError, Record, split};
 use highwater_types::ErrorCode;
 use tokio::sync::mpsc;
@@ -198,7 +198,8 @@ impl Broker {
             OnProduce::Drop => return false,
             OnProduce::Ignore => return true,
             OnProduce::Hold => {
-                let (broker, responses) = (self.clone(), responses.clone());
+                let broker = self.clone();
+                let responses = responses.clone();
                 tokio::spawn(async move {
                     let _ = broker.fake.held.subscribe().wait_for(|held| !held).await;
                     let partitions = broker.append(&request);
@@ -296,7 +297,8 @@ impl Broker {
                 let _ = responses.send(Ok(response(request.partitions.iter().map(one).collect(), None)));
             }
             OnFetch::Serve | OnFetch::Corruption => {
-                let (broker, responses) = (self.clone(), responses.clone());
+                let broker = self.clone();
+                let responses = responses.clone();
                 let corruption = matches!(action, OnFetch::Corruption);
                 tokio::spawn(async move {
                     let waiting = async {

@@ -23,7 +23,8 @@ impl ClassicOperation<'_> {
 
     /// Checks that the group has what its phase needs, and a timer for everything that it waits for.
     fn check_phase(&self) {
-        let (id, group) = (self.id, &*self.group);
+        let id = self.id;
+        let group = &*self.group;
         invariant!((group.phase == RebalancePhase::Empty) == group.members.is_empty(), "group {id} is {group:?}");
         invariant!(
             group.leader.as_ref().is_none_or(|leader| group.members.contains_key(leader)),
@@ -51,7 +52,8 @@ impl ClassicOperation<'_> {
     /// Checks a generation that has just begun: it is written before anybody hears of it (T38), and all of its members
     /// support its protocol.
     fn check_new_generation(&self, before: i32) {
-        let (id, group) = (self.id, &*self.group);
+        let id = self.id;
+        let group = &*self.group;
         invariant!(
             before < group.generation && !self.out.records.is_empty(),
             "group {id} was in generation {before}, and is {group:?}"

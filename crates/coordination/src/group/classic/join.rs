@@ -24,7 +24,8 @@ impl ClassicOperation<'_> {
     }
 
     fn try_join(&mut self, request_id: RequestId, mut request: JoinRequest) -> Result<(), Error> {
-        let (min, max) = (self.config.classic_session_timeout_min, self.config.classic_session_timeout_max);
+        let min = self.config.classic_session_timeout_min;
+        let max = self.config.classic_session_timeout_max;
         if !(min..=max).contains(&request.session_timeout) {
             return Err(Error::InvalidSessionTimeout { min, max, found: request.session_timeout });
         }

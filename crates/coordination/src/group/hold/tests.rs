@@ -68,7 +68,8 @@ fn announced(world: &mut World) -> Replies {
 /// Returns a stable group whose two members own three partitions each.
 fn stable_pair() -> (World, Client, Client) {
     let mut world = World::new();
-    let (mut one, mut two) = (Client::join(&mut world, 1), Client::join(&mut world, 2));
+    let mut one = Client::join(&mut world, 1);
+    let mut two = Client::join(&mut world, 2);
     for _ in 0..3 {
         one.confirm(&mut world);
         two.confirm(&mut world);

@@ -118,7 +118,8 @@ impl GroupShard {
     /// Checks the parts of a join request that do not depend on the sender's identity. Returns the sender's
     /// subscription.
     pub(super) fn check_join(&self, group: &Group, request: &JoinRequest) -> Result<ConsumerSubscription, Error> {
-        let (min, max) = (self.config.classic_session_timeout_min, self.config.classic_session_timeout_max);
+        let min = self.config.classic_session_timeout_min;
+        let max = self.config.classic_session_timeout_max;
         if !(min..=max).contains(&request.session_timeout) {
             return Err(Error::InvalidSessionTimeout { min, max, found: request.session_timeout });
         }

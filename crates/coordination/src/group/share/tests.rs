@@ -31,7 +31,9 @@ impl World {
 
     /// Opens a partition whose log has the offsets 5 to 99, for a group that begins at the end.
     fn open(&mut self, partition: TopicPartition, epoch: i32, token: u64) -> Result<StoredWindow, ErrorCode> {
-        let (start_offset, log_start, leader_epoch) = (Offset::new(100), Offset::new(5), LeaderEpoch::new(epoch));
+        let start_offset = Offset::new(100);
+        let log_start = Offset::new(5);
+        let leader_epoch = LeaderEpoch::new(epoch);
         let open =
             OpenSharePartition { partition, leader_epoch, is_epoch_confirmed: false, token, start_offset, log_start };
         match self.share(ShareRequest::Open(open))? {

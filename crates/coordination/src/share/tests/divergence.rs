@@ -18,7 +18,8 @@ fn history(log: &[i32], leader_epoch: i32) -> EpochHistory {
 /// Returns the stored state of a queue that has finished all records of `log`.
 fn finished(log: &[i32]) -> StoredWindow {
     let mut queue = Queue::new(ordered(), []);
-    let (stored, epochs) = (queue.stored.clone(), history(log, 100));
+    let stored = queue.stored.clone();
+    let epochs = history(log, 100);
     queue.leader = SharePartition::load(stored, Offset::MAX, LeaderEpoch::new(100), epochs, ordered(), queue.now);
     queue.leader.add_records([], Offset::new(log.len() as i64), queue.now);
     queue.save();
@@ -27,7 +28,8 @@ fn finished(log: &[i32]) -> StoredWindow {
 
 /// Returns the offset at which the leader of `log` continues the queue.
 fn continues_at(stored: &StoredWindow, log: &[i32]) -> usize {
-    let (epochs, end) = (history(log, 101), Offset::new(log.len() as i64));
+    let epochs = history(log, 101);
+    let end = Offset::new(log.len() as i64);
     let Ok(common) = stored.common_end(|epoch| Ok::<_, Infallible>(epochs.end_for_consumer(epoch, end).unwrap()));
     common.get() as usize
 }

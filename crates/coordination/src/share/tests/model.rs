@@ -99,7 +99,8 @@ impl Model {
 
     fn read_log(&mut self) {
         for (index, record) in self.log.iter().enumerate().skip(self.queue.leader.end().get() as usize) {
-            let (offset, deliver_at) = (Offset::new(index as i64), Some(Ok(TimestampMs::new(record.due))));
+            let offset = Offset::new(index as i64);
+            let deliver_at = Some(Ok(TimestampMs::new(record.due)));
             self.queue.leader.add_records(
                 [LogRecord { offset, key: record.key.map(hash), deliver_at }],
                 offset.next(),
@@ -114,7 +115,8 @@ impl Model {
     }
 
     fn fetch(&mut self, member: usize, max_records: usize) {
-        let (ready, now) = (self.ready(), self.now());
+        let ready = self.ready();
+        let now = self.now();
         let got = self.queue.fetch(member, max_records);
         assert_eq!(got.first().map(|(offset, _)| Offset::new(*offset)), ready.first().copied());
         assert!(got.len() <= max_records);

@@ -38,7 +38,8 @@ fn the_acceptance_of_a_record_that_was_given_up_is_not_confirmed() {
 
 #[test]
 fn a_member_whose_locks_have_expired_gets_as_many_records_as_it_can_finish() {
-    let (mut limit, mut now) = (FetchLimit::default(), Duration::ZERO);
+    let mut limit = FetchLimit::default();
+    let mut now = Duration::ZERO;
     limit.on_lock_expired();
     let sizes = [(); 6].map(|()| {
         let records = limit.records();

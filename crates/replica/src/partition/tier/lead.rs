@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use highwater_metadata::{NewestObject, TierCommit, TierObject};
-use highwater_replication::last_epoch;
+use highwater_replication_core::last_epoch;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, MetadataVersion, Offset, TopicPartition};
@@ -70,7 +70,8 @@ impl LockedState {
     }
 
     fn next_preparation(&self, term: TierTerm) -> Option<(Preparation, TierView)> {
-        let (tier, log) = (self.tier_in(term)?, self.log.open()?);
+        let tier = self.tier_in(term)?;
+        let log = self.log.open()?;
         let step = if log.epochs().latest() > Some(term.leader_epoch) {
             // The metadata is from an older copy, and the controllers have yet to notice that.
             return None;

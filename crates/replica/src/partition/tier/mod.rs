@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, TierCommit, TierObject, TierState};
 use highwater_record::EpochHistory;
-use highwater_replication::{FollowerFetch, last_epoch};
+use highwater_replication_core::{FollowerFetch, last_epoch};
 use highwater_storage::Log;
 use highwater_tier::{ObjectRef, Tier};
 use highwater_types::mutation::{self, Mutation};
@@ -98,7 +98,8 @@ impl ReplicaTier {
     /// Returns the leader epochs of `log`, continued into the tier if they do not go back to `asked`. `None` if that
     /// needs a footer which this broker has not read yet.
     pub fn epochs_back_to<'a>(&self, log: &'a Log, asked: LeaderEpoch) -> Option<Cow<'a, EpochHistory>> {
-        let (local, local_start) = (log.epochs(), log.start_offset());
+        let local = log.epochs();
+        let local_start = log.start_offset();
         let is_local = asked == LeaderEpoch::NONE
             || local.entries().first().is_some_and(|(first, _)| *first <= asked)
             || local_start <= self.view.state.start
@@ -119,7 +120,8 @@ impl ReplicaTier {
 
     /// Returns the tier's end, if the sender of `fetch` should start an empty log there.
     pub fn start_for_follower(&self, log: &Log, fetch: &FollowerFetch) -> Option<Offset> {
-        let (from, end) = (fetch.fetch_offset, self.view.state.newest.as_ref()?.end);
+        let from = fetch.fetch_offset;
+        let end = self.view.state.newest.as_ref()?.end;
         let is_far_behind = || {
             fetch.last_fetched_epoch == LeaderEpoch::NONE
                 || from < log.start_offset()
@@ -164,7 +166,8 @@ impl LockedState {
         if !self.config.tier.is_enabled || has_expired || mutation::is_on(Mutation::TierDeletesBeforeCommit) {
             return self.role.leader().map(|leader| leader.high_watermark());
         }
-        let (view, log) = (&self.tier.as_ref()?.view, self.log.open()?);
+        let view = &self.tier.as_ref()?.view;
+        let log = self.log.open()?;
         let is_uploaded = partition.context.tiering.is_some() && !view.is_in_doubt && view.is_continued_by(log);
         self.role.high_watermark().filter(|_| is_uploaded).map(|committed| committed.min(view.state.end()))
     }

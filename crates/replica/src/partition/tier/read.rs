@@ -142,7 +142,8 @@ impl Partition {
         timeout: Duration,
     ) -> Result<PartitionRead, PartitionError> {
         let (ready, mut woken) = mpsc::unbounded_channel();
-        let (waiter, deadline) = (FetchWaiter::new(ready), tokio::time::Instant::now() + timeout);
+        let waiter = FetchWaiter::new(ready);
+        let deadline = tokio::time::Instant::now() + timeout;
         let watch = waiter.watch(from.partition);
         loop {
             let read = self.fetch(from, bounds, Some(&watch))?;
@@ -231,7 +232,8 @@ impl Partition {
     /// Returns the first corrupt range of the log and the tier, if the range begins in the tier.
     pub(crate) fn corruption_in_tier(&self) -> Option<(CorruptRange, Tier)> {
         let state = self.lock();
-        let (range, tier) = (state.log.open()?.corruption()?, state.tier.as_ref()?.view.objects()?);
+        let range = state.log.open()?.corruption()?;
+        let tier = state.tier.as_ref()?.view.objects()?;
         (tier.start..tier.end()).contains(&range.start).then_some((range, tier))
     }
 }

@@ -66,10 +66,13 @@ impl Partition {
 
     /// Returns `None` unless the partition is tiered, and the metadata names this broker as its leader.
     pub fn tier_status(&self) -> Option<TierStatus> {
-        let (state, now) = (&mut *self.lock(), self.context.clock.now());
+        let state = &mut *self.lock();
+        let now = self.context.clock.now();
         state.tier_term(self.tp)?;
-        let (start, committed) = (state.log_start(), state.high_watermark());
-        let (tier, log) = (state.tier.as_mut()?, state.log.open()?);
+        let start = state.log_start();
+        let committed = state.high_watermark();
+        let tier = state.tier.as_mut()?;
+        let log = state.log.open()?;
         let end = tier.view.state.end().max(start);
         if tier.downloads.lost_at.take_if(|lost| *lost < start).is_some() {
             tier.problems.set(Activity::Read, None, now);

@@ -42,8 +42,10 @@ impl Partition {
         let settings = &tiering.settings;
         let state = &mut *self.lock();
         state.tier_in(term).filter(|tier| !tier.view.is_in_doubt)?;
-        let (start, committed) = (state.log_start(), state.role.leader()?.high_watermark());
-        let (tier, log) = (state.tier.as_mut()?, state.log.open()?);
+        let start = state.log_start();
+        let committed = state.role.leader()?.high_watermark();
+        let tier = state.tier.as_mut()?;
+        let log = state.log.open()?;
         let from = tier.view.state.end().max(start);
         let is_waiting = from < committed && state.config.tier.uploads();
         tier.waiting_since = is_waiting.then(|| tier.waiting_since.unwrap_or(self.context.clock.now()));
@@ -51,7 +53,8 @@ impl Partition {
         let uncommitted = mutation::is_on(Mutation::TierUploadsUncommitted);
         let stable = if uncommitted { log.end_offset() } else { last_stable(log, committed) };
         let (bytes, interval_ms) = upload_limits(settings, &state.config);
-        let (waiting, now) = (log.estimate_bytes(from, stable), self.context.clock.cluster_timestamp());
+        let waiting = log.estimate_bytes(from, stable);
+        let now = self.context.clock.cluster_timestamp();
         let newest = tier.view.state.newest.as_ref();
         let is_time = newest.is_none_or(|newest| now.get().abs_diff(newest.uploaded_at.get()) >= interval_ms);
         let is_backlog = waiting / 2 > settings.object_bytes;
@@ -67,7 +70,9 @@ impl Partition {
     pub(crate) fn plan_replacement(&self, view: &TierView, earlier: &TierObject) -> Option<UploadPlan> {
         let state = self.lock();
         let log = state.log.open()?;
-        let (start, from, end) = (view.state.start, earlier.end, view.state.end());
+        let start = view.state.start;
+        let from = earlier.end;
+        let end = view.state.end();
         let stable = last_stable(log, state.role.high_watermark()?);
         (log.start_offset() <= from && end <= stable && continues(log, earlier)).then(|| UploadPlan {
             view: view.clone(),

@@ -60,7 +60,8 @@ async fn a_restored_topic_stores_a_batch_whose_sequence_number_its_source_has() 
 async fn undeleted_objects_survive_a_restart_and_stay_while_a_copy_reads_them() {
     let mut tiered = Tiered::start().await;
     tiered.archive(batch_at(&["a"], 5)).await;
-    let (tier, versions) = (tiered.committed_tier(), tiered.bucket.with_objects(|objects| objects.clone()));
+    let tier = tiered.committed_tier();
+    let versions = tiered.bucket.with_objects(|objects| objects.clone());
     tiered.delete_objects_before(1).await;
     tiered.bucket.with_objects(|objects| objects.extend(versions));
     let mut tiered = tiered.restart().await;
@@ -110,7 +111,8 @@ async fn one_listing_serves_many_expiries_and_a_later_claim_is_still_found() {
 async fn metadata_that_is_older_than_the_disk_drops_no_tier() {
     let mut tiered = Tiered::start().await;
     tiered.archive(batch_at(&["a"], 5)).await;
-    let (partition, state) = (tiered.partition().tp(), tiered.committed_tier());
+    let partition = tiered.partition().tp();
+    let state = tiered.committed_tier();
     tiered.archive(batch_at(&["b"], 5)).await;
     tiered.replicas.replay(Record::TierChanged { partition, state });
     let mut tiered = tiered.restart().await;

@@ -75,11 +75,13 @@ fn the_tls_settings_of_a_listener_are_complete_and_used() {
         }
         check(&config).into_iter().map(|(setting, _)| setting).collect::<Vec<_>>()
     };
-    let (ssl, certificate) = (("protocols", "DEFAULT:SSL"), ("listener_certificates", "DEFAULT:a.pem"));
-    let (key, required) =
-        (("listener_certificate_keys", "DEFAULT:a.key"), ("listener_client_auth", "DEFAULT:required"));
+    let ssl = ("protocols", "DEFAULT:SSL");
+    let certificate = ("listener_certificates", "DEFAULT:a.pem");
+    let key = ("listener_certificate_keys", "DEFAULT:a.key");
+    let required = ("listener_client_auth", "DEFAULT:required");
     assert!(with(&[ssl, certificate, key]).is_empty(), "the node needs no certificate of its own");
-    let (ca, none) = (("listener_client_cas", "DEFAULT:ca.pem"), ("listener_client_auth", "DEFAULT:none"));
+    let ca = ("listener_client_cas", "DEFAULT:ca.pem");
+    let none = ("listener_client_auth", "DEFAULT:none");
     assert!(with(&[ssl, certificate, key, required, ca]).is_empty());
     assert_eq!(with(&[ssl, certificate, key, none, ca]), ["security.listener_client_cas"]);
     assert_eq!(with(&[certificate, key]), ["security.listener_certificates"]);

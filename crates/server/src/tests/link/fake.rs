@@ -8,11 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use highwater_env::{ListenerRole, Net, TcpNet};
 use highwater_metadata::{MetadataHistory, MetadataTerm, ReplicaReport, *};
-use highwater_protocol::internal::broker_message::Message as FromBroker;
-use highwater_protocol::internal::controller_message::Message as ToBroker;
-use highwater_protocol::internal::controller_server::{Controller, ControllerServer};
-use highwater_protocol::internal::{self, *};
-use highwater_protocol::{PartitionKey, status_from_error, v1};
+use highwater_proto::internal::broker_message::Message as FromBroker;
+use highwater_proto::internal::controller_message::Message as ToBroker;
+use highwater_proto::internal::controller_server::{Controller, ControllerServer};
+use highwater_proto::internal::{self, *};
+use highwater_proto::{PartitionKey, status_from_error, v1};
 use highwater_types::*;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -462,5 +462,5 @@ impl Controller for Node {
 
 /// Returns the error code in a status.
 pub(crate) fn code(status: &Status) -> ErrorCode {
-    highwater_protocol::request_error(status).code
+    highwater_proto::request_error(status).code
 }

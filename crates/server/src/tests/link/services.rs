@@ -8,14 +8,14 @@ use highwater_broker::controller_link::LinkConfig;
 use highwater_broker::requests::{
     AdminRequests, DescribedPartition, InsightRequests, LocalPartitions, LogDir, OtherBrokers, SelfReport,
 };
+use highwater_diagnostics::{BrokerReport, CoordinatedGroups, DataDirReport};
 use highwater_env::{ListenerRole, Net, TcpNet};
-use highwater_findings::{BrokerReport, CoordinatedGroups, DataDirReport};
 use highwater_grpc::{AdminService, GrpcBrokers, MetadataService};
 use highwater_metadata::{DEFAULT_LISTENER, NamedEndpoint, NodeCommand};
-use highwater_protocol::topic_id_bytes;
-use highwater_protocol::v1::admin_server::{Admin, AdminServer};
-use highwater_protocol::v1::metadata_server::Metadata;
-use highwater_protocol::v1::{
+use highwater_proto::topic_id_bytes;
+use highwater_proto::v1::admin_server::{Admin, AdminServer};
+use highwater_proto::v1::metadata_server::Metadata;
+use highwater_proto::v1::{
     AddControllerRequest, AlterTopicRequest, BrokerStatus, CheckClusterRequest, CreateTopicRequest,
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DescribeLogDirsRequest,
     DescribePartitionsRequest, DescribeTopicConfigsRequest, ElectLeadersRequest, ElectionOutcome, GetMetadataRequest,
@@ -87,8 +87,8 @@ impl SelfReport for Local {
 
     fn inspect(
         &self,
-        _: Vec<highwater_findings::Inspection>,
-    ) -> BoxFuture<'_, Vec<Option<highwater_findings::Inspected>>> {
+        _: Vec<highwater_diagnostics::Inspection>,
+    ) -> BoxFuture<'_, Vec<Option<highwater_diagnostics::Inspected>>> {
         Box::pin(async { Vec::new() })
     }
 }
@@ -348,7 +348,7 @@ async fn the_cluster_is_described_with_and_without_an_active_controller() {
     fake.create_topic("t", &[1], &[]);
     caught_up(&fake, &link).await;
     let admin = admin(&link);
-    let endpoint = Some(highwater_protocol::v1::Endpoint { host: "h".into(), port: 5 });
+    let endpoint = Some(highwater_proto::v1::Endpoint { host: "h".into(), port: 5 });
     let add = AddControllerRequest { controller_id: 4, endpoint };
     admin.add_controller(Request::new(add)).await.unwrap();
     let described = admin.describe_cluster(Request::new(DescribeClusterRequest {})).await.unwrap().into_inner();
@@ -461,7 +461,7 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
     let listed = listed.unwrap().into_inner().partitions;
     assert_eq!((listed.len(), &listed[0].topic), (1, &moves[0].topic));
     assert_eq!([&listed[0].replicas, &listed[0].adding, &listed[0].removing], [&vec![2, 1], &vec![2], &vec![1]]);
-    assert_eq!(listed[0].reason(), highwater_protocol::v1::MoveReason::Load, "the move has the reason of its plan");
+    assert_eq!(listed[0].reason(), highwater_proto::v1::MoveReason::Load, "the move has the reason of its plan");
     let outdated = within(change(Some(vec![1, 2]))).await.unwrap().into_inner().partitions[0].error.clone();
     assert_eq!(outdated.unwrap().error_code(), ErrorCode::Conflict, "the plan began with other replicas");
 

@@ -4,7 +4,7 @@ use futures::FutureExt;
 use highwater_broker::controller_link::{ClusterLink, LinkFatal};
 use highwater_env::Env;
 use highwater_metadata::*;
-use highwater_protocol::internal::replica_report::Presence;
+use highwater_proto::internal::replica_report::Presence;
 use highwater_types::*;
 
 use super::fake::Fake;
@@ -320,7 +320,7 @@ async fn lost_and_doubtful_logs_are_reported_before_the_metadata_version_is() {
     link.set_applied(image.version);
     assert!(within(link.unfenced()).await);
     let heartbeats = fake.state.lock().heartbeats.clone();
-    let claims = |h: &&highwater_protocol::internal::BrokerHeartbeat| h.metadata_version >= image.version.get();
+    let claims = |h: &&highwater_proto::internal::BrokerHeartbeat| h.metadata_version >= image.version.get();
     assert!(
         heartbeats
             .iter()

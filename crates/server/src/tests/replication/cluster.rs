@@ -19,7 +19,7 @@ use futures::FutureExt;
 use highwater_env::{Entropy, Env};
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
 use highwater_record::{BatchBuilder, Compression};
-use highwater_replication::ProposalOutcome;
+use highwater_replication_core::ProposalOutcome;
 use highwater_storage::sim::SimDisk;
 use highwater_types::*;
 use tokio::sync::mpsc;
@@ -89,10 +89,12 @@ impl Cluster {
     pub async fn start_node(&mut self, id: u32, disk: SimDisk, change: impl FnOnce(&mut BrokerConfig)) {
         let mut config = config(id);
         change(&mut config);
-        let (streams, metadata) = (config.settings.replica_fetchers, Arc::clone(&self.image));
+        let streams = config.settings.replica_fetchers;
+        let metadata = Arc::clone(&self.image);
         let (server, _, ReplicaEvents { proposals, following, .. }) = DataServer::start(config, &disk).await;
         let DataServer { parts, port, internal_port, stop_accepting: stop } = server;
-        let (replicas, records) = (parts.replicas, parts.records);
+        let replicas = parts.replicas;
+        let records = parts.records;
         let pauses = Arc::new(Pauses::default());
         let unreachable: Arc<Mutex<BTreeSet<BrokerId>>> = Arc::default();
         let told = Arc::clone(&unreachable);
@@ -112,7 +114,8 @@ impl Cluster {
             }),
         };
         start_following(&replicas.tasks, context, following);
-        let (image, receiving_metadata) = (Arc::clone(&self.image), Arc::clone(&self.receiving_metadata));
+        let image = Arc::clone(&self.image);
+        let receiving_metadata = Arc::clone(&self.receiving_metadata);
         replicas.tasks.spawn(run_controller(image, receiving_metadata, Arc::clone(&replicas.partitions), proposals));
         self.receiving_metadata.lock().insert(id, Arc::clone(&replicas.partitions));
         self.nodes.insert(id, Node { replicas, records, disk, port, pauses, unreachable, stop });
@@ -226,7 +229,8 @@ impl Cluster {
     ) -> mpsc::UnboundedReceiver<ProduceReply> {
         let (responses, taken) = mpsc::unbounded_channel();
         let to = ProduceTo { partition: tp, leader_epoch: LeaderEpoch::NONE, records: batch, may_keep: true };
-        let (caller, arrived) = (Caller::local(), Instant::now());
+        let caller = Caller::local();
+        let arrived = Instant::now();
         let request = ProduceRequest { token: 0, caller, arrived, acks, transaction: None, partitions: vec![to] };
         let produced = self.nodes[&id].records.produce(request, None, &responses);
         produced.now_or_never().expect("what is small is taken at once");

@@ -226,7 +226,8 @@ async fn a_throttle_slows_the_replicas_that_a_move_adds_and_no_others() {
     let mut cluster = Cluster::start(0).await;
     cluster.start_node(1, SimDisk::new(1), |config| config.settings.cache_bytes = 64 << 10).await;
     let topic = cluster.create_topic_with_isr(2, &[1, 2], &[1], &[REPLICATED, ("min.insync.replicas", "1")]).await;
-    let (moved, returning) = (tp(topic, 0), tp(topic, 1));
+    let moved = tp(topic, 0);
+    let returning = tp(topic, 1);
     cluster.change(moved, |state| state.adding = vec![BrokerId::new(2)]).await;
     for n in 0..40 {
         cluster.commit(1, moved, large(n, 100_000)).await;

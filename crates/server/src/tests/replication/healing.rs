@@ -53,7 +53,8 @@ async fn the_scrubber_gets_a_hundred_flipped_bits_of_a_follower_repaired_that_no
     let contents = || -> Vec<_> {
         closed.iter().map(|path| highwater_storage::read_small_file(&*disk.mount(), path, 1 << 20).unwrap()).collect()
     };
-    let (intact, batch_bytes) = (contents(), large(0, 3_000).len() as u64);
+    let intact = contents();
+    let batch_bytes = large(0, 3_000).len() as u64;
     // The bits are in five of each segment's six batches: in the first 80 bytes, which have the header, and in records.
     for flip in 0..100 {
         let position = flip % 5 * batch_bytes + if flip < 80 { flip } else { 30 * flip };

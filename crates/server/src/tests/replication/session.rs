@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use highwater_broker::produce::Acks;
 use highwater_env::Env;
-use highwater_protocol::internal::replication_client::ReplicationClient;
-use highwater_protocol::internal::{
+use highwater_proto::internal::replication_client::ReplicationClient;
+use highwater_proto::internal::{
     ReplicaFetchPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest, ReplicaFetchResponse,
 };
-use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes};
+use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{BrokerId, ErrorCode, TopicPartition};
 use tokio::sync::mpsc;
@@ -211,7 +211,7 @@ async fn errors_are_per_partition_and_say_what_to_do() {
         results.extend(follower.results().await);
     }
     let codes: Vec<_> =
-        results.iter().map(|result| result.error.as_ref().map(highwater_protocol::v1::Error::error_code)).collect();
+        results.iter().map(|result| result.error.as_ref().map(highwater_proto::v1::Error::error_code)).collect();
     let expected =
         [Some(ErrorCode::UnknownTopicId), Some(ErrorCode::UnknownLeaderEpoch), Some(ErrorCode::InvalidRequest), None];
     assert_eq!(codes, expected);
@@ -254,7 +254,7 @@ async fn a_stream_whose_first_request_names_no_broker_is_rejected() {
     follower.is_first = false;
     follower.send(0, vec![entry(tps[0], 0, 0, true)]).await;
     let status = soon(follower.responses.message()).await.unwrap_err();
-    assert_eq!(highwater_protocol::request_error(&status).code, ErrorCode::InvalidRequest);
+    assert_eq!(highwater_proto::request_error(&status).code, ErrorCode::InvalidRequest);
 }
 
 #[tokio::test]

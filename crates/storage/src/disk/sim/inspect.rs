@@ -91,7 +91,9 @@ mod tests {
     #[test]
     fn views_and_discards_show_what_the_disk_has_and_had() {
         let disk = SimDisk::new(1);
-        let (mount, directory, path) = (disk.mount(), Path::new("/data"), Path::new("/data/file"));
+        let mount = disk.mount();
+        let directory = Path::new("/data");
+        let path = Path::new("/data/file");
         mount.create_dir_all(directory).unwrap();
         mount.open(path, OpenMode::Create).unwrap().write_at(0, &[IoSlice::new(b"abc")]).unwrap();
         let files = Files::from([("file".to_owned(), b"abc".to_vec())]);

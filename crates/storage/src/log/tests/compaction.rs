@@ -303,7 +303,8 @@ fn a_pass_reports_its_bytes_in_steps_and_can_end_after_any_of_them() {
     let value = "v".repeat(1 << 20);
     (0..10).for_each(|n| _ = f.append(put(&[(&(n % 5).to_string(), &value)])));
     f.roll_and_commit();
-    let (size, files) = (f.log.size_bytes(), f.hardware.files());
+    let size = f.log.size_bytes();
+    let files = f.hardware.files();
     // The pass reads the log twice, in five steps.
     for steps_max in [1, 2, 3, 4, 5, 100] {
         let job = f.log.begin_compaction(f.log.compaction_limits(0)).unwrap();

@@ -60,7 +60,9 @@ mod tests {
 
     /// A log of producer 7 in leader epoch 2, with one offset for each entry: a record, or a marker.
     fn log(entries: &[Option<TransactionResult>]) -> Bytes {
-        let (id, epoch, time) = (ProducerId::new(7), ProducerEpoch::new(0), TimestampMs::new(0));
+        let id = ProducerId::new(7);
+        let epoch = ProducerEpoch::new(0);
+        let time = TimestampMs::new(0);
         let mut log = Vec::new();
         for (entry, offset) in entries.iter().zip(0..) {
             let batch = match *entry {

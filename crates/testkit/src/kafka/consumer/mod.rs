@@ -238,8 +238,10 @@ impl Consumer {
 
     /// Sends OffsetForLeaderEpoch for `epoch`, or ListOffsets without one.
     fn send_lookup(&mut self, target: Target, epoch: Option<i32>) {
-        let (partition, reset) = (target.partition, self.config.reset);
-        let (request, requests) = (self.begin_request(&[partition]), self.requests.clone());
+        let partition = target.partition;
+        let reset = self.config.reset;
+        let request = self.begin_request(&[partition]);
+        let requests = self.requests.clone();
         self.in_flight.spawn(async move {
             let (api, found) = match epoch {
                 Some(epoch) => (Api::OffsetForLeaderEpoch, requests.epoch_end(target, epoch).await),
@@ -335,7 +337,8 @@ impl Consumer {
                 _ if !asked.contains(&partition) => {}
                 None => self.on_batches(topic_id, data, records),
                 Some(error) => {
-                    let (hinted, epoch) = (data.current_leader.leader_id.0, data.current_leader.leader_epoch);
+                    let hinted = data.current_leader.leader_id.0;
+                    let epoch = data.current_leader.leader_epoch;
                     if hinted >= 0 && self.requests.cluster.address_of(hinted).is_some() {
                         self.leaders.on_hint(partition, Leader { broker: Some(hinted), epoch });
                     }
@@ -415,9 +418,12 @@ impl Consumer {
     }
 
     fn record_jump(&self, partition: i32, jump: Jump) {
-        let (reader, partition, to) = (self.reader, self.name_of(partition), Offset::new(jump.to));
+        let reader = self.reader;
+        let partition = self.name_of(partition);
+        let to = Offset::new(jump.to);
         if let Some((from, cause)) = jump.lost {
-            let (partition, from) = (partition.clone(), Offset::new(from));
+            let partition = partition.clone();
+            let from = Offset::new(from);
             let to_latest = self.config.reset == OffsetReset::Latest;
             self.history.record(Event::Reset { reader, partition, from, to, to_latest, cause });
         }
@@ -426,7 +432,8 @@ impl Consumer {
 
     /// Records an error that the client passes on to the application, and that the application did not cause.
     fn throw(&self, why: String) {
-        let (client, topic) = (format!("reader {} ({})", self.reader, self.config.flavor), Arc::clone(&self.topic));
+        let client = format!("reader {} ({})", self.reader, self.config.flavor);
+        let topic = Arc::clone(&self.topic);
         self.history.record(Event::Fatal { client, topic, transactional: false, why });
     }
 }

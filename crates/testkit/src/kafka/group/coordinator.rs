@@ -44,7 +44,9 @@ pub enum Failure {
 
 impl Coordinator {
     pub fn new(cluster: Cluster, history: &History, flavor: Flavor, client: u32, group: &str, topic: &str) -> Self {
-        let (group, topic, history) = (group.into(), topic.into(), history.clone());
+        let group = group.into();
+        let topic = topic.into();
+        let history = history.clone();
         Self { flavor, client, group, topic, history, cluster, connection: Mutex::default() }
     }
 
@@ -107,7 +109,8 @@ impl Coordinator {
     }
 
     pub(in crate::kafka) fn throw(&self, why: String) {
-        let (client, topic) = (format!("member {} ({})", self.client, self.flavor), Arc::clone(&self.topic));
+        let client = format!("member {} ({})", self.client, self.flavor);
+        let topic = Arc::clone(&self.topic);
         self.history.record(Event::Fatal { client, topic, transactional: false, why });
     }
 
@@ -161,7 +164,8 @@ impl Coordinator {
     ) -> Result<Offsets, Failure> {
         let request = |version| {
             let request = OffsetFetchRequest::default().with_require_stable(true);
-            let (name, partitions) = (text(&self.topic).into(), partitions.to_vec());
+            let name = text(&self.topic).into();
+            let partitions = partitions.to_vec();
             if version < 8 {
                 let topic = OffsetFetchRequestTopic::default().with_name(name).with_partition_indexes(partitions);
                 return request.with_group_id(self.group_id()).with_topics(Some(vec![topic]));

@@ -175,7 +175,8 @@ impl GroupConsumer {
                 Change::Assign { partitions, generation } => {
                     for partition in partitions {
                         let Coordinator { group, client, .. } = &member.coordinator;
-                        let (group, partition) = (Arc::clone(group), self.consumer.name_of(partition));
+                        let group = Arc::clone(group);
+                        let partition = self.consumer.name_of(partition);
                         self.history.record(Event::AssignedIn { group, member: *client, partition, generation });
                     }
                 }

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn an_older_epoch_is_ignored_unless_the_topic_is_a_new_one() {
-        let (mut leaders, name) = (Leaders::default(), PartitionName::new("t", 0));
+        let mut leaders = Leaders::default();
+        let name = PartitionName::new("t", 0);
         leaders.update(&metadata(1, 1, 5));
         leaders.apply_hint(&name, 2, 5);
         assert_eq!(leaders.leader(&name), Some(1));

@@ -183,7 +183,8 @@ impl Sender {
 
     fn fetch_metadata(&mut self) {
         (self.wants_metadata, self.is_fetching_metadata) = (false, true);
-        let (cluster, not_before) = (self.shared.cluster.clone(), self.next_metadata_at);
+        let cluster = self.shared.cluster.clone();
+        let not_before = self.next_metadata_at;
         let topics: Vec<Arc<str>> = self.topics.iter().cloned().collect();
         self.work.push(Box::pin(async move {
             sleep_until(not_before).await;
@@ -287,7 +288,8 @@ fn find<'a>(response: &'a ProduceResponse, (name, topic_id, _): &SentBatch) -> O
 
 fn encode(config: &ProducerConfig, batch: &Outgoing) -> Bytes {
     let mut builder = BatchBuilder::with_capacity(config.compression, None, 256);
-    let (id, epoch) = (ProducerId::new(batch.identity.id), ProducerEpoch::new(batch.identity.epoch));
+    let id = ProducerId::new(batch.identity.id);
+    let epoch = ProducerEpoch::new(batch.identity.epoch);
     builder.set_producer(id, epoch, Sequence::new(batch.sequence));
     builder.set_transactional(config.transactional_id.is_some());
     for queued in &batch.records {

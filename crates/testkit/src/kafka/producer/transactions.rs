@@ -244,7 +244,8 @@ impl Shared {
                 response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             first_error(partitions.map(|partition| partition.partition_error_code))
         };
-        let (step, version_max) = (Step::AddPartitionsToTxn, ADD_PARTITIONS_VERSION_MAX);
+        let step = Step::AddPartitionsToTxn;
+        let version_max = ADD_PARTITIONS_VERSION_MAX;
         let added = self.call(Call { step, group: None, version_max, request, error_code }).await;
         self.mark_started(added.is_ok());
         self.update(|state| {

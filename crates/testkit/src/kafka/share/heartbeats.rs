@@ -27,7 +27,8 @@ pub struct Membership {
 impl Membership {
     /// Sends heartbeats until the future is dropped.
     pub async fn stay(&self) -> Infallible {
-        let (mut epoch, mut has_told_topics) = (0, false);
+        let mut epoch = 0;
+        let mut has_told_topics = false;
         loop {
             let topics = (!has_told_topics).then(|| vec![text(&self.coordinator.topic).into()]);
             let request = self.request(epoch).with_subscribed_topic_names(topics);

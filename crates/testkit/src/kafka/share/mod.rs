@@ -36,7 +36,8 @@ const IDLE: Duration = Duration::from_millis(100);
 
 /// Works on the application's queue until the worker's life is over.
 pub(crate) async fn work(context: &Context, application: &Application) {
-    let (name, random) = (application.queue.name(), &context.env.entropy);
+    let name = application.queue.name();
+    let random = &context.env.entropy;
     let config = context.config(Flavor::Java, &format!("{name}-{}", application.number));
     let cluster =
         context.cluster_with(Config { request_timeout: REQUEST_TIMEOUT, connect_timeout: REQUEST_TIMEOUT, ..config });
@@ -106,7 +107,8 @@ impl<'a> ShareConsumer<'a> {
             for (_, session) in unwanted {
                 session.close().await;
             }
-            let (mut records, mut buffer) = (0, Vec::new());
+            let mut records = 0;
+            let mut buffer = Vec::new();
             for (index, (broker, partitions)) in wanted.iter().enumerate() {
                 match self.fetch(*broker, partitions).await {
                     Ok(fetched) => buffer.push(fetched),

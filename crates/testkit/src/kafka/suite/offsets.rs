@@ -122,7 +122,8 @@ impl App {
     /// Fetches the offsets. A coordinator that was replaced may still respond with old ones. So the observer first
     /// commits an offset of the last partition, which only the current coordinator can store.
     async fn watch(&self, observer: &Coordinator) -> Option<Offsets> {
-        let (since, number) = (self.history().now(), self.number());
+        let since = self.history().now();
+        let number = self.number();
         let barrier = [(self.partitions().end - 1, Position { offset: number.into(), epoch: -1 })].into();
         match observer.commit(number.into(), &Identity::nobody(), &barrier).await {
             Ok(()) => return self.fetch_offsets(observer, since).await,

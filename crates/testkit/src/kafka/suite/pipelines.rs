@@ -21,7 +21,8 @@ use crate::workloads::pipeline::copies_event;
 
 impl App {
     pub(super) async fn pipeline(&self, protocol: Protocol) -> Fallible<()> {
-        let (group, output) = (self.new_group(protocol), output_of(&self.name));
+        let group = self.new_group(protocol);
+        let output = output_of(&self.name);
         self.history().record(copies_event(&self.name, &self.name, &output));
         let workers = join_all([1, 2].map(|slot| self.run_workers(&group, slot)));
         let mut reader = self.reader(&output, OffsetReset::Earliest, true);
@@ -88,7 +89,8 @@ impl App {
         if stalls_within {
             self.stall_if_due(group).await;
         }
-        let (offsets, identity) = (member.uncommitted(), member.group_metadata());
+        let offsets = member.uncommitted();
+        let identity = member.group_metadata();
         // With a negative generation the commit is not that of a member, and no broker would fence it.
         if identity.generation < 0 || self.one_in(15) {
             producer.end(false).await;

@@ -55,7 +55,8 @@ impl App {
 
     /// Creates a reader that begins where `reset` says.
     pub(super) fn reader(&self, topic: &Arc<str>, reset: OffsetReset, read_committed: bool) -> Reader {
-        let (number, config) = (self.number(), self.consumer_config(reset, read_committed));
+        let number = self.number();
+        let config = self.consumer_config(reset, read_committed);
         let mut consumer = Consumer::new(self.connect(config.flavor, number), self.history(), number, topic, config);
         self.partitions().for_each(|partition| consumer.assign(partition, None));
         Reader { number, topic: Arc::clone(topic), consumer }
@@ -75,7 +76,8 @@ impl App {
     pub(super) async fn visit(&self, read_committed: bool) {
         while self.pause(self.millis(1_000..5_000)).await {
             let mut reader = self.reader(&self.name, self.any_reset(), read_committed);
-            let (until, mut read) = (Instant::now() + self.millis(200..1_500), 0);
+            let until = Instant::now() + self.millis(200..1_500);
+            let mut read = 0;
             while Instant::now() < until && read < VISIT_RECORDS_MAX {
                 read += reader.consumer.poll(POLL).await.len();
             }
@@ -116,7 +118,8 @@ impl App {
     /// Reads a topic up to its high watermarks, and records that. The reader asks for offset 0, so the oracle judges
     /// its reset if the log begins later. A reader of committed records waits until open transactions have ended.
     pub(super) async fn read_whole(&self, topic: &Arc<str>, read_committed: bool) -> Fallible<()> {
-        let (history, began) = (self.history(), self.history().now());
+        let history = self.history();
+        let began = self.history().now();
         let ends = self.admin().list_offsets(topic, OffsetReset::Latest).await?;
         let mut reader = self.reader(topic, OffsetReset::Earliest, read_committed);
         self.partitions()
@@ -128,7 +131,9 @@ impl App {
         let asked = history.now();
         let starts = self.admin().list_offsets(topic, OffsetReset::Earliest).await?;
         for ((start, end), partition) in starts.offsets.into_iter().zip(ends.offsets).zip(0..) {
-            let (partition, from, to) = (reader.consumer.name_of(partition), Offset::new(start), Offset::new(end));
+            let partition = reader.consumer.name_of(partition);
+            let from = Offset::new(start);
+            let to = Offset::new(end);
             history.record(Event::Starts { partition: partition.clone(), offset: from, asked });
             history.record(Event::ReadWhole { reader: reader.number, partition, from: from.min(to), to, began });
         }

@@ -30,7 +30,8 @@ impl App {
     }
 
     fn producer_config(&self, flavor: Flavor) -> ProducerConfig {
-        let (request_timeout, call_timeout) = (self.config().request_timeout, self.config().patience);
+        let request_timeout = self.config().request_timeout;
+        let call_timeout = self.config().patience;
         ProducerConfig { request_timeout, call_timeout, ..ProducerConfig::draw(flavor, &*self.random) }
     }
 

@@ -16,7 +16,8 @@ pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, owner
         while entries.has_remaining() {
             let is_own = (&entries.split_to(16)[..], entries.get_u32())
                 == (&partition.topic.as_bytes()[..], partition.partition.get());
-            let (broker_epoch, leader_epoch) = (entries.get_i64(), entries.get_i32());
+            let broker_epoch = entries.get_i64();
+            let leader_epoch = entries.get_i32();
             entries.advance(12);
             let len = entries.get_u32() as usize;
             let batches = entries.split_to(len);

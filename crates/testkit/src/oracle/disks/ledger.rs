@@ -164,7 +164,8 @@ mod tests {
         let mut ledger = ImpairmentLedger::default();
         ledger.on_decided(&[ONE, TWO], &[], |_| BrokerEpoch::new(1));
         for (broker, harm, kept) in impairments.iter().copied() {
-            let (had, kept) = (Offset::new(100), Offset::new(kept));
+            let had = Offset::new(100);
+            let kept = Offset::new(kept);
             ledger.on_impairment(Impairment { broker, harm, had, kept, broker_epoch: BrokerEpoch::new(1) });
         }
         ledger

@@ -150,7 +150,8 @@ impl LogImage {
         if [self.end(), other.end(), other.last_end()] != [self.last_end(); 3] {
             return None;
         }
-        let (own, theirs) = (self.newest_values(), other.newest_values());
+        let own = self.newest_values();
+        let theirs = other.newest_values();
         let key = own.keys().chain(theirs.keys()).find(|key| own.get(*key) != theirs.get(*key))?;
         Some(format!("the offsets of the value of key {key:?}: {:?} and {:?}", own.get(key), theirs.get(key)))
     }
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_flipped_leader_epoch_shows_only_beside_the_earlier_log() {
-        let (before, flipped) = (log(0, 3, &[1, 1, 1]), log(0, 3, &[1, 5, 1]));
+        let before = log(0, 3, &[1, 1, 1]);
+        let flipped = log(0, 3, &[1, 5, 1]);
         assert_eq!(flipped.end(), before.end());
         assert_eq!(flipped.first_other_epoch(&before), Some((Offset::new(1), LeaderEpoch::new(5))));
         assert_eq!(before.first_other_epoch(&log(0, 1, &[1])), None);

@@ -58,7 +58,8 @@ impl Acknowledgement {
 impl fmt::Display for Delivery<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DeliveredRecord { count, leader_epoch, asked, .. } = self.record;
-        let (worker, at) = (self.worker, self.at);
+        let worker = self.worker;
+        let at = self.at;
         write!(f, "delivery {count} to worker {worker} in leader epoch {leader_epoch} (asked {asked:?}, given {at:?})")
     }
 }

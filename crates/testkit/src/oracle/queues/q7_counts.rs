@@ -5,7 +5,8 @@ use super::facts::Queue;
 use crate::oracle::{Anomaly, Violation};
 
 pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
-    let (group, limit) = (queue.group, queue.rules.delivery_limit);
+    let group = queue.group;
+    let limit = queue.rules.delivery_limit;
     for (place, deliveries) in &queue.deliveries {
         for (index, second) in deliveries.iter().enumerate() {
             if !(1..=limit).contains(&second.record.count) {

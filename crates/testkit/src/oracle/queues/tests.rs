@@ -200,7 +200,8 @@ fn q3_all_locks_outlast_leaders_and_those_of_an_ordered_queue_also_connections()
 #[test]
 fn q3_a_fault_excuses_nothing_if_the_sessions_have_lasted() {
     let answered = |made: HistoryBuilder, worker| {
-        let (delivery, error) = (DeliveryId { worker, number: 0 }, Some("not held".to_owned()));
+        let delivery = DeliveryId { worker, number: 0 };
+        let error = Some("not held".to_owned());
         made.decides(worker, Release).queue(QueueEvent::Outcome { delivery, error, in_same_session: true })
     };
     let both = queue(unordered(), &["a"]).given(1, 0, 1).fault().given(2, 0, 2);

@@ -77,8 +77,10 @@ impl Queue {
     /// Prepares a queue. No other writer or reader of the history may have `first_number` or the next number. `patience` is
     /// the time for each step before and after the load.
     pub fn new(plan: QueuePlan, history: &History, seed: u64, first_number: u32, patience: Duration) -> Self {
-        let (history, random) = (history.clone(), SeededEntropy::new(seed));
-        let (workers, phase) = (AtomicU32::new(1), watch::Sender::new(Phase::Idle));
+        let history = history.clone();
+        let random = SeededEntropy::new(seed);
+        let workers = AtomicU32::new(1);
+        let phase = watch::Sender::new(Phase::Idle);
         Self(Arc::new(Shared { plan, history, random, first_number, patience, workers, phase }))
     }
 
@@ -99,10 +101,12 @@ impl Queue {
     /// If a step takes longer than `patience`.
     pub async fn create(&self, client: &Client, topic: impl Fn(&str, u32) -> (NewTopic, bool)) -> Fallible<()> {
         let Shared { plan, history, patience, .. } = &*self.0;
-        let (name, admin) = (self.name(), client.admin());
+        let name = self.name();
+        let admin = client.admin();
         let (new, synced) = topic(name, PARTITIONS);
         create(client, plan.configure_topic(new), *patience).await?;
-        let (synced, dense) = (synced && plan.kind != QueueKind::Fast, !plan.has_transactions);
+        let synced = synced && plan.kind != QueueKind::Fast;
+        let dense = !plan.has_transactions;
         history.record(Event::Topic { topic: Arc::clone(name), synced, removal: plan.removal, dense });
         if let Some(letters) = plan.dead_letter_topic() {
             let (new, synced) = topic(letters, 1);

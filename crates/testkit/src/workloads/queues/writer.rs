@@ -22,7 +22,9 @@ impl Queue {
     /// Writes until told to stop, and waits until the outcome of every record is known. `epoch_ms`: the true wall-clock
     /// time at which the history began. Delivery times follow from it, so a wrong clock of this host delays no record.
     pub(super) async fn write(&self, client: &Client, epoch_ms: i64, mut stopping: watch::Receiver<bool>) {
-        let (history, topic, writer) = (&self.0.history, self.name(), self.0.first_number);
+        let history = &self.0.history;
+        let topic = self.name();
+        let writer = self.0.first_number;
         let compression = one_of(&self.0.random, &[Compression::None, Compression::Lz4, Compression::Zstd]);
         let config = ProducerConfig::default().compression(compression).delivery_timeout(self.0.patience);
         history.record(writer_event(writer, &config));
@@ -38,7 +40,8 @@ impl Queue {
             burst.extend((0..BURST).map(|_| (self.draw_key(), self.chance(8).then(|| self.millis(0..5_000)))));
             for ((key, delay), id) in burst.drain(..).zip(&mut ids) {
                 let record = self.new_record(id, key, delay, epoch_ms);
-                let (history, topic) = (history.clone(), Arc::clone(topic));
+                let history = history.clone();
+                let topic = Arc::clone(topic);
                 match producer.send(record).await {
                     Ok(sent) => _ = outcomes.spawn(async move { record_outcome(&history, id, topic, sent.await) }),
                     Err(error) => record_outcome(&history, id, topic, Err(error)),
@@ -56,7 +59,8 @@ impl Queue {
         delay: Option<Duration>,
         epoch_ms: i64,
     ) -> ProducerRecord {
-        let (topic, value) = (Arc::clone(self.name()), payload(id, 40));
+        let topic = Arc::clone(self.name());
+        let value = payload(id, 40);
         let checksum = checksum(key.as_deref().map(str::as_bytes), Some(&value));
         let mut record = ProducerRecord::new(Arc::clone(&topic)).value(value);
         if let Some(key) = &key {

@@ -154,7 +154,8 @@ impl Accumulator {
         let outgoing = ready.into_iter().map(|(_, name, index)| {
             let partition = self.partition(name);
             let batch = partition.send(index, flavor, identity);
-            let (sequence, records) = (batch.sequence.expect("a batch in flight has one"), batch.records.clone());
+            let sequence = batch.sequence.expect("a batch in flight has one");
+            let records = batch.records.clone();
             let identity = partition.identity.expect("a partition with a batch in flight has one");
             Outgoing { partition: name.clone(), identity, sequence, records }
         });
@@ -200,7 +201,9 @@ impl Accumulator {
     }
 
     fn react(&mut self, name: &PartitionName, index: usize, failure: &Failure, now: Duration) {
-        let (flavor, is_transactional, identity) = (self.config.flavor, self.is_transactional(), self.identity);
+        let flavor = self.config.flavor;
+        let is_transactional = self.is_transactional();
+        let identity = self.identity;
         let backoff_max = self.config.retry_backoff_max;
         let partition = self.partition(name);
         let batch = &partition.batches[index];
@@ -282,7 +285,8 @@ impl Accumulator {
     }
 
     fn expire(&mut self, name: &PartitionName, now: Duration) {
-        let (timeout, flavor) = (self.config.delivery_timeout, self.config.flavor);
+        let timeout = self.config.delivery_timeout;
+        let flavor = self.config.flavor;
         for batch in self.partition(name).remove_queued(|batch| now >= batch.created_at + timeout) {
             let last_error = batch.last_error.as_deref().unwrap_or("it was never sent");
             let why = format!("{name}: no acknowledgement within {timeout:?} ({last_error})");

@@ -56,7 +56,8 @@ impl<'a> Instance<'a> {
     /// Begins a transaction, and sends records to random partitions. `None`: the producer has an error.
     async fn begin(&mut self) -> Option<TransactionId> {
         self.producer.begin().ok()?;
-        let (load, writer) = (self.load, self.writer());
+        let load = self.load;
+        let writer = self.writer();
         self.transactions += 1;
         let transaction = TransactionId { writer, number: self.transactions };
         load.context.history.record(Event::Began { transaction, producer: Arc::clone(self.id), instance: self.number });

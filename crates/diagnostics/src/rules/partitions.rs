@@ -1,0 +1,267 @@
+//! Partitions that clients can't use as they should, and the brokers that cause it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use highwater_metadata::{EventKind, LeaderCause, TopicState};
+use highwater_types::{BrokerId, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicName};
+
+use super::{DAY_MS, ago, describe_first};
+use crate::absence::{Absence, Causes};
+use crate::commands;
+use crate::finding::{Finding, Subject};
+use crate::kinds::{
+    FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, REPLICAS_LOST, TRANSACTIONS_UNAVAILABLE, UNCLEAN_ELECTION,
+    WRITES_REJECTED,
+};
+use crate::report::{BrokerReport, ClusterReport};
+use crate::scan::{PartitionOfTopic, Scan};
+use crate::words::{brokers, by_number, list, partitions_of};
+
+/// The number of brokers that a finding suggests to look at.
+const BROKERS_TO_EXPLAIN_MAX: usize = 2;
+
+/// The partitions of one topic that have the same problem.
+struct AffectedTopic<'s, 'a> {
+    topic: &'a TopicState,
+    partitions: &'s [PartitionOfTopic<'a>],
+}
+
+impl AffectedTopic<'_, '_> {
+    /// Returns the number of affected partitions in words, as in `4 of 12 partitions`.
+    fn number(&self) -> String {
+        partitions_of(self.partitions.len(), self.topic.partitions.len())
+    }
+
+    /// Returns the first word for one affected partition, and the second word for several.
+    fn pick(&self, one: &'static str, several: &'static str) -> &'static str {
+        by_number(self.partitions.len(), one, several)
+    }
+
+    /// Returns a finding that lacks `why` and `advice`. `problem` is what clients notice.
+    fn finding(&self, kind: FindingKind, problem: &str, causes: &Causes) -> Finding {
+        let name = &self.topic.name;
+        let (kind, what) = headline(kind, name, problem);
+        let causing = causes.brokers();
+        let to_explain = causing.iter().copied().take(BROKERS_TO_EXPLAIN_MAX);
+        Finding {
+            subjects: [Subject::Topic(name.clone())]
+                .into_iter()
+                .chain(causing.iter().copied().map(Subject::Broker))
+                .collect(),
+            what,
+            since: self.partitions.iter().filter_map(|partition| partition.state.changed_at).min(),
+            commands: to_explain.map(commands::explain_broker).chain([commands::describe_topic(name)]).collect(),
+            ..kind.finding()
+        }
+    }
+}
+
+pub(super) fn find(scan: &Scan<'_>) -> Vec<Finding> {
+    let (recoverable, lost): (Vec<_>, Vec<_>) =
+        scan.unavailable.iter().copied().partition(|partition| full_copies(partition).next().is_some());
+    let mut found = describe_topics(&recoverable, |affected| unavailable(scan, affected));
+    found.extend(describe_topics(&lost, |affected| replicas_lost(scan, affected)));
+    found.extend(describe_topics(&scan.rejecting, |affected| writes_rejected(scan, affected)));
+    found.extend(unclean_election(scan.report));
+    found
+}
+
+/// Describes the topics that have the most partitions in the list. The list must be in the order of topics.
+fn describe_topics(
+    partitions: &[PartitionOfTopic<'_>],
+    describe: impl Fn(&AffectedTopic<'_, '_>) -> Finding,
+) -> Vec<Finding> {
+    let by_topic = partitions.chunk_by(|one, next| one.topic.id == next.topic.id);
+    let affected =
+        by_topic.filter_map(|partitions| Some(AffectedTopic { topic: partitions.first()?.topic, partitions }));
+    let mut topics: Vec<AffectedTopic<'_, '_>> = affected.collect();
+    topics.sort_by(|one, other| {
+        let most_first = other.partitions.len().cmp(&one.partitions.len());
+        most_first.then_with(|| one.topic.name.cmp(&other.topic.name))
+    });
+    describe_first(&topics, "topic", |affected| Subject::Topic(affected.topic.name.clone()), describe)
+}
+
+/// Returns the kind and the first sentence of a finding. Few users know the internal topics. For these, the sentence
+/// says what does not work.
+fn headline(kind: FindingKind, topic: &TopicName, problem: &str) -> (FindingKind, String) {
+    match topic.as_str() {
+        GROUPS_TOPIC => {
+            (GROUPS_UNAVAILABLE, format!("Some consumer groups can't work, because in `{topic}` {problem}."))
+        }
+        TRANSACTIONS_TOPIC => {
+            (TRANSACTIONS_UNAVAILABLE, format!("Some transactions can't begin or end, because in `{topic}` {problem}."))
+        }
+        _ => (kind, format!("`{topic}`: {problem}.")),
+    }
+}
+
+/// Returns the replicas that have every committed record of a partition that no broker can serve.
+fn full_copies<'a>(partition: &PartitionOfTopic<'a>) -> impl Iterator<Item = BrokerId> + use<'a> {
+    let state = partition.state;
+    // The ISR is empty, unless the leader can't open its copy.
+    state.elr.iter().chain(&state.isr).copied()
+}
+
+fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+    let why_absent = |partition: &PartitionOfTopic<'_>| -> Vec<(Absence, BrokerId)> {
+        full_copies(partition).map(|broker| (scan.absence(partition, broker), broker)).collect()
+    };
+    let causes: Causes = affected.partitions.iter().flat_map(why_absent).collect();
+    let down = causes.down();
+    let is_one_enough =
+        affected.partitions.iter().all(|partition| down.iter().all(|broker| partition.state.elr.contains(broker)));
+    let holders = causes.brokers();
+    let why = format!(
+        "No broker can serve {}, because {}. Only {} {} all of {} records.",
+        affected.pick("it", "them"),
+        causes.text(),
+        brokers(&holders),
+        by_number(holders.len(), "has", "have"),
+        affected.pick("its", "their"),
+    );
+    let problem = format!("{} can be neither written nor read", affected.number());
+    let advice = causes.advice(is_one_enough);
+    Finding { why, advice, ..affected.finding(PARTITIONS_UNAVAILABLE, &problem, &causes) }
+}
+
+fn replicas_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+    let why_absent = |partition: &PartitionOfTopic<'_>| -> Vec<(Absence, BrokerId)> {
+        let state = partition.state;
+        let last_copies = if state.last_known_elr.is_empty() { &state.replicas } else { &state.last_known_elr };
+        let why = |broker: BrokerId| {
+            if state.lost_storage(broker).is_some() {
+                Absence::Lost
+            } else if state.condition(broker).doubtful {
+                Absence::InDoubt
+            } else {
+                scan.absence(partition, broker)
+            }
+        };
+        last_copies.iter().map(|broker| (why(*broker), *broker)).collect()
+    };
+    let causes: Causes = affected.partitions.iter().flat_map(why_absent).collect();
+    let down = causes.down();
+    let start = if down.is_empty() { String::new() } else { format!("Start {} again. ", brokers(&down)) };
+    let problem = format!("{} can be neither written nor read", affected.number());
+    let mut finding = affected.finding(REPLICAS_LOST, &problem, &causes);
+    finding.why = format!("No replica is left that has all records for certain: {}.", causes.text());
+    finding.advice = format!(
+        "{start}If a disk is missing, mount it, and start its broker again. Otherwise go on with the longest replica \
+         that is left: records that only other replicas had are permanently lost."
+    );
+    let unheard = affected.partitions.iter().flat_map(|partition| partition.state.unheard_brokers());
+    let unheard: BTreeSet<BrokerId> = unheard.copied().collect();
+    if !unheard.is_empty() {
+        let unheard = brokers(&unheard);
+        finding.why += &format!(" The metadata was restored from a backup, and replicas may have moved to {unheard}.");
+        finding.advice = format!("Start {unheard}. {}", finding.advice);
+    }
+    let keepers = brokers_with_kept_logs(scan, affected);
+    if !keepers.is_empty() {
+        let has = by_number(keepers.len(), "has", "have");
+        let keepers = brokers(&keepers);
+        finding.why += &format!(" From before a move, {keepers} still {has} older records.");
+        finding.advice +=
+            &format!(" To save the older records, first add {keepers} to the replicas: `highwater topic move`.");
+    }
+    if affected.topic.config().tier.is_backed_up {
+        finding.advice += " An election does not load the topic's backup, so first restore that as a copy.";
+        finding.commands.push(commands::restore_copy(&affected.topic.name));
+    }
+    finding.commands.push(commands::elect_unclean_leaders(&affected.topic.name));
+    finding
+}
+
+/// Returns the brokers that still have a log of one of the partitions, although they are not its replicas any more.
+fn brokers_with_kept_logs(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> BTreeSet<BrokerId> {
+    let keeps_one = |report: &BrokerReport| report.kept_logs.iter().any(|tp| tp.topic == affected.topic.id);
+    scan.report.brokers.iter().filter(|(_, report)| keeps_one(report)).map(|(id, _)| *id).collect()
+}
+
+fn writes_rejected(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+    let config = affected.topic.config();
+    let needed = |partition: PartitionOfTopic<'_>| config.min_insync_effective(partition.state.replication_factor());
+    let lacks_replicas = |partition: &PartitionOfTopic<'_>| partition.state.isr.len() < needed(*partition);
+    let short: Vec<PartitionOfTopic<'_>> = affected.partitions.iter().copied().filter(lacks_replicas).collect();
+    if short.is_empty() {
+        return leader_without_disk(scan, affected);
+    }
+    let causes: Causes = short.iter().flat_map(|partition| scan.absences(partition)).collect();
+    let down = causes.down();
+    let is_one_enough = short.iter().all(|partition| {
+        let lacks_one = partition.state.isr.len() + 1 == needed(*partition);
+        lacks_one && down.iter().all(|broker| partition.state.replicas.contains(broker))
+    });
+    let why = format!(
+        "{} {} in-sync replicas and {} {}, because {}. Nothing that was acknowledged is lost.",
+        affected.pick("It needs", "They need"),
+        range(short.iter().map(|partition| needed(*partition))),
+        affected.pick("has", "have"),
+        range(short.iter().map(|partition| partition.state.isr.len())),
+        causes.text(),
+    );
+    let problem = format!("writes with acks=all are rejected on {}", affected.number());
+    let advice = causes.advice(is_one_enough);
+    Finding { why, advice, ..affected.finding(WRITES_REJECTED, &problem, &causes) }
+}
+
+/// Describes partitions that have enough in-sync replicas, but whose leader can't write.
+fn leader_without_disk(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+    let why_unusable = |partition: &PartitionOfTopic<'_>| {
+        let leader = partition.state.leader?;
+        Some((scan.absence(partition, leader), leader))
+    };
+    let causes: Causes = affected.partitions.iter().filter_map(why_unusable).collect();
+    let why = format!("No other replica can lead {}, and {}.", affected.pick("it", "them"), causes.text());
+    let problem = format!("writes are rejected on {}", affected.number());
+    let advice = causes.advice(false);
+    Finding { why, advice, ..affected.finding(WRITES_REJECTED, &problem, &causes) }
+}
+
+/// Returns the smallest and the largest number, as in `1 to 3`, or one number if all are the same.
+fn range(numbers: impl Iterator<Item = usize> + Clone) -> String {
+    let min = numbers.clone().min().unwrap_or(0);
+    let max = numbers.max().unwrap_or(0);
+    if min == max { min.to_string() } else { format!("{min} to {max}") }
+}
+
+/// Describes topics that had an unclean election in the last 24 hours.
+fn unclean_election(report: &ClusterReport) -> Vec<Finding> {
+    let yesterday = ago(report, DAY_MS);
+    let mut topics: BTreeMap<&TopicName, TimestampMs> = BTreeMap::new();
+    for event in report.image.events.iter().filter(|event| event.at >= yesterday) {
+        if let EventKind::LeaderChanged { cause: LeaderCause::Unclean, partitions, .. } = &event.kind {
+            topics.extend(partitions.first.iter().map(|(topic, _)| (topic, event.at)));
+        }
+    }
+    let existing =
+        topics.into_iter().filter_map(|(name, at)| Some((&**report.image.topic_by_name(name.as_str())?, at)));
+    // A topic may have been deleted since, and another one may have its name now.
+    let had_it = |topic: &TopicState| topic.partitions.iter().any(|state| state.unclean.is_some());
+    let topics: Vec<(&TopicState, TimestampMs)> = existing.filter(|(topic, _)| had_it(topic)).collect();
+    describe_first(
+        &topics,
+        "topic",
+        |(topic, _)| Subject::Topic(topic.name.clone()),
+        |(topic, at)| given_up(topic, *at),
+    )
+}
+
+fn given_up(topic: &TopicState, at: TimestampMs) -> Finding {
+    let offsets = topic.iter().filter_map(|(id, state)| {
+        let (first, end) = state.unclean.as_ref()?.given_up()?;
+        Some(format!("the offsets {first} to {} of partition {}", end.get() - 1, id.partition))
+    });
+    let offsets = list(offsets);
+    let which = if offsets.is_empty() { String::new() } else { format!(" Given up: {offsets}.") };
+    Finding {
+        subjects: vec![Subject::Topic(topic.name.clone())],
+        what: format!("`{}`: acknowledged records may be permanently lost.", topic.name),
+        since: Some(at),
+        why: format!("No replica with all records could lead, so another one took over.{which}"),
+        advice: "Write these records again, if their producers still have them.".to_owned(),
+        commands: vec![commands::describe_topic(&topic.name)],
+        ..UNCLEAN_ELECTION.finding()
+    }
+}

@@ -1,0 +1,150 @@
+//! Groups that keep rebalancing, and the member that causes it.
+//!
+//! Many rebalances alone are no problem. These patterns are normal, and get no finding:
+//! - A deployment replaces each member once.
+//! - A machine with several members fails once.
+//! - A job that is the only member joins, reads and leaves, again and again.
+//! - With a cooperative assignor, members ask for a second rebalance after each change (KIP-429).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use highwater_types::units::format_duration;
+use highwater_types::{MemberChange, MemberChangeKind};
+
+use super::absences::longest_absence;
+use super::{MINUTE_MS, ago};
+use crate::commands;
+use crate::finding::{Finding, Subject};
+use crate::kinds::GROUP_REBALANCING;
+use crate::lag::age;
+use crate::members::member_name;
+use crate::report::{ClusterReport, GroupReport};
+use crate::words::count;
+
+/// Older changes do not count. A member with the default `max.poll.interval.ms` leaves every 5 minutes at most.
+const WINDOW_MS: i64 = 20 * MINUTE_MS;
+/// Changes that are closer together count as one.
+const SAME_MOMENT_MS: i64 = 1000;
+/// The number of evictions, and of departures of new members, from which a group keeps rebalancing.
+const DEPARTURES_MIN: usize = 3;
+/// A member that stays away for longer does so on purpose.
+const RESTART_MAX: Duration = Duration::from_secs(20);
+/// The same as [`DEPARTURES_MIN`] for rebalances that members ask for without another change.
+const REJOINS_MIN: usize = 10;
+
+pub(super) fn storm(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
+    let recent: Vec<&MemberChange> = group.changes.iter().filter(|it| it.at >= ago(report, WINDOW_MS)).collect();
+    let causes = [evictions(&recent), short_stays(group, &recent), rejoins(&recent)];
+    let causes = causes.into_iter().find(|causes| goes_on(report, causes))?;
+    let first = causes.first()?;
+    let last = causes.last()?;
+    let (verb, why, advice) = match last.kind {
+        MemberChangeKind::SessionExpired => (
+            "fell silent",
+            "Each time, its session expired: it crashes, is paused, or loses its network. Its partitions go unread \
+             until then.",
+            "Look at the log of the client, and at whether its process restarts.",
+        ),
+        MemberChangeKind::MissedRebalance => (
+            "missed a rebalance",
+            "Each time, the other members waited for it until its rebalance timeout was over.",
+            "Let the application handle fewer records between two polls, or raise its `max.poll.interval.ms`.",
+        ),
+        MemberChangeKind::Left | MemberChangeKind::Restarted | MemberChangeKind::Joined => (
+            "left",
+            "It restarts, or its application takes longer than `max.poll.interval.ms` between two polls.",
+            "Look at the log of the client. If it does not restart, let it handle fewer records between two polls.",
+        ),
+        MemberChangeKind::Rejoined => (
+            "asked for a rebalance",
+            "No member has come or gone. The members may disagree about their subscriptions or their assignor.",
+            "Compare the settings of the members, and look at the log of the client.",
+        ),
+    };
+    let time = format_duration(age(first.at, report.now));
+    Some(Finding {
+        subjects: vec![Subject::Group(group.group.clone())],
+        what: format!(
+            "Group `{}` keeps rebalancing: {} {verb} {} in {time}.",
+            group.group,
+            culprit(&causes),
+            count(causes.len(), "time")
+        ),
+        since: Some(first.at),
+        why: why.to_owned(),
+        advice: advice.to_owned(),
+        commands: vec![commands::EVENTS.to_owned(), commands::describe_group(&group.group)],
+        ..GROUP_REBALANCING.finding()
+    })
+}
+
+/// Returns whether there are changes, and the pause since the last one is not much longer than those between them.
+fn goes_on(report: &ClusterReport, changes: &[&MemberChange]) -> bool {
+    let [first, .., last] = changes else { return false };
+    let usual_pause = (last.at.get() - first.at.get()) / (changes.len() as i64 - 1);
+    last.at >= ago(report, MINUTE_MS.max(3 * usual_pause))
+}
+
+fn at_distinct_moments<'a>(changes: impl Iterator<Item = &'a MemberChange>, min: usize) -> Vec<&'a MemberChange> {
+    let mut changes: Vec<&MemberChange> = changes.collect();
+    changes.dedup_by(|later, earlier| later.at.get() - earlier.at.get() < SAME_MOMENT_MS);
+    if changes.len() >= min { changes } else { Vec::new() }
+}
+
+/// Returns the evictions, if members that have joined after the first one are among them.
+fn evictions<'a>(recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
+    let from_first = recent.iter().copied().skip_while(|change| !change.kind.is_eviction());
+    let successors = arrivals(from_first.clone());
+    let evicted = from_first.filter(|change| change.kind.is_eviction());
+    let recurs = evicted.clone().any(|change| successors.contains(change.member.as_str()));
+    at_distinct_moments(evicted.filter(|_| recurs), DEPARTURES_MIN)
+}
+
+fn arrivals<'a>(changes: impl Iterator<Item = &'a MemberChange>) -> BTreeSet<&'a str> {
+    let arrived =
+        changes.filter(|change| matches!(change.kind, MemberChangeKind::Joined | MemberChangeKind::Restarted));
+    arrived.map(|change| change.member.as_str()).collect()
+}
+
+/// Returns the departures of members that have replaced others, and have not stayed either.
+fn short_stays<'a>(group: &GroupReport, recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
+    let is_departure =
+        |change: &MemberChange| matches!(change.kind, MemberChangeKind::Left | MemberChangeKind::Restarted);
+    let from_first = recent.iter().copied().skip_while(|change| !is_departure(change));
+    let successors = arrivals(from_first.clone());
+    let is_short = |change: &&MemberChange| is_departure(change) && successors.contains(change.member.as_str());
+    // A job that is alone disturbs nobody. It is in trouble only if it comes back at once, and does not get on.
+    let has_not_committed =
+        from_first.clone().next().is_some_and(|first| group.last_commit.is_none_or(|at| at < first.at));
+    let has_records = group.partitions.is_empty() || group.known_lag() > 0;
+    let is_stuck = longest_absence(group) <= RESTART_MAX && (group.is_behind() || (has_not_committed && has_records));
+    let short = from_first.filter(is_short).filter(|change| change.other_members > 0 || is_stuck);
+    let mut by_client: BTreeMap<(&str, &str), Vec<&MemberChange>> = BTreeMap::new();
+    short.for_each(|change| by_client.entry((&change.client_id, &change.host)).or_default().push(change));
+    let most = by_client.into_values().max_by_key(Vec::len).unwrap_or_default();
+    // Members with the same client id on the same host can't be told apart. Each of them may have restarted once.
+    let namesakes = group.partitions.iter().filter_map(|partition| partition.member.as_ref());
+    let is_namesake =
+        |(id, host): &&(String, String)| most.first().is_some_and(|it| (&it.client_id, &it.host) == (id, host));
+    let namesakes = namesakes.filter(is_namesake).count().min(group.members as usize);
+    at_distinct_moments(most.into_iter(), DEPARTURES_MIN.max(namesakes + 1))
+}
+
+fn rejoins<'a>(recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
+    let since_other_change =
+        recent.rsplit(|change| change.kind != MemberChangeKind::Rejoined).next().unwrap_or_default();
+    if since_other_change.len() >= REJOINS_MIN { since_other_change.to_vec() } else { Vec::new() }
+}
+
+/// Names the client of all these changes, or the one with the most of them.
+fn culprit(changes: &[&MemberChange]) -> String {
+    let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    changes.iter().for_each(|change| *counts.entry((&change.client_id, &change.host)).or_default() += 1);
+    let most =
+        counts.iter().max_by_key(|(_, times)| **times).map(|((client_id, host), _)| member_name(client_id, host));
+    match counts.len() {
+        0 | 1 => most.unwrap_or_default(),
+        _ => format!("members such as {}", most.unwrap_or_default()),
+    }
+}

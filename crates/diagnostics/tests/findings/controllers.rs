@@ -1,0 +1,63 @@
+use std::time::Duration;
+
+use highwater_types::*;
+
+use super::fixture::Fixture;
+
+fn silence(fixture: &mut Fixture, controllers: &[(usize, u64)]) {
+    for (number, seconds) in controllers {
+        let controller = &mut fixture.report.controllers[number - 1];
+        controller.is_unreachable = true;
+        controller.unreachable_for = Some(Duration::from_secs(*seconds));
+    }
+}
+
+#[test]
+fn a_lost_quorum_is_reported_with_what_does_not_work_without_it() {
+    let mut fixture = Fixture::with_payments();
+    silence(&mut fixture, &[(2, 600), (3, 240)]);
+    let while_one_takes_itself_for_active = fixture.texts();
+    fixture.report.active_controller = None;
+    assert_eq!(fixture.texts(), while_one_takes_itself_for_active);
+    fixture.assert_finds(
+        "no_quorum: 2 of 3 controllers do not respond, so no topic can be changed, and no broker can take over from \
+         another one (since 09:56:00 UTC, 4 min ago). A change needs 2 of them, and 2 and 3 are missing. Producers and \
+         consumers go on with the partitions that have a leader. Start one of them again.\n  highwater cluster \
+         describe",
+    );
+}
+
+#[test]
+fn an_election_among_the_controllers_is_a_risk_only() {
+    let mut fixture = Fixture::with_payments();
+    fixture.report.active_controller = None;
+    silence(&mut fixture, &[(3, 1)]);
+    fixture.assert_finds(
+        "no_active_controller: No controller is active at the moment. Enough controllers respond to elect one, which \
+         usually takes less than a second. Until then, no topic can be changed, and no broker can take over from \
+         another one. If this does not pass within some seconds, look at the logs of the controllers.\n  highwater \
+         cluster describe",
+    );
+}
+
+#[test]
+fn controllers_that_do_not_respond_are_reported_also_those_that_do_not_vote() {
+    let mut fixture = Fixture::with_payments();
+    silence(&mut fixture, &[(2, 240)]);
+    fixture.assert_finds(
+        "controller_unreachable: Controller 2 does not respond (since 09:56:00 UTC, 4 min ago). The other controllers \
+         do its work. If another one fails, no topic can be changed, and no broker can take over from another one. \
+         Start it again. If its disk is lost, start it with an empty one.\n  highwater health hw-2:9093",
+    );
+    let mut fixture = Fixture::with_payments();
+    let learner = fixture.report.controllers[2].clone();
+    fixture.report.controllers.push(learner);
+    fixture.report.controllers[3].id = ControllerId::new(4);
+    fixture.report.controllers[3].is_voter = false;
+    silence(&mut fixture, &[(4, 240)]);
+    fixture.assert_finds(
+        "learner_unreachable: Controller 4, which does not vote, does not respond (since 09:56:00 UTC, 4 min ago). \
+         Nothing depends on it. Start it again, or remove it.\n  highwater cluster describe\n  highwater cluster \
+         remove-controller 4",
+    );
+}

@@ -1,0 +1,295 @@
+use std::time::Duration;
+
+use highwater_diagnostics::*;
+use highwater_metadata::EventKind;
+use highwater_types::*;
+
+use super::fixture::{Fixture, ago, b, group_id, name};
+
+/// Creates a cluster in which the group `billing` reads `orders`, to which producers write 100 records in a second. In
+/// each of the two partitions, the group has read 1,000 of `end` records.
+pub fn fixture(end: i64, catch_up_rate: f64) -> Fixture {
+    let replicas: [&[u32]; 2] = [&[1, 2, 3], &[2, 3, 1]];
+    let mut fixture = Fixture::new(3, &[("orders", &replicas)]);
+    let partition = |id| GroupPartition {
+        partition: fixture.partition_id("orders", id),
+        next: Some(Offset::new(1000)),
+        end: Some(Offset::new(end)),
+        last_commit: Some(ago(4)),
+        member: Some(("app-1".to_owned(), "10.0.0.7".to_owned())),
+        is_stalled: false,
+        backlog: Backlog {
+            oldest: Some((Offset::new(1000), ago((end - 1000) / 50))),
+            is_overdue: end > 4000,
+            written_per_second: 50.0,
+            ..Backlog::default()
+        },
+    };
+    let group = GroupReport {
+        group: group_id("billing"),
+        coordinator: b(2),
+        state: GroupState::Stable,
+        members: 1,
+        partitions: vec![partition(0), partition(1)],
+        last_commit: Some(ago(4)),
+        catch_up_rate: Some(catch_up_rate),
+        changes: Vec::new(),
+    };
+    let topic = fixture.partition_id("orders", 0).topic;
+    fixture.report.groups.push(group);
+    for broker in [1, 2] {
+        let activity = TopicActivity { records_in_per_second: 50.0, ..TopicActivity::default() };
+        fixture.broker(broker).topics.insert(topic, activity);
+    }
+    fixture
+}
+
+#[test]
+fn a_group_that_is_behind_is_reported_with_what_becomes_of_its_lag() {
+    assert_eq!(fixture(3000, -10.0).texts(), Vec::<String>::new(), "4,000 records are those of 40 seconds");
+    fixture(61_000, 200.0).assert_finds(
+        "group_behind: Group `billing` is behind, and catches up in about 10 min. 120,000 records wait for it, and \
+         the oldest is 20 min old. Wait.\n  \
+         highwater group describe billing",
+    );
+    fixture(61_000, -40.0).assert_finds(
+        "group_falls_behind: Group `billing` reads more slowly than producers write, and will not catch up. 120,000 \
+         records wait for it, and the oldest is 20 min old. In each second, 40 records are added. Start more members: \
+         there is 1 member for 2 partitions.\n  \
+         highwater group describe billing",
+    );
+    let mut fixture = fixture(61_000, 0.0);
+    fixture.report.groups[0].members = 2;
+    let texts = fixture.texts();
+    let expected = "Their number does not shrink. Make the members faster. More of them do not help";
+    assert!(texts[0].contains(expected), "{}", texts[0]);
+}
+
+#[test]
+fn a_group_whose_members_have_gone_is_reported_while_records_come_in() {
+    let mut fixture = fixture(61_000, -100.0);
+    let group = &mut fixture.report.groups[0];
+    (group.state, group.members, group.last_commit) = (GroupState::Empty, 0, Some(ago(1200)));
+    fixture.assert_finds(
+        "group_without_members: Group `billing` has no members, and new records wait for it (since 09:40:00 UTC, 20 \
+         min ago). 120,000 records wait for it, and the oldest is 20 min old. Nothing was committed for 20 min. Start its \
+         consumers, unless they run only now and then.\n  \
+         highwater group describe billing",
+    );
+    fixture.report.groups[0].last_commit = Some(ago(7200));
+    fixture.assert_says("highwater group delete billing");
+    fixture.report.groups[0].last_commit = Some(ago(2));
+    fixture.assert_says("group_falls_behind");
+    fixture.assert_says("Its consumers assign partitions to themselves.");
+    fixture.report.groups[0].last_commit = Some(ago(3 * 86_400));
+    assert_eq!(fixture.texts(), Vec::<String>::new(), "nobody has used the group for days");
+}
+
+#[test]
+fn members_are_missed_unless_they_were_one_short_run_or_usually_stay_away_for_as_long() {
+    use MemberChangeKind::{Joined, Left, SessionExpired};
+    let is_missed = |end, changes: &[(i64, MemberChangeKind)]| {
+        let mut fixture = fixture(end, -100.0);
+        let group = &mut fixture.report.groups[0];
+        let change = |(seconds, kind): &(i64, MemberChangeKind)| MemberChange {
+            at: ago(*seconds),
+            kind: *kind,
+            member: seconds.to_string(),
+            client_id: "app-1".to_owned(),
+            host: "10.0.0.7".to_owned(),
+            other_members: 0,
+        };
+        group.changes = changes.iter().map(change).collect();
+        (group.state, group.members, group.last_commit) = (GroupState::Empty, 0, group.changes.last().map(|it| it.at));
+        fixture.texts().iter().any(|text| text.starts_with("group_without_members"))
+    };
+    assert!(!is_missed(61_000, &[(1230, Joined), (1200, Left)]), "a console consumer, or a job's first run");
+    assert!(is_missed(61_000, &[(9000, Joined), (1200, Left)]), "a service was stopped");
+    assert!(is_missed(61_000, &[(1230, Joined), (1200, SessionExpired)]), "a member has crashed");
+    assert!(
+        !is_missed(61_000, &[(2230, Joined), (2200, Left), (1230, Joined), (1200, Left)]),
+        "the job is not due yet"
+    );
+    assert!(is_missed(61_000, &[(1530, Joined), (1500, Left), (1230, Joined), (1200, Left)]), "the job is overdue");
+    assert!(is_missed(3000, &[(90, Joined), (40, SessionExpired)]), "a crash is evidence before a record is overdue");
+    assert!(!is_missed(3000, &[(9000, Joined), (40, Left)]), "a service restarts");
+}
+
+#[test]
+fn a_partition_that_no_member_has_is_reported_while_the_group_reads_its_topic() {
+    let mut fixture = fixture(3000, -10.0);
+    let partition = &mut fixture.report.groups[0].partitions[1];
+    (partition.member, partition.backlog.waited) = (None, Duration::from_secs(40));
+    fixture.assert_says("partitions_unassigned: No member of group `billing` reads partition 1 of `orders`");
+    fixture.report.groups[0].state = GroupState::Rebalancing;
+    assert_eq!(fixture.texts(), Vec::<String>::new());
+    fixture.report.groups[0].state = GroupState::Stable;
+    fixture.report.groups[0].partitions[0].member = None;
+    assert_eq!(fixture.texts(), Vec::<String>::new(), "the group has unsubscribed from the topic");
+}
+
+#[test]
+fn records_that_expire_by_a_wrong_timestamp_get_no_longer_retention() {
+    let mut fixture = fixture(61_000, 10_000.0);
+    let mut set_timestamp = |at| {
+        fixture.report.groups[0].partitions[0].backlog.oldest = Some((Offset::new(1000), at));
+        fixture.add_event(ago(600), EventKind::TopicCreated { topic: name("orders"), partitions: 2 });
+        fixture.assert_says("--config message.timestamp.type=LogAppendTime");
+        fixture.texts().remove(0)
+    };
+    assert!(set_timestamp(TimestampMs::new(1_357_034_400)).contains("may be in seconds"));
+    assert!(set_timestamp(ago(90 * 86_400)).contains("from before the topic was created"));
+}
+
+#[test]
+fn a_hot_key_a_slow_member_and_a_quota_each_get_their_own_advice() {
+    let mut fixture = fixture(61_000, -40.0);
+    let group = &mut fixture.report.groups[0];
+    group.partitions[0] =
+        GroupPartition { next: group.partitions[0].end, backlog: Backlog::default(), ..group.partitions[0].clone() };
+    group.partitions[0].backlog.written_per_second = 50.0;
+    group.partitions[1].member = Some(("app-2".to_owned(), "/10.0.0.8".to_owned()));
+    fixture.assert_says(
+        "The client `app-2` at 10.0.0.8 has 100 % of the lag, with 1 of 2 partitions. Compare that member's",
+    );
+    let backlog = &mut fixture.report.groups[0].partitions[1].backlog;
+    backlog.written_per_second = 450.0;
+    backlog.hot_key =
+        Some(HotKey { key: Some("acme".to_owned()), example: Offset::new(1003), records: 900, sampled: 1000 });
+    fixture.assert_says(
+        "Partition 1 of `orders` has 100 % of the lag, and gets 90 % of the topic's new records. 900 of 1,000 sampled \
+         records there have the key `acme`. More members do not help",
+    );
+    fixture.broker(1).client_errors = vec![ClientErrorReport {
+        client_id: "app-2".to_owned(),
+        address: "10.0.0.8".to_owned(),
+        ..super::clients::trouble(ClientErrorKind::Throttled, "", "the quota consumer_byte_rate is used up", 9)
+    }];
+    assert!(fixture.texts()[0].contains("is throttled: the quota consumer_byte_rate is used up. Raise the quota."));
+}
+
+#[test]
+fn a_stalled_member_is_reported_and_only_repeated_fetches_are_a_reason_to_skip_a_record() {
+    let mut fixture = fixture(3063, -10.0);
+    let partition = &mut fixture.report.groups[0].partitions[1];
+    (partition.is_stalled, partition.last_commit, partition.backlog.is_fetching) = (true, Some(ago(240)), Some(false));
+    fixture.assert_finds(
+        "member_stalled: A member of group `billing` has stopped committing, while 2,063 records wait. The client \
+         `app-1` at 10.0.0.7 is alive, but its last commit in partition 1 of `orders` was at 09:56:00 UTC, 4 min ago. It \
+         fetches no new records there. It may hang, or work on one record for long. The oldest uncommitted one is at \
+         offset 1000. Look at the log of the client, and restart it if it hangs.\n  highwater consume orders --partition \
+         1 --from offset:1000 --max 1\n  highwater group describe billing",
+    );
+    let first_ago = Duration::from_secs(90);
+    let last_ago = Duration::from_secs(2);
+    let repeated = Some(RepeatedFetch { offset: Offset::new(1002), times: 7, first_ago, last_ago });
+    fixture.report.groups[0].partitions[1].backlog.repeated = repeated;
+    fixture
+        .assert_says("record_blocks_group: Group `billing` does not get past offset 1002 in partition 1 of `orders`");
+    fixture.assert_says("reset-offsets billing orders --partition 1 --to offset:1003");
+    fixture.report.groups[0].partitions[0].backlog.repeated = repeated;
+    assert!(!fixture.texts()[0].contains("reset-offsets"), "either partition may have the record");
+}
+
+#[test]
+fn offsets_outside_of_the_log_are_reported_and_not_clamped() {
+    let mut fixture = fixture(3067, 0.0);
+    fixture.report.groups[0].partitions[0].next = Some(Offset::new(5_000_000));
+    fixture.assert_says("offset_beyond_end: Group `billing` has committed offset 5000000 in partition 0 of `orders`, whose log ends at 3067");
+    assert_eq!(fixture.report.groups[0].lag(), None);
+
+    let mut fixture = self::fixture(3067, 0.0);
+    fixture.topic("orders").configs.insert("retention.ms".to_owned(), "50000".to_owned());
+    assert_eq!(fixture.texts(), Vec::<String>::new(), "the member may have read what it has not committed");
+    fixture.report.groups[0].state = GroupState::Rebalancing;
+    let partition = &mut fixture.report.groups[0].partitions[1];
+    (partition.member, partition.backlog.waited) = (None, Duration::from_secs(30));
+    fixture
+        .assert_says("records_expiring: Records of `orders` may be deleted soon, before group `billing` has read them");
+    fixture.assert_says("is 41 s old by its timestamp, and the topic keeps records for 50 s (`retention.ms`)");
+    let lost = LostRecords { records: 5000, below: Offset::new(6000), noticed_at: ago(60) };
+    fixture.report.groups[0].partitions[1].backlog.lost = Some(lost);
+    fixture.assert_says("records_lost_unread: 5,000 records were deleted before group `billing` had read them");
+}
+
+#[test]
+fn a_transaction_that_holds_up_readers_is_reported_with_what_ends_it() {
+    let mut fixture = fixture(3000, -10.0);
+    let transaction = OpenTransaction {
+        partition: fixture.partition_id("orders", 1),
+        producer_id: 4711,
+        first_offset: Offset::new(1000),
+        open_for: Duration::from_secs(180),
+        is_abandoned: false,
+        is_written: true,
+        held_records: 2000,
+    };
+    fixture.broker(2).open_transactions = vec![transaction];
+    fixture.assert_finds(
+        "transaction_open: `orders`: consumers that read only committed records wait at partition 1 (since 09:57:00 \
+         UTC, 3 min ago). A transaction of producer 4711 has been open there for at least 3 min. 2,000 records from its \
+         first one on can't be shown before it ends. Wait: its producer ends it, or its timeout does. If this happens \
+         often, look at that producer.\n  \
+         highwater transaction list --open",
+    );
+    let transactional_id = "ledger-7".to_owned();
+    let timeout = Duration::from_secs(900);
+    let known = CoordinatedTransaction { transactional_id, producer_id: 4711, started_at: ago(180), timeout };
+    fixture.broker(3).coordinated_transactions = vec![known];
+    fixture.report.groups[0].partitions[1].backlog.waits_for_transaction = true;
+    assert_eq!(fixture.texts(), Vec::<String>::new(), "its producer still writes, and has time");
+    fixture.broker(2).open_transactions[0].is_written = false;
+    fixture.assert_says("producer 4711, with the transactional id `ledger-7`, has been open");
+    fixture.assert_says(
+        "Group `billing` waits for it. Its timeout is 15 min, so its coordinator aborts it in 12 min at the latest.",
+    );
+    fixture.report.groups.clear();
+    let transaction = &mut fixture.broker(2).open_transactions[0];
+    (transaction.open_for, transaction.is_abandoned) = (Duration::from_secs(1800), true);
+    fixture.assert_finds(
+        "transaction_hangs: `orders`: consumers that read only committed records wait at partition 1 (since 09:30:00 \
+         UTC, 30 min ago). A transaction of producer 4711 has been open there for at least 30 min. 2,000 records from \
+         its first one on can't be shown before it ends. No coordinator will end it any more. Abort it, if the first \
+         command shows it.\n  \
+         highwater transaction find-hanging --topic orders\n  \
+         highwater transaction abort --topic orders --partition 1 --producer-id 4711",
+    );
+}
+
+#[test]
+fn groups_that_can_t_start_are_reported_until_their_topic_exists() {
+    let reason = "replication factor 3 needs as many brokers, and the cluster has 1";
+    let mut fixture = Fixture::new(1, &[]);
+    fixture.broker(1).uncreated_topics = vec![(name(GROUPS_TOPIC), reason.to_owned())];
+    fixture.assert_finds(
+        "groups_unavailable: No consumer group can start. The internal topic `__consumer_offsets` can't be created. \
+         Replication factor 3 needs as many brokers, and the cluster has 1. Start more brokers, or lower \
+         `broker.internal_topics_replication_factor`. Clients try again by themselves.\n  \
+         highwater cluster describe",
+    );
+    let mut fixture = Fixture::new(1, &[(GROUPS_TOPIC, &[&[1]])]);
+    fixture.broker(1).uncreated_topics = vec![(name(GROUPS_TOPIC), reason.to_owned())];
+    assert_eq!(fixture.texts(), Vec::<String>::new());
+}
+
+#[test]
+fn the_facts_of_a_group_say_whether_and_when_it_catches_up() {
+    let fixture = fixture(61_000, 200.0);
+    assert_eq!(
+        facts(&fixture.report, &Subject::Group(group_id("billing"))),
+        [
+            "Group `billing` has 1 member, and each knows what it has to read.",
+            "It reads `orders`, and broker 2 coordinates it.",
+            "It is 120,000 records behind, and catches up in about 10 min. The oldest unread one is 20 min old.",
+            "Its last commit was at 09:59:56 UTC, 4 s ago.",
+        ]
+    );
+    // Producers write 100 records in a second.
+    let facts_in_time = facts(&self::fixture(1400, -10.0).report, &Subject::Group(group_id("billing")));
+    assert_eq!(
+        facts_in_time[2],
+        "It is 800 records behind, and keeps up: members commit only now and then. The oldest unread one is 8 s old."
+    );
+    let unknown = facts(&fixture.report, &Subject::Group(group_id("nobody")));
+    assert_eq!(unknown, ["No broker knows a group `nobody`."]);
+}

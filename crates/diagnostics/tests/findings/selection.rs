@@ -1,0 +1,94 @@
+use highwater_diagnostics::*;
+use highwater_metadata::*;
+use highwater_types::*;
+
+use super::fixture::{Fixture, ago, b, name};
+
+/// Creates a cluster in which broker 2 is stopped, and the disk of broker 3 is offline. The topic `logs` is on broker 1
+/// only.
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::new(3, &[("payments", &[&[1, 2, 3], &[2, 1, 3]]), ("logs", &[&[1]])]);
+    fixture.fence(2, FenceCause::Stopped, ago(240));
+    fixture.broker(3).data_dirs[0].error = Some("gone".to_owned());
+    fixture
+}
+
+fn codes(fixture: &Fixture, subject: &Subject) -> Vec<&'static str> {
+    let findings = find(&fixture.report);
+    about(&findings, subject, &fixture.report).into_iter().map(|finding| finding.code).collect()
+}
+
+#[test]
+fn a_topic_gets_the_findings_of_the_brokers_that_have_its_replicas() {
+    let fixture = fixture();
+    assert_eq!(codes(&fixture, &Subject::Cluster), ["broker_stopped", "disk_offline"]);
+    assert_eq!(codes(&fixture, &Subject::Topic(name("payments"))), ["broker_stopped", "disk_offline"]);
+    assert_eq!(codes(&fixture, &Subject::Topic(name("logs"))), [""; 0]);
+    assert_eq!(codes(&fixture, &Subject::Broker(b(2))), ["broker_stopped"]);
+}
+
+#[test]
+fn a_topic_does_not_get_the_findings_of_other_topics_that_suffer_from_the_same_broker() {
+    let mut fixture = Fixture::new(3, &[("payments", &[&[1, 2]]), ("orders", &[&[1, 2, 3]])]);
+    fixture.fence(2, FenceCause::Stopped, ago(240));
+    assert_eq!(codes(&fixture, &Subject::Topic(name("payments"))), ["writes_rejected"]);
+    assert_eq!(codes(&fixture, &Subject::Broker(b(2))), ["writes_rejected"]);
+    assert_eq!(codes(&fixture, &Subject::Topic(name("orders"))), [""; 0]);
+    let facts = facts(&fixture.report, &Subject::Topic(name("orders")));
+    assert_eq!(facts[2], "1 partition lacks an in-sync replica, because broker 2 is down.");
+}
+
+#[test]
+fn the_summary_is_the_worst_finding_or_says_that_all_is_well() {
+    let fixture = fixture();
+    let findings = find(&fixture.report);
+    assert_eq!(summary(&findings, &Subject::Cluster, &fixture.report), "Broker 2 is stopped.");
+    let logs = Subject::Topic(name("logs"));
+    let about_logs = about(&findings, &logs, &fixture.report);
+    assert_eq!(summary(&about_logs, &logs, &fixture.report), "Nothing is wrong with topic logs.");
+}
+
+#[test]
+fn internal_topics_are_not_counted_among_the_topics_of_clients() {
+    let fixture = Fixture::new(3, &[("orders", &[&[1, 2, 3], &[2, 3, 1]]), (GROUPS_TOPIC, &[&[1, 2, 3]])]);
+    let summary = summary(&find(&fixture.report), &Subject::Cluster, &fixture.report);
+    assert_eq!(summary, "All is well: 3 brokers, 1 topic with 2 partitions.");
+    let facts = facts(&fixture.report, &Subject::Cluster);
+    assert!(facts[0].starts_with("3 of 3 brokers are online, and "), "{facts:?}");
+    assert_eq!(facts[1], "The cluster has 1 topic with 2 partitions.");
+}
+
+#[test]
+fn the_facts_of_a_topic_say_where_it_is_and_who_uses_it() {
+    let mut fixture = Fixture::with_payments();
+    let topic = fixture.partition_id("payments", 0).topic;
+    let activity = TopicActivity {
+        replica_bytes: 3 << 30,
+        led_bytes: 1 << 30,
+        bucket_only_bytes: 0,
+        bytes_in_per_second: 2048.0,
+        records_in_per_second: 10.0,
+        bytes_out_per_second: 1024.0,
+        records_out_per_second: 5.0,
+    };
+    for broker in [1, 2, 3] {
+        fixture.broker(broker).topics.insert(topic, activity);
+    }
+    let expected = [
+        "`payments` has 12 partitions, with 3 replicas each.",
+        "Broker 1 leads 4 partitions, broker 2 leads 4 partitions and broker 3 leads 4 partitions.",
+        "All replicas are in sync.",
+        "The records take 3.0 GiB, and 9.0 GiB with all replicas.",
+        "Producers write 6.0 KiB/s (30 records/s), and consumers read 3.0 KiB/s (15 records/s).",
+        "No consumer group reads it.",
+    ];
+    assert_eq!(facts(&fixture.report, &Subject::Topic(name("payments"))), expected);
+    assert_eq!(facts(&fixture.report, &Subject::Topic(name("payment"))), ["There is no topic `payment`."]);
+}
+
+#[test]
+fn the_text_of_a_subject_is_what_explain_takes() {
+    let subjects =
+        [Subject::Topic(name("payments")), Subject::Broker(b(2)), Subject::Partition(name("t"), PartitionId::new(3))];
+    assert_eq!(subjects.map(|subject| subject.to_string()), ["topic payments", "broker 2", "partition 3 of topic t"]);
+}

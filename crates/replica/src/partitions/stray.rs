@@ -1,0 +1,166 @@
+//! Logs of partitions that the metadata does not assign to this broker, and that may still be needed.
+//!
+//! Examples:
+//! - The controllers were restored from a copy that is older than a topic. Nobody deleted that topic, and a newer copy
+//!   of the metadata brings it back. So its records stay on the disk (T43, T52).
+//! - A partition was moved away, and the log here may be its last one. The metadata can't prove otherwise, because the
+//!   leader that it names may have just died with its disk. So the log is deleted only once the leader has confirmed
+//!   that its in-sync replicas have fsynced the same records.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use highwater_metadata::{
+    ClusterImage, Fate, LeaderConfirmation, PartitionLogEnd, PartitionState, RetiredLog, Retirement,
+};
+use highwater_storage::DataDir;
+use highwater_types::reach::{self, Mark};
+use highwater_types::{LeaderEpoch, TopicPartition};
+
+use super::Partitions;
+use super::closing::close_in_order;
+use super::moved::{Disposal, retired_log};
+use crate::partition::Partition;
+
+/// A log of a partition of which this broker is not a replica.
+pub(super) struct KeptLog {
+    partition: Arc<Partition>,
+    log: RetiredLog,
+    /// `None` if the log can't be opened.
+    end: Option<PartitionLogEnd>,
+}
+
+impl Partitions {
+    /// Ends partitions of which this broker is not a replica, and keeps their logs for now. `before` is the image that
+    /// was applied last.
+    ///
+    /// At its first image, a broker can't tell when it stopped being a replica. If the metadata was ever restored from
+    /// an older copy, the copy may be from before this broker became one. Then the log stays.
+    pub(super) fn release_logs(&self, released: Vec<Arc<Partition>>, before: &ClusterImage, image: &ClusterImage) {
+        let mut removed = Vec::new();
+        let mut kept = Vec::new();
+        for partition in released {
+            partition.retire(false);
+            // A partition whose earlier log is being deleted has no other.
+            if self.is_being_deleted(partition.tp()) {
+                continue;
+            }
+            let was_replica =
+                before.partition(partition.tp()).is_some_and(|state| state.replicas.contains(&self.context.me));
+            let cause = if was_replica || image.restored_at.is_empty() {
+                Retirement::MovedAway
+            } else {
+                Retirement::Unassigned
+            };
+            let log = retired_log(&partition, cause);
+            match Disposal::of(log.fate(image, None)) {
+                Some(disposal) => removed.push((partition, disposal)),
+                None => kept.push(KeptLog { end: partition.log_end_to_report(), partition, log }),
+            }
+        }
+        self.remove_logs(removed);
+        warn_of_kept_logs(&kept.iter().filter(|kept| kept.log.fate(image, None) == Fate::Keep).collect::<Vec<_>>());
+        for log in kept {
+            let partition = Arc::clone(&log.partition);
+            self.kept.lock().insert(partition.tp(), log);
+            self.directory_work.spawn(async move { close_kept_log(&partition).await });
+        }
+    }
+
+    /// Returns the partitions whose retired logs wait for [`confirm_copies`](Self::confirm_copies).
+    pub fn awaited_confirmations(&self, image: &ClusterImage) -> BTreeSet<TopicPartition> {
+        let mut logs: Vec<RetiredLog> = self.kept.lock().values().map(|kept| kept.log).collect();
+        logs.extend(self.replaced.lock().iter().map(|replaced| replaced.log));
+        logs.into_iter().filter(|log| log.fate(image, None) == Fate::AskLeader).map(|log| log.partition).collect()
+    }
+
+    /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
+    pub fn confirm_copies(&self, tp: TopicPartition, leader: LeaderConfirmation) {
+        let image = self.image();
+        let is_confirmed = |log: &RetiredLog| {
+            let is_confirmed = log.fate(&image, Some(leader)) == Fate::Delete;
+            reach::mark_if(!is_confirmed, Mark::MoveNotConfirmed);
+            is_confirmed
+        };
+        self.delete_replaced_logs_where(|log| log.partition == tp && is_confirmed(log));
+        // The lock is held until the deletion is noted, so that the partition can't return in between and open the log.
+        let mut kept = self.kept.lock();
+        let confirmed = kept.extract_if(tp..=tp, |_, kept| is_confirmed(&kept.log));
+        self.remove_logs(confirmed.map(|(_, kept)| (kept.partition, Disposal::Delete)).collect());
+    }
+
+    /// Returns the partitions that have no leader, and of which this broker has kept records.
+    pub fn kept_logs_without_leader(&self) -> Vec<TopicPartition> {
+        let image = self.image();
+        let is_wanted = |tp: TopicPartition, kept: &KeptLog| {
+            kept.log.extent.last_record_epoch != LeaderEpoch::NONE
+                && image.partition(tp).is_some_and(PartitionState::is_offline)
+        };
+        self.kept.lock().iter().filter(|(tp, log)| is_wanted(**tp, log)).map(|(tp, _)| *tp).collect()
+    }
+
+    pub(super) fn count_kept_logs(&self, dir: &Arc<DataDir>) -> usize {
+        self.kept.lock().values().filter(|log| Arc::ptr_eq(&log.partition.dir(), dir)).count()
+    }
+
+    /// Compares the kept logs with a newer image. Removes those that are not needed any more. If this broker is a
+    /// replica again, the log is closed when this returns, so that the replica can open it.
+    pub(super) async fn review_kept_logs(&self, image: &ClusterImage) {
+        let me = self.context.me;
+        let mut unneeded = Vec::new();
+        let mut assigned = Vec::new();
+        self.kept.lock().retain(|tp, KeptLog { partition, log, .. }| {
+            let partition = Arc::clone(partition);
+            let fate = log.fate(image, None);
+            match image.partition(*tp).filter(|state| state.replicas.contains(&me)) {
+                Some(state)
+                    if state.condition(me).new_since.is_some() && matches!(fate, Fate::AskLeader | Fate::Delete) =>
+                {
+                    reach::mark(Mark::MovedBackBeforeDeletion);
+                    unneeded.push((partition, Disposal::Replace(RetiredLog { cause: Retirement::Outdated, ..*log })));
+                }
+                Some(_) => {
+                    reach::mark(Mark::KeptLogUsedAgain);
+                    assigned.push(partition);
+                }
+                None => match Disposal::of(fate) {
+                    Some(disposal) => unneeded.push((partition, disposal)),
+                    None => return true,
+                },
+            }
+            false
+        });
+        self.remove_logs(unneeded);
+        for partition in assigned {
+            close_kept_log(&partition).await;
+        }
+    }
+
+    /// Returns what to report of a partition of which this broker is not a replica. `None` if it has a log that can't
+    /// be opened: the election has to wait for that log, like for a broker that is down.
+    pub(super) fn kept_log_end(&self, tp: TopicPartition) -> Option<PartitionLogEnd> {
+        self.kept.lock().get(&tp).map_or(Some(PartitionLogEnd::without_log(tp)), |log| log.end)
+    }
+}
+
+/// Logs one warning for all of these logs, with the space that they take.
+fn warn_of_kept_logs(logs: &[&KeptLog]) {
+    let Some(first) = logs.first() else { return };
+    let sizes = logs.iter().filter_map(|log| log.partition.replica_size().ok());
+    let bytes: u64 = sizes.map(|size| size.bytes).sum();
+    let data_dirs: BTreeSet<PathBuf> = logs.iter().map(|log| log.partition.dir().path().to_owned()).collect();
+    tracing::warn!(
+        directories = logs.len(), bytes, ?data_dirs, first = %first.partition.tp(),
+        "the metadata does not know these partitions or does not name this broker as their replica, and no leader is \
+         known to have their records: their directories stay. If the metadata was restored from an older copy, a newer \
+         copy brings them back at the next start of the broker. If nobody needs their records, stop the broker and \
+         remove the directories"
+    );
+}
+
+async fn close_kept_log(partition: &Arc<Partition>) {
+    // While the log moves to another data dir, there is nothing to close.
+    let _files = partition.lock_files().await;
+    close_in_order(partition).await;
+}
