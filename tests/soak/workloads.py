@@ -81,7 +81,12 @@ class Clients:
         config = {"group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest", "enable.auto.commit": False}
         with contextlib.closing(Consumer(self.config(config))) as consumer:
             consumer.subscribe(["by-time"])
-            yield consumer
+            try:
+                yield consumer
+            finally:
+                # librdkafka 2.16 can deadlock in close() if a revocation still waits for a poll.
+                consumer.unsubscribe()
+                until("the revocation", lambda: consumer.poll(0.1) is None and not consumer.assignment())
 
     @contextlib.contextmanager
     def thin(self):
