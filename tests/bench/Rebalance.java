@@ -24,7 +24,7 @@ public class Rebalance {
             Member member = new Member(bootstrap, topic);
             GROUP.add(member);
             member.subscribe();
-            // Members that all join at once can starve a small machine until their sessions time out.
+            // Members that all join simultaneously can starve a small machine until their sessions time out.
             while (member.consumer.groupMetadata().generationId() <= 0) {
                 pollAll();
             }

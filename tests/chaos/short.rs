@@ -1,4 +1,4 @@
-//! Short runs with many kinds of faults at once.
+//! Short runs with many kinds of faults at the same time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -184,12 +184,12 @@ docker start "$id" >/dev/null
 until_true "all nodes healthy" 60 healthy
 until_true "all in sync again" 60 all_in_sync
 
-# Kills all nodes at once. Acknowledged records are on the disks.
+# Kills all nodes simultaneously. Acknowledged records are on the disks.
 docker kill -s KILL $(all_nodes) >/dev/null
 docker start $(all_nodes) >/dev/null
 until_true "all nodes healthy after kill -9 of all" 60 healthy
 until_true "all in sync again" 60 all_in_sync
-say "kill -9 of all at once: all are back"
+say "kill -9 of all simultaneously: all are back"
 
 # Moves all partitions off a broker. It deletes its copies, and then gets new ones.
 victim=$(leader 0)

@@ -69,7 +69,7 @@ def test_an_administrator_can_make_the_preferred_replica_lead_again(cluster, new
         admin = kafka.admin.KafkaAdminClient(bootstrap_servers=cluster.kafka.split(","))
         admin.elect_leaders(0, {topic: [0]})
         admin.close()
-    # The leader has changed at once, so this was not the controller's own periodic election.
+    # The leader has changed immediately, so this was not the controller's own periodic election.
     assert cluster.leader(topic) == preferred
 
 

@@ -11,7 +11,7 @@ from kafka.protocol.admin import AlterClientQuotasRequest, DescribeClientQuotasR
 
 from cluster import SOON_S, until
 
-# Bytes per second. A client that was idle may use the quota of 10 seconds at once.
+# Bytes per second. A client that was idle may use the quota of 10 seconds in one burst.
 RATE = 50_000
 BURST = 10 * RATE
 # The first record alone exceeds the burst. So a client is told to wait even if it is slower than its quota.

@@ -158,7 +158,7 @@ def test_a_missing_object_fails_the_restore_unless_the_loss_is_accepted(new, obj
 
 def test_records_that_expire_at_once_give_a_warning_and_stop_a_later_takeover(new):
     restored = restore(new, "topic", "clicks", "--as", "expiring", "-r", 1, "-c", "retention.ms=1", *from_old(new))
-    assert "the offsets 0..2 of expiring-0 expire at once by retention.ms=1" in restored["warnings"]
+    assert "the offsets 0..2 of expiring-0 expire immediately by retention.ms=1" in restored["warnings"]
     again = ["topic", "clicks", "--as", "expiring", "--own", "--force"]
     assert "would be deleted from the bucket" in rejection(new, *again)
     assert "without retention.ms=-1" in rejection(new, *again, "-c", "retention.ms=-1")

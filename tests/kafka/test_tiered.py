@@ -52,7 +52,7 @@ def locked(store):
 
 @pytest.fixture(scope="module")
 def single(binary, locked, tmp_path_factory):
-    """One broker that uses the locked bucket, and deletes expired objects at once."""
+    """One broker that uses the locked bucket, and deletes expired objects immediately."""
     directory = tmp_path_factory.mktemp("single")
     with backups.running(binary, directory, 1, "s3://locked/test", endpoint=locked.endpoint, delete_delay_ms=0) as running:
         yield running

@@ -162,7 +162,7 @@ def throttles(tools):
 
 def test_replicas_are_moved_with_a_throttle_and_a_move_is_cancelled(cluster, tools):
     cluster.command("topic", "create", "moving", "-p", 1, "-r", 2)
-    # More than a broker copies at once before the throttle holds.
+    # More than a broker copies in one burst before the throttle holds.
     Confluent(cluster.kafka).produce("moving", [Record(b"x" * 400_000, partition=0) for _ in range(40)])
     before = cluster.describe("moving")["partitions"][0]["replicas"]
     (new,) = set(cluster.brokers) - set(before)

@@ -32,7 +32,7 @@ async fn a_client_that_has_used_up_its_quota_is_told_so_and_is_served_no_more_un
     let described = other.call(1, &asked).await.entries.expect("a list");
     assert_eq!((described.len(), described[0].values[0].value), (1, 100.0));
 
-    // The client may use the quota of 10 s at once, which is 1000 bytes.
+    // The client may use the quota of 10 s in one burst, which is 1000 bytes.
     let records = batch(0..100);
     assert!(records.len() > 1_100);
     let produced = kafka.call(9, &produce(-1, records)).await;

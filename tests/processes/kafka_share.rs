@@ -435,7 +435,7 @@ async fn a_client_without_quota_can_still_acknowledge(fixture: &Fixture) {
     use highwater_client::{QuotaEntity, QuotaKey};
     let mut idle = Member::connect(fixture, fixture.leader(0), "idle").await;
     let (held, _) = idle.acquire().await;
-    // The client may use the quota of 10 s at once, which is less than one batch.
+    // The client may use the quota of 10 s in one burst, which is less than one batch.
     let quota = [(QuotaKey::ConsumerByteRate, Some(1.0))];
     fixture.client.admin().alter_quotas(&QuotaEntity::ClientId(None), &quota).await.expect("a valid quota");
     let mut busy = Member::connect(fixture, fixture.leader(0), "busy").await;

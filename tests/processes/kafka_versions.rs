@@ -394,7 +394,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
         let member = joined.member_id.clone().expect("its id");
         assert!(age == 0 || &*member == "by-itself");
 
-        // The member is assigned everything, at once or with a later heartbeat, and confirms that.
+        // The member is assigned everything, immediately or with a later heartbeat, and confirms that.
         let mut epoch = joined.member_epoch;
         let mut assignment = joined.assignment;
         let deadline = Instant::now() + SOON;

@@ -1,4 +1,4 @@
-//! More nodes are killed at once than a cluster can do without. Nothing acknowledged may be lost.
+//! More nodes are killed simultaneously than a cluster can do without. Nothing acknowledged may be lost.
 
 use std::path::Path;
 use std::time::Duration;

@@ -531,7 +531,7 @@ fn a_node_warns_at_its_start_that_others_can_read_its_private_key() {
     let own = certificates.of_node(1);
     std::fs::set_permissions(&own.key, Permissions::from_mode(0o604)).expect("it is our file");
     let [certificate, key] = [&own.certificate, &own.key].map(|path| path.display().to_string());
-    // The server ends at once, because it can't listen.
+    // The server ends immediately, because it can't listen.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let listen = taken.local_addr().expect("it listens").to_string();
     let mut server = Command::new(BINARY);

@@ -38,7 +38,7 @@ async fn garbage_half_open_connections_and_oversized_frames_do_not_affect_other_
             connection.set_read_timeout(Some(Duration::from_millis(50))).expect("a socket takes a timeout");
             let _ = connection.read(&mut [0; 1024]);
         }
-        // Many connections that are opened and closed at once.
+        // Many connections that are opened and closed immediately.
         for _ in 0..100 {
             drop(connect());
         }

@@ -213,7 +213,7 @@ async fn move_replicas(
     client.admin().move_replicas(&moves).await.map(drop)
 }
 
-/// Draws a data dir for each replica. All logs begin to move at once.
+/// Draws a data dir for each replica. All logs begin to move simultaneously.
 async fn move_logs(client: &Client, draw: u64) -> Result<(), AdminError> {
     let rng = Rng::new(draw, "data dirs");
     for topic in client.admin().list_topics().await? {

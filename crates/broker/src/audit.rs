@@ -72,7 +72,7 @@ impl AuditLimiter {
     }
 
     /// Logs why a client failed to authenticate as `user`. Each user that `exists` has limits of its own, and all other
-    /// names share them. Returns whether the line was written at once.
+    /// names share them. Returns whether the line was written immediately.
     pub(crate) fn log_failed_login(&self, user: &str, exists: bool, address: Option<IpAddr>, why: &str) -> bool {
         let write = {
             let user = truncate(user);

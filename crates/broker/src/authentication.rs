@@ -194,7 +194,8 @@ impl Authentication {
         }
         let checked = tokio::task::spawn_blocking(move || {
             // The check goes on if the client disconnects, so its turn goes on, too. Otherwise, clients that disconnect
-            // at once could start any number of checks. The turn ends before the pause after an authentication failure.
+            // immediately could start any number of checks. The turn ends before the pause after an authentication
+            // failure.
             let _turn = turn;
             credential.verify_password(mechanism, &password)
         });
@@ -275,7 +276,7 @@ impl Authentication {
     }
 
     /// Logs that a client at `address` has asked for a SASL mechanism that it can't use. Returns after the same pause
-    /// as for a wrong password, because librdkafka tries again at once.
+    /// as for a wrong password, because librdkafka tries again immediately.
     pub async fn reject_mechanism(&self, mechanism: &str, address: Option<IpAddr>) {
         // Names of mechanisms have at most 20 characters (RFC 4422), but a hostile client can send longer ones.
         let mechanism: String = mechanism.chars().take(20).collect();

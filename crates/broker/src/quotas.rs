@@ -4,8 +4,8 @@
 //! - The clients that share a quota share a [`TokenBucket`], however many connections they have.
 //! - Other nodes of the cluster have no quotas.
 //!
-//! This module only tells the time. The protocols respond to a request at once, and begin no further one for that time,
-//! as KIP-219 demands. A [`QuotaGate`] keeps a client from escaping that pause through other connections.
+//! This module only tells the time. The protocols respond to a request immediately, and begin no further one for that
+//! time, as KIP-219 demands. A [`QuotaGate`] keeps a client from escaping that pause through other connections.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -34,7 +34,7 @@ const BUCKETS_MAX: usize = 1 << 15;
 const CLEANING_INTERVAL: Duration = Duration::from_secs(1);
 /// Client ids that differ only behind this many bytes share a bucket.
 const CLIENT_ID_BYTES_MAX: usize = 256;
-/// The longest time that a client has to wait at once because of its quota for time. It is as short as in Kafka.
+/// The longest time that a client has to wait at a time because of its quota for time. It is as short as in Kafka.
 const TIME_THROTTLE_MAX: Duration = Duration::from_secs(1);
 /// The interval at which a [`QuotaGate`] checks a debt that is too large to be told to the client.
 pub const DEBT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -419,7 +419,7 @@ mod tests {
     fn the_time_of_requests_counts_in_percent_of_one_cpu_and_the_wait_is_short() {
         let meter = meter(&[(&[("user", None)], QuotaKey::RequestPercentage, 50.0)]);
         let alice = meter.client(&user("alice"), "").unwrap();
-        // The client was idle, and may use half of a CPU for 10 s at once.
+        // The client was idle, and may use half of a CPU for 10 s in one burst.
         assert_eq!(alice.charge_time(seconds(5), seconds(0)), Duration::ZERO);
         assert_eq!(alice.charge_time(Duration::from_millis(100), seconds(0)), Duration::from_millis(200));
         assert_eq!(alice.charge_time(seconds(5), seconds(0)), TIME_THROTTLE_MAX);

@@ -195,7 +195,7 @@ impl Chaos {
             wait_for_interrupt().await;
             eprintln!("ending the faults; the report follows once the cluster has healed");
             stop.send_replace(true);
-            // A second Ctrl-C ends the program at once.
+            // A second Ctrl-C ends the program immediately.
             wait_for_interrupt().await;
             std::process::exit(1);
         });

@@ -1,8 +1,8 @@
 //! Completes words of a command line, also the names of topics, groups and contexts.
 //!
 //! The script of `highwater completions` makes a shell run this program for each completion, with the words that were
-//! typed after `--`. The names come from the cluster that these words choose. If the cluster does not respond at once,
-//! the program prints nothing, because an error would appear in the middle of the command line.
+//! typed after `--`. The names come from the cluster that these words choose. If the cluster does not respond
+//! immediately, the program prints nothing, because an error would appear in the middle of the command line.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};

@@ -11,8 +11,8 @@ const LINE_BYTES_MAX: usize = 4096;
 /// Reads a line that is typed at `terminal`, and does not show it. Returns the line without its end. After Ctrl-C, fails
 /// with [`io::ErrorKind::Interrupted`].
 ///
-/// The terminal shows again what is typed once this returns. Usually, Ctrl-C ends a process at once, and the terminal
-/// would stay as it is. So Ctrl-C is an end of the line here, and the caller decides what follows.
+/// The terminal shows again what is typed once this returns. Usually, Ctrl-C ends a process immediately, and the
+/// terminal would stay as it is. So Ctrl-C is an end of the line here, and the caller decides what follows.
 pub fn read_hidden_line(terminal: impl AsFd) -> io::Result<Vec<u8>> {
     let original = tcgetattr(&terminal)?;
     let interrupt = original.special_codes[SpecialCodeIndex::VINTR];

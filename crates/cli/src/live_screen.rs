@@ -44,8 +44,8 @@ impl<W: Write> LiveScreen<W> {
         opened.map(|()| screen)
     }
 
-    /// Draws `lines` over those that were there. All of them go to the terminal at once, so that nothing flickers. They
-    /// must fit on the screen.
+    /// Draws `lines` over those that were there. All of them go to the terminal in one write, so that nothing flickers.
+    /// They must fit on the screen.
     pub fn draw(&mut self, lines: &[String]) -> io::Result<()> {
         let frame = format!("{TO_FIRST_LINE}{}{CLEAR_REST_OF_SCREEN}", lines.join(NEXT_LINE));
         self.output.write_all(frame.as_bytes())?;

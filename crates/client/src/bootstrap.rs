@@ -13,7 +13,7 @@ pub fn parse_address(text: &str) -> Result<HostPort, ConnectError> {
     let (host, port) = bare.rsplit_once(':').ok_or_else(bad)?;
     let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
     let port = port.parse().map_err(|_| bad())?;
-    // A host name that can't exist is rejected at once. Others are looked up again and again, because a name may
+    // A host name that can't exist is rejected immediately. Others are looked up again and again, because a name may
     // appear once its host has started.
     let is_possible = |c: char| c.is_alphanumeric() || ".-_:%".contains(c);
     if host.is_empty() || !host.chars().all(is_possible) || port == 0 {

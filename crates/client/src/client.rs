@@ -179,7 +179,7 @@ impl Client {
         self.inner.wait_for_reachability(Option::is_some).await.unwrap_or_default()
     }
 
-    /// Waits until a broker responds again. Returns at once if one can be reached.
+    /// Waits until a broker responds again. Returns immediately if one can be reached.
     pub async fn wait_until_reachable(&self) {
         self.inner.wait_for_reachability(Option::is_none).await;
     }
@@ -215,7 +215,7 @@ impl ClientBuilder {
     /// Sets a function that returns the token (JWT) with which the client authenticates, instead of a user and a
     /// password.
     ///
-    /// The client calls it for each request and each stream that it opens, so the function should return at once. Tokens
+    /// The client calls it for each request and each stream that it opens, so the function should return immediately. Tokens
     /// end: the function has to return a new one before that. If it fails, the client sends the last token again.
     /// Brokers accept tokens only over TLS, or from the same machine.
     #[must_use]

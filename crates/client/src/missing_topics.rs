@@ -26,7 +26,7 @@ const GRACE: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct MissingTopics {
     /// The last partition that no broker knew, and when the brokers were asked. Many records may be sent to one missing
-    /// topic at once: the response is for all of them.
+    /// topic at the same time: the response is for all of them.
     last: Mutex<Option<(String, PartitionId, Instant)>>,
 }
 

@@ -196,7 +196,7 @@ async fn serve(
         .http2_keepalive_timeout(Some(Duration::from_secs(3)))
         .http2_max_header_list_size(16 << 10)
         .max_concurrent_streams(1024)
-        // A process that was paused finds all calls at once that were cancelled meanwhile. By default HTTP/2
+        // A process that was paused finds a burst of calls that were cancelled meanwhile. By default HTTP/2
         // takes more than 20 of them for an attack and closes the connection, again and again.
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .add_service(health_service)
@@ -212,7 +212,7 @@ async fn serve(
     }
 }
 
-/// A running controller. Dropping it stops the controller at once, as a kill of the process would.
+/// A running controller. Dropping it stops the controller immediately, as a kill of the process would.
 /// [`ControllerHandle::shutdown`] stops it in an orderly way.
 pub struct ControllerHandle {
     id: ControllerId,
@@ -329,7 +329,7 @@ impl ControllerHandle {
         }
     }
 
-    /// Stops at once, as a kill of the process would.
+    /// Stops immediately, as a kill of the process would.
     pub fn abort(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_at_once())
     }

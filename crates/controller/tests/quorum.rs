@@ -316,7 +316,7 @@ async fn many_commands_at_once_each_get_the_correct_response() {
         }
     }
     assert_eq!(created, 200);
-    println!("400 commands at once, each through Raft on 3 stores: {:?}", started.elapsed());
+    println!("400 commands sent concurrently, each through Raft on 3 stores: {:?}", started.elapsed());
     assert_eq!(quorum.running[&active].image().topics.len(), 200);
 }
 

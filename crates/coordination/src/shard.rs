@@ -47,7 +47,7 @@ pub struct ProducerIdentity {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// The producer in whose transaction the records are written. They take effect only once that transaction commits.
-    /// `None`: the records take effect at once.
+    /// `None`: the records take effect immediately.
     pub transaction_of: Option<ProducerIdentity>,
     pub records: Vec<CoordinatorRecord>,
 }

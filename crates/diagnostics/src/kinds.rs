@@ -286,7 +286,7 @@ finding_kinds! {
          processed them, and nothing says which they were.",
         "Give the queue a dead-letter topic.";
     QUEUE_DELAYS_IGNORED = Notice, "queue_delays_ignored",
-        "Records were delivered at once in the last minutes, because their header `highwater-deliver-at` is not a time.",
+        "Records were delivered immediately in the last minutes, because their header `highwater-deliver-at` is not a time.",
         "Let the producers write the milliseconds since 1970, as decimal text.";
     ACCESS_CONTROL_OFF = Notice, "access_control_off",
         "The cluster has users, but no ACL and no super users. Every client that can connect may do everything.",

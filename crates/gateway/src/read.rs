@@ -39,7 +39,7 @@ pub(crate) struct Reading {
 
 impl Reading {
     /// Starts the call of a client that may read the topic. Looks up all positions first, so that a wrong one is
-    /// reported at once.
+    /// reported immediately.
     pub async fn open(
         client: &Client,
         thin_client: ThinClient,

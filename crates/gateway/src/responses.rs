@@ -72,7 +72,7 @@ impl<T> Responses<T> {
         self.queue.send(response).await.map_err(|_| ClientGone)
     }
 
-    /// Waits until a response can be sent at once.
+    /// Waits until a response can be sent immediately.
     pub async fn reserve(&self) -> Result<mpsc::Permit<'_, T>, ClientGone> {
         self.queue.reserve().await.map_err(|_| ClientGone)
     }

@@ -42,7 +42,7 @@ impl QuotaPause {
         self.until.is_some()
     }
 
-    /// Waits until the stream may be read again. Returns at once if it may be read now. The future can be dropped at any
+    /// Waits until the stream may be read again. Returns immediately if it may be read now. The future can be dropped at any
     /// time.
     pub(super) async fn wait_until_over(&mut self, data: &DataContext, caller: &Caller) {
         while let Some(until) = self.until {

@@ -143,7 +143,7 @@ mod tests {
         }
     }
 
-    /// Calls `path`, and returns whether the response comes at once. The client may use `percent` percent of a CPU.
+    /// Calls `path`, and returns whether the response comes immediately. The client may use `percent` percent of a CPU.
     async fn completes_at_once(path: &str, percent: f64) -> bool {
         let mut image = ClusterImage::default();
         let entity = QuotaEntity::User(None);

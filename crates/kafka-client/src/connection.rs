@@ -166,7 +166,7 @@ impl Connection {
         response.await
     }
 
-    /// Queues a request at once, with the timeout [`Config::request_timeout`]. The request must be one that gets a
+    /// Queues a request immediately, with the timeout [`Config::request_timeout`]. The request must be one that gets a
     /// response, so Produce can't have `acks=0`.
     pub fn send<R: Request + 'static>(&self, request: &R, version: i16) -> PendingResponse<R::Response> {
         self.send_with_timeout(request, version, self.socket.request_timeout)

@@ -5,8 +5,8 @@
 //! - **Reading ahead**: while a request is in progress, the next one is read, but no further one. So this side notices
 //!   a client that has disconnected, and does not buffer what a client sends without end.
 //! - **Held heartbeats**: a heartbeat that waits for a rebalance gets its response as soon as the next request is read.
-//! - **Quotas**: a client that has used up a quota gets its response at once, with the time to wait. Until then, this
-//!   side reads nothing and begins no request, because many clients ignore that time (KIP-219).
+//! - **Quotas**: a client that has used up a quota gets its response immediately, with the time to wait. Until then,
+//!   this side reads nothing and begins no request, because many clients ignore that time (KIP-219).
 //! - **Slow readers**: the next request does not start while a large response waits to be written. So a client that
 //!   does not read its responses occupies the memory of one. That counts against `limits.unsent_bytes_max`.
 
@@ -335,7 +335,7 @@ impl Connection {
 
     /// Waits for the next event. The client is throttled until the given time.
     async fn next_event(&mut self, throttled_until: Option<Instant>) -> ConnectionEvent {
-        // The first request after authentication may be large already: librdkafka sends records at once.
+        // The first request after authentication may be large already: librdkafka sends records immediately.
         if self.client.login.principal().is_some() {
             self.reader.set_frame_bytes_max(self.listener.config.request_bytes_max);
         }

@@ -56,7 +56,7 @@ impl KafkaListener {
 }
 
 /// Serves Kafka clients on all listeners. Returns once the broker stops and each request that was begun has its
-/// response. If the future is dropped, all connections end at once.
+/// response. If the future is dropped, all connections end immediately.
 pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let fetch_sessions = Arc::default();

@@ -71,7 +71,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
         self.share.set_bytes(if self.held_bytes > UNCOUNTED_BYTES_MAX { self.held_bytes } else { 0 });
     }
 
-    /// Writes as much as the socket takes at once. Cancel safe: if the future is dropped, nothing is lost.
+    /// Writes as much as the socket takes without blocking. Cancel safe: if the future is dropped, nothing is lost.
     pub(crate) async fn write(&mut self) -> io::Result<()> {
         if !self.chunks.is_empty() {
             self.write_chunks().await?;

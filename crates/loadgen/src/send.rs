@@ -170,7 +170,7 @@ impl Sender {
     /// others.
     ///
     /// Example: at 1000 records/s, record 500 is due after 500 ms. If the client can't send until 600 ms, it then sends
-    /// records 500 to 600 at once. The latency of record 500 includes the 100 ms that it was late.
+    /// records 500 to 600 in one burst. The latency of record 500 includes the 100 ms that it was late.
     async fn send_at_rate(&mut self, rate: u64, state: &LoadState, samples: &Samples) -> Result<(), ProduceError> {
         let interval = Duration::from_secs_f64(f64::from(self.load.producers) / rate as f64);
         let every = (rate / SAMPLES_PER_SECOND).max(1);

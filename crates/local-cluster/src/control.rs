@@ -292,7 +292,7 @@ mod tests {
     async fn a_response_arrives_whole_however_often_its_writing_is_interrupted() {
         let (mut client, server) = UnixStream::pair().unwrap();
         let mut connection = ControlConnection::new(server);
-        // This is more than the socket's buffer takes at once.
+        // This is more than the socket's buffer takes in one write.
         let response: Vec<u8> = (0..4_000_000_u32).map(|number| number as u8).collect();
         connection.response.clone_from(&response);
         let expected = response.len();

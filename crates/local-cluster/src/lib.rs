@@ -137,7 +137,7 @@ pub enum ClusterError {
     Rejected { directory: PathBuf, message: String },
 }
 
-/// A running cluster. Dropping it kills every node at once and, in a temporary directory, removes their files.
+/// A running cluster. Dropping it kills every node immediately and, in a temporary directory, removes their files.
 pub struct LocalCluster {
     config: LocalClusterConfig,
     nodes: BTreeMap<NodeId, NodeProcess>,
@@ -306,7 +306,8 @@ impl LocalCluster {
         self.node_mut(id)?.kill().map_err(process)
     }
 
-    /// Sends SIGTERM to a node, and returns at once. [`LocalCluster::take_ended`] reports when its process has ended.
+    /// Sends SIGTERM to a node, and returns immediately. [`LocalCluster::take_ended`] reports when its process has
+    /// ended.
     pub fn ask_to_stop(&self, id: NodeId) -> Result<(), ClusterError> {
         let process = |source| ClusterError::Process { node: id, what: "stop", source };
         self.node(id)?.signal(Signal::TERM).map_err(process)

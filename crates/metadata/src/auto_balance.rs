@@ -16,8 +16,8 @@
 //! or if another controller becomes active.
 //!
 //! **If somebody cancels moves**, no others begin for an hour, unless another controller becomes active. Otherwise the
-//! next plan would begin them again at once. A move that is reversed within seconds counts as cancelled. A move to a
-//! broker that is drained or removed by now does not: the broker's removal reverses it, and no plan begins it again.
+//! next plan would begin them again immediately. A move that is reversed within seconds counts as cancelled. A move to
+//! a broker that is drained or removed by now does not: the broker's removal reverses it, and no plan begins it again.
 
 mod text;
 

@@ -176,8 +176,8 @@ pub(crate) fn with_new_partition_epoch(old: &PartitionState, mut next: Partition
 /// none is a newcomer.
 ///
 /// There is one exception, for one change. A broker reports that its storage is lost, and is elected uncleanly all the
-/// same. It repeats the report until the metadata shows it. If the entry went at once, the repeated report would count
-/// as another loss, and depose the leader. So the entry stays until the partition changes again.
+/// same. It repeats the report until the metadata shows it. If the entry went immediately, the repeated report would
+/// count as another loss, and depose the leader. So the entry stays until the partition changes again.
 fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId], unclean: Option<&UncleanReport>) {
     let elected_uncleanly = unclean.map(|report| report.chosen.broker);
     next.update_conditions(|broker, condition| {
@@ -327,8 +327,8 @@ fn replicas_where(state: &PartitionState, condition: impl Fn(BrokerId) -> bool) 
     state.replicas.iter().copied().filter(|b| condition(*b)).collect()
 }
 
-/// Returns the policy that is in force. An unclean election that an operator has asked for is held at once, whatever
-/// the topic's policy.
+/// Returns the policy that is in force. An unclean election that an operator has asked for is held immediately,
+/// whatever the topic's policy.
 fn effective_policy(state: &PartitionState, configured: UncleanElection) -> UncleanElection {
     if state.unclean_asked { UncleanElection::Proactive } else { configured }
 }
@@ -404,7 +404,7 @@ fn every_log_is_gone(state: &PartitionState) -> bool {
 /// So is a broker that finds its log lost while it starts: it may have a backup that goes further than all other logs.
 ///
 /// With the policy `proactive` the election does not wait for brokers that are away. If broker 1 is back first, it is
-/// elected at once, and the report names broker 2 as not heard.
+/// elected immediately, and the report names broker 2 as not heard.
 fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) -> Option<UncleanReport> {
     if !allows_unclean_election(offline, rules.config.unclean_election, rules.active) {
         return None;

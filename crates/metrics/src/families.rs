@@ -73,7 +73,7 @@ families! {
     CONNECTIONS: Gauge "highwater_connections" [] "Open connections of clients and other nodes to the broker.";
     CONNECTIONS_ACCEPTED: Counter "highwater_connections_accepted_total" [] "Connections taken by the broker.";
     CONNECTIONS_REJECTED: Counter "highwater_connections_rejected_total" []
-        "Connections closed at once because limits.connections_max or connections_per_address_max was reached.";
+        "Connections closed immediately because limits.connections_max or connections_per_address_max was reached.";
     CONNECTIONS_TOO_SLOW: Counter "highwater_connections_too_slow_total" ["reason"]
         "Connections that the broker closed because the peer was too slow: handshake, reading or sending.";
     KAFKA_REQUESTS: Counter "highwater_kafka_requests_total" ["api"] "Requests of Kafka clients, by API.";

@@ -277,7 +277,7 @@ impl Merge {
             }
         }
         let missing = self.records_max - self.merged.len();
-        // Partitions that will soon lack records are read at once, too.
+        // Partitions that will soon lack records are read in the same round, too.
         let lacking = self
             .partitions
             .iter()

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
     use crate::record::RecordLayout;
 
-    /// Checks the whole record at once with [`RecordLayout`], for comparison.
+    /// Checks the whole record in one pass with [`RecordLayout`], for comparison.
     fn check_at_once(record: &[u8]) -> Result<RecordFacts, RecordProblem> {
         let mut cursor = Cursor::new(record, 0);
         let layout = RecordLayout::read(&mut cursor)?;

@@ -70,7 +70,7 @@ pub enum FollowerReaction {
     WaitForMetadata,
     /// Fetch again after a pause.
     RetryLater,
-    /// Carry out [`FollowerEffect::RestartAt`], then fetch again at once.
+    /// Carry out [`FollowerEffect::RestartAt`], then fetch again immediately.
     RestartAt(Offset),
     /// The leader knows a later run of this broker (T8), or has dropped the session: open a new one.
     NewSession,

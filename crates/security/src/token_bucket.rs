@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// An idle client may use the amount of this many seconds at once.
+/// An idle client may use the amount of this many seconds in one burst.
 const BURST_SECONDS: f64 = 10.0;
 
 /// The longest time that a client is told to wait. If it has to wait longer in all, it hears so again.
@@ -14,7 +14,8 @@ pub const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// that was idle produces 12 MB in one request. 10 MB were in the bucket, so it has to wait 2 s for the others. From
 /// then on it gets 1 MB/s.
 ///
-/// The rate is an argument of each call, so that a new quota counts at once. `now` is the time since any fixed start.
+/// The rate is an argument of each call, so that a new quota counts immediately. `now` is the time since any fixed
+/// start.
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
     /// The number of tokens that are missing in the bucket. It can be more than the bucket holds.
@@ -29,7 +30,7 @@ impl TokenBucket {
     }
 
     /// Takes tokens for a request that was served, also if there are too few, and returns how long the client has to
-    /// wait. As KIP-219 demands, the broker then responds at once, and reads no further request for that long.
+    /// wait. As KIP-219 demands, the broker then responds immediately, and reads no further request for that long.
     pub fn take(&mut self, rate: f64, tokens: f64, now: Duration) -> Duration {
         self.refill(rate, now);
         self.used += tokens;

@@ -20,7 +20,7 @@ use tracing::{error, info, warn};
 
 use crate::error::ServerError;
 
-/// Interval at which the files of certificates and keys are read again. SIGHUP has them read at once.
+/// Interval at which the files of certificates and keys are read again. SIGHUP has them read immediately.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the warning about a certificate that is due for renewal is repeated.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);

@@ -101,7 +101,7 @@ settings! {
 
         /// Maximum election timeout. The actual timeout is random, between controller.election_timeout_min_ms and this.
         // A leader that is silent for this time counts as dead. Each controller then waits for a random time, up to the
-        // difference of the two settings, so that not all stand for election at once.
+        // difference of the two settings, so that not all stand for election simultaneously.
         election_timeout_max_ms: u64 = 300;
 
         /// Interval of the active controller's heartbeats; at most half of the minimum election timeout.
@@ -195,7 +195,7 @@ settings! {
         /// Maximum number of logs in one data directory that are opened, or recovered after a crash, concurrently.
         recovery_parallel_max: usize = 4, allowed 1..;
 
-        /// Minimum number of logs that a broker must create at once to create their files later, in the background. Until
+        /// Minimum number of logs that a broker must create together to create their files later, in the background. Until
         /// then, the journal has their records.
         bulk_creation_logs_min: usize = 100, allowed 1..;
 
@@ -396,7 +396,7 @@ settings! {
 
     /// Limits on the resources that clients can use on a broker.
     [limits] Limits {
-        /// Connections at a time; further ones are closed at once. A sixteenth of them, and at least 16, is for other nodes.
+        /// Connections at a time; further ones are closed immediately. A sixteenth of them, and at least 16, is for other nodes.
         connections_max: usize = 4096, allowed 1..;
 
         /// Connections at a time of clients at one address, so that one host can't take them all.

@@ -10,7 +10,7 @@ use bytes::{Buf as _, BytesMut};
 use highwater_env::BoxedIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 
-/// Number of bytes that are read at once, at first and at most. It doubles as long as that many bytes are there.
+/// Number of bytes that are read at a time, at first and at most. It doubles as long as that many bytes are there.
 const READ_AHEAD_BYTES: usize = 16 << 10;
 const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -20,7 +20,7 @@ pub(crate) struct Wire {
     io: BoxedIo,
     /// Bytes that were read from `io`, and not from this. Has no memory while the connection is idle.
     ahead: BytesMut,
-    /// Number of bytes to read at once.
+    /// Number of bytes to read at a time.
     ahead_bytes: usize,
     /// The first byte that the other side has sent.
     first: Option<u8>,

@@ -68,7 +68,7 @@ pub struct ConnectionLimiter {
 /// A function that gets the address of a client, and the reason for which its connection is closed.
 pub type RejectionObserver = Box<dyn Fn(Option<IpAddr>, &dyn Display) + Send + Sync>;
 
-/// Why a new connection is closed at once.
+/// Why a new connection is closed immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     #[error("this broker has as many connections as limits.connections_max allows")]
@@ -249,7 +249,7 @@ fn admit(
     limiter.admit(peer, listener)
 }
 
-/// Returns the connections of the listener `name` that got a slot. Closes all others at once. Each connection must
+/// Returns the connections of the listener `name` that got a slot. Closes all others immediately. Each connection must
 /// begin to send before a timeout.
 pub(crate) fn guard_connections(
     listener: Box<dyn Listener>,

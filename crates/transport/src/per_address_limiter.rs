@@ -12,8 +12,8 @@ const ADDRESSES_MAX: usize = 1_024;
 
 /// Limits how many operations run concurrently, and allows at most one for each address.
 ///
-/// Example: a program at 10.0.0.9 tries 10,000 passwords at once. Only one of its attempts at a time is in the queue
-/// that all addresses share. So a client at 10.0.0.1 gets its turn within milliseconds.
+/// Example: a program at 10.0.0.9 tries 10,000 passwords concurrently. Only one of its attempts at a time is in the
+/// queue that all addresses share. So a client at 10.0.0.1 gets its turn within milliseconds.
 pub struct PerAddressLimiter {
     all: Arc<Semaphore>,
     /// `None` stands for clients whose address is not known.

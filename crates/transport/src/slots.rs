@@ -139,7 +139,7 @@ impl<P> SlotPool<P> {
         self.unauthenticated.lock().by_id.len()
     }
 
-    /// Closes an unauthenticated connection, and frees its slot at once.
+    /// Closes an unauthenticated connection, and frees its slot immediately.
     fn evict(&self, unauthenticated: &mut Unauthenticated<P>, id: u64) {
         let Some(evicted) = unauthenticated.remove(id) else { return };
         // Sending fails if the connection is closing already.

@@ -107,7 +107,7 @@ pub struct TakeOverOptions {
     pub accept_loss: bool,
 }
 
-/// The state of a flush, which uploads all committed records at once.
+/// The state of a flush, which uploads all committed records immediately.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FlushProgress {
     /// Empty once the flush is complete.

@@ -39,7 +39,7 @@ pub enum UncleanElection {
     /// An unclean election takes place once every last-known eligible replica has had the chance to return. The
     /// replica with the highest (leader epoch, log end offset) wins.
     Balanced,
-    /// An unclean election takes place at once, among the replicas that are up. The replica with the highest
+    /// An unclean election takes place immediately, among the replicas that are up. The replica with the highest
     /// (leader epoch, log end offset) wins.
     Proactive,
 }
@@ -230,7 +230,7 @@ topic_config_keys! {
         "records from further in the future are rejected; not with LogAppendTime";
     "unclean.leader.election", "none", "none, balanced or proactive",
         "whether a replica that may lack committed records can lead if no other can: never (none), once the others had \
-         time to return (balanced), at once (proactive)";
+         time to return (balanced), immediately (proactive)";
     "errors.deadletterqueue.group.enable", "false", "true or false",
         "whether queues may write their dead letters to this topic; its name must also begin with \"dlq.\"";
     "remote.storage.enable", "false", "true or false",

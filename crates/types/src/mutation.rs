@@ -71,7 +71,7 @@ mutations! {
     IdFromName = "id-from-name", "T21", "P1 P2 P3 L",
         "a topic's id is derived from its name, so that a topic that is created again has the id of the deleted one";
     OldReplicaGoesTooEarly = "old-replica-goes-too-early", "T23", "P1 P2",
-        "the new replicas of a partition count as in sync at once, so the old ones go before they were copied";
+        "the new replicas of a partition count as in sync immediately, so the old ones go before they were copied";
     RemovedReplicaInIsr = "removed-replica-in-isr", "T23", "P1 P2 L M",
         "the old replicas stay in the ISR after a move, and one of them leads on, although it deletes its log";
     CancelledMoveKeepsLeader = "cancelled-move-keeps-leader", "T23", "P1 P2 L M",
@@ -93,9 +93,9 @@ mutations! {
     DirectoryNotSynced = "directory-not-synced", "T24", "P1 P2",
         "the directory is not synced after a file in it was created or renamed";
     SuccessWhenDeposed = "success-when-deposed", "T25", "P1 P6",
-        "producers that wait when a leader is replaced are told at once that their records are committed";
+        "producers that wait when a leader is replaced are told immediately that their records are committed";
     RejectionWhenDeposed = "rejection-when-deposed", "T15", "P6",
-        "producers that wait when a leader is replaced are told at once that their records were not written";
+        "producers that wait when a leader is replaced are told immediately that their records were not written";
     ReadAboveHighWatermark = "read-above-high-watermark", "T26", "P2",
         "consumers are given records that are not committed";
     DedupWindowOfOne = "dedup-window-of-one", "T29", "P1 P3 P6 L",

@@ -20,7 +20,7 @@ async fn what_befalls_brokers_and_controllers_is_explained_until_it_is_over() {
     };
     let mut fixture = Fixture::with(config, |topic| topic).await;
     let all = fixture.cluster.bootstrap();
-    // Most happens to broker 3, which then does not know at once what it has missed. So the others are asked.
+    // Most happens to broker 3, which then does not know immediately what it has missed. So the others are asked.
     let at = all.rsplit_once(',').expect("three addresses").0;
     until(at, "a new cluster without findings", <[Value]>::is_empty).await;
     one_broker_dies_and_catches_up(&mut fixture, at).await;

@@ -79,7 +79,7 @@ impl Agenda {
         self.due.is_empty() && self.waiting.is_empty()
     }
 
-    /// Begins the actions that wait for this change, at once or some milliseconds later.
+    /// Begins the actions that wait for this change, immediately or some milliseconds later.
     pub fn on_change(&mut self, now: Duration, change: &MetadataChange) {
         for (until, episode, action) in std::mem::take(&mut self.waiting) {
             let is_trigger = |before, after| action.trigger.is_some_and(|trigger| trigger.matches(before, after));

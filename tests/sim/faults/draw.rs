@@ -20,7 +20,8 @@ const FIRST_BEGINS_MS: u64 = 700;
 
 impl Plan {
     /// Draws one action of each kind, and further ones up to the seed's intensity. Their times are independent, so they
-    /// overlap: several nodes may be down or unreachable at once, and a partition may have no leader for a while.
+    /// overlap: several nodes may be down or unreachable simultaneously, and a partition may have no leader for a
+    /// while.
     pub fn draw(&self) -> Schedule {
         let rng = Rng::new(self.swarm.seed, "schedule");
         let (directed, mut kinds): (Vec<Kind>, Vec<Kind>) =

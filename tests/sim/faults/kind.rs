@@ -13,7 +13,7 @@ pub enum Kind {
     Crash,
     /// One machine or all of them lose power. What was not synced is lost, or partly written.
     Power,
-    /// A node hangs: for a while nothing leaves it, reaches it or gets to its disk. Then everything does at once.
+    /// A node hangs: for a while nothing leaves it, reaches it or gets to its disk. Then everything does in one burst.
     Hang,
     /// A broker's disk is full, slow, or fails to sync, write or read.
     Disk,

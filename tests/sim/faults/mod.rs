@@ -56,7 +56,7 @@ pub enum Fault {
     Hang {
         host: String,
     },
-    /// Ends a hang. What was held back arrives at once.
+    /// Ends a hang. What was held back arrives in one burst.
     Resume {
         host: String,
     },

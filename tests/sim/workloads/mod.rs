@@ -212,7 +212,7 @@ impl Workloads {
             reader: numbers::PROBE_READER,
             patience: PATIENCE,
         };
-        // The probe starts at once, and does not wait until the load has settled.
+        // The probe starts immediately, and does not wait until the load has settled.
         let ((followers, subscribers), signals) = tokio::join!(load.end(), probe.check_all(&targets));
         self.signals.replace(signals);
         self.members.stop_after_all_is_read(PATIENCE).await?;

@@ -223,7 +223,7 @@ impl<'a> RecordSearch<'a> {
         }
     }
 
-    /// Finds the size of `tier`, and warns of its records that expire at once.
+    /// Finds the size of `tier`, and warns of its records that expire immediately.
     async fn measure(&mut self, tier: Tier, retention_ms: Option<u64>) -> Result<(), RequestError> {
         // Both searches read the footers of the oldest objects, which may be corrupt.
         let measured = async {
@@ -245,7 +245,7 @@ impl<'a> RecordSearch<'a> {
         Ok(())
     }
 
-    /// Describes the records that expire at once, and says whether some of them are long overdue.
+    /// Describes the records that expire immediately, and says whether some of them are long overdue.
     async fn find_expiry(&self, tier: &Tier, retention_ms: Option<u64>) -> Result<Option<(String, bool)>, TierError> {
         let Some(retention_ms) = retention_ms else { return Ok(None) };
         let now = self.context.clock.expiry_time().get();
@@ -258,7 +258,7 @@ impl<'a> RecordSearch<'a> {
         let is_overdue =
             start_at_age(retention_ms.saturating_add(EXPIRY_GRACE_MS.min(retention_ms))).await? > tier.start;
         let offsets = format!("the offsets {}..{kept} of {}", tier.start, self.name);
-        Ok(Some((format!("{offsets} expire at once by retention.ms={retention_ms}"), is_overdue)))
+        Ok(Some((format!("{offsets} expire immediately by retention.ms={retention_ms}"), is_overdue)))
     }
 
     /// Finds the newest snapshot.

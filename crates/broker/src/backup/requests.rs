@@ -19,9 +19,9 @@ use crate::access::Caller;
 use crate::coordinator::Coordinators;
 use crate::requests::AdminRequests;
 
-/// The number of groups that are restored at once.
+/// The number of groups that are restored concurrently.
 const GROUPS_AT_ONCE: usize = 64;
-/// The number of topics whose snapshots are listed at once.
+/// The number of topics whose snapshots are listed concurrently.
 const LISTINGS_AT_ONCE: usize = 32;
 
 /// Requests about the backups in the bucket. Any broker accepts them.
@@ -201,7 +201,7 @@ impl BackupRequests {
         Ok(restored)
     }
 
-    /// Restores users, quotas and ACLs. The ACLs come last, all at once, and only if the caller keeps its permission.
+    /// Restores users, quotas and ACLs. The ACLs come last, all together, and only if the caller keeps its permission.
     pub async fn restore_access(&self, caller: &Caller, catalog: &str) -> Result<RestoredAccess, RequestError> {
         let context = self.authorize(caller).await?;
         let (_, catalog) = self.read_by_key(context, catalog).await?;

@@ -12,7 +12,7 @@ use super::records::RecordSearch;
 use super::{BackupContext, BackupRequests, backup_name, late_metadata};
 use crate::access::Caller;
 
-/// The number of partitions whose objects are searched at once.
+/// The number of partitions whose objects are searched concurrently.
 const SEARCHES_MAX: usize = 32;
 /// The attempts at one partition's search. A failure of the whole request would discard the results of all others.
 const SEARCH_ATTEMPTS: usize = 4;

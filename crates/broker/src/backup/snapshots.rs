@@ -40,7 +40,7 @@ impl Newest {
         Self { offsets: footer.tier_start()..footer.end(), uploaded_at: footer.uploaded_at() }
     }
 
-    /// A partition's first records are due at once. A snapshot from the future, by a wrong clock, delays nothing for long.
+    /// A partition's first records are due immediately. A snapshot from the future, by a wrong clock, delays nothing for long.
     fn is_outdated(&self, offsets: &Range<Offset>, now: TimestampMs, interval_ms: u64) -> bool {
         self.offsets != *offsets
             && (self.offsets.end == Offset::ZERO || now.get().abs_diff(self.uploaded_at.get()) >= interval_ms)

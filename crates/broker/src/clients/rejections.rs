@@ -51,7 +51,7 @@ impl Rejections {
         if let Some(series) =
             self.0.iter_mut().find(|it| (it.code, it.kind, it.resource.as_str()) == (code, kind, resource))
         {
-            // A failover fails thousands of partitions at once, so the reason is formatted once in a second.
+            // A failover fails thousands of partitions at the same time, so the reason is formatted once in a second.
             if (now - series.first_at).as_secs() != (series.last_at - series.first_at).as_secs() {
                 series.reason = reason();
             }

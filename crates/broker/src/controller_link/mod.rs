@@ -154,7 +154,7 @@ struct LinkContext {
     image: watch::Sender<Arc<ClusterImage>>,
     status: watch::Sender<LinkStatus>,
     report: Mutex<HeartbeatReport>,
-    /// Notified when a heartbeat should be sent at once.
+    /// Notified when a heartbeat should be sent immediately.
     wake: Notify,
     /// True once the controllers have unfenced this process for the first time.
     has_served: AtomicBool,
@@ -201,7 +201,7 @@ struct QueuedProposal {
 }
 
 impl ClusterLink {
-    /// Starts to look for the active controller, and keeps a stream to it until [`Self::close`]. Returns at once.
+    /// Starts to look for the active controller, and keeps a stream to it until [`Self::close`]. Returns immediately.
     pub fn start(config: LinkConfig, env: Env) -> Self {
         let incarnation = IncarnationId::from_u128(env.entropy.next_u128().max(1));
         let shared = Arc::new(LinkContext {
@@ -335,7 +335,7 @@ impl ClusterLink {
         }
     }
 
-    /// Reports that the broker's partitions have applied this metadata version. The next heartbeat is sent at once,
+    /// Reports that the broker's partitions have applied this metadata version. The next heartbeat is sent immediately,
     /// because an administrator's command waits until all brokers have applied it.
     pub fn set_applied(&self, version: MetadataVersion) {
         if self.shared.report(|report| std::mem::replace(&mut report.applied, version) != version) {

@@ -135,7 +135,7 @@ impl CoordinatorRequests {
     }
 
     /// Does the same as [`group_heartbeat`](Self::group_heartbeat), but holds the reply for as long as the coordinator
-    /// allows, counted from `arrived`. Returns at once when there is news for the member, when the coordinator moves, or
+    /// allows, counted from `arrived`. Returns immediately when there is news for the member, when the coordinator moves, or
     /// when `interrupt` is ready.
     pub async fn held_group_heartbeat(
         &self,

@@ -17,7 +17,7 @@ use crate::access::Caller;
 
 /// The largest size of the records in one response, unless its first record is larger.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
-/// Delays a response that has only errors. Clients repeat such a request at once.
+/// Delays a response that has only errors. Clients repeat such a request immediately.
 const ONLY_ERRORS_DELAY: Duration = Duration::from_millis(50);
 /// A fetch that blocks other brokers waits this long for each session at this broker, and at least [`BRIEF_WAIT_MIN`].
 const BRIEF_WAIT_PER_SESSION: Duration = Duration::from_millis(1);
@@ -44,7 +44,7 @@ impl Drop for Waiting {
 
 impl ShareSession {
     /// Acquires records. Fetches that wait are served in the order of their arrival. Returns no records while the
-    /// group's coordinator is away, and at once when the broker stops.
+    /// group's coordinator is away, and immediately when the broker stops.
     ///
     /// If the future is dropped, no record stays locked. Fails as a whole if the caller may not read the group or the
     /// session has ended.

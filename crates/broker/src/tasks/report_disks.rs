@@ -10,7 +10,8 @@ use crate::controller_link::ClusterLink;
 const PERIOD: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(partitions: Arc<Partitions>, link: ClusterLink) {
-    // The first tick comes at once, because the controllers balance nothing before each broker has reported its disks.
+    // The first tick comes immediately, because the controllers balance nothing before each broker has reported its
+    // disks.
     let mut interval = tokio::time::interval(PERIOD);
     loop {
         interval.tick().await;

@@ -41,7 +41,7 @@ struct Action {
     command: String,
 }
 
-/// After a quiet time, faults hit some nodes at once, and last for a while.
+/// After a quiet time, faults hit some nodes simultaneously, and last for a while.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Episode {
     quiet: Duration,
@@ -70,7 +70,7 @@ impl FaultCommands {
     }
 
     /// Injects the faults of `seed` for `length`, or until told to stop. No fault is left when it returns, unless the
-    /// error says so. `hurrying` kills a running command for a fault at once.
+    /// error says so. `hurrying` kills a running command for a fault immediately.
     pub async fn inject(
         &self,
         seed: u64,

@@ -46,7 +46,7 @@ struct Interrupts {
 }
 
 impl Interrupts {
-    /// From now on, Ctrl-C, SIGTERM and SIGHUP do not end the process at once.
+    /// From now on, Ctrl-C, SIGTERM and SIGHUP do not end the process immediately.
     fn watch() -> Outcome<Self> {
         let listen = |kind| signal(kind).map_err(|error| Failure(UNFINISHED, format!("can't handle signals: {error}")));
         let mut interrupt = listen(SignalKind::interrupt())?;

@@ -85,7 +85,7 @@ pub struct Produce {
     #[arg(long = "header", short = 'H', value_parser = parse_pair, value_name = "NAME=VALUE")]
     headers: Vec<(String, String)>,
     /// Queues deliver each record only this long after it is sent, as in 30s or 10m. Consumers that are not workers of a
-    /// queue get it at once. The topic's retention must be longer.
+    /// queue get it immediately. The topic's retention must be longer.
     #[arg(long, value_parser = parse_seconds, value_name = "TIME")]
     deliver_in: Option<Duration>,
     /// Queues deliver the records only at this time, as in 2026-01-31T12:00:00Z, or in milliseconds since 1970.
@@ -162,7 +162,7 @@ impl Produce {
         let mut end = EndSignal::new()?;
         let mut lines = self.open_input()?;
         if let Some(at) = self.deliver_at.filter(|at| *at < now().get()) {
-            print_message(format!("warning: {} is in the past, so queues deliver at once", utc::format(at)));
+            print_message(format!("warning: {} is in the past, so queues deliver immediately", utc::format(at)));
         }
         let producer = tokio::select! {
             biased;
@@ -176,7 +176,7 @@ impl Produce {
             () = end.wait() => Err(ended_by_signal()),
             sent = self.send_all(&producer, &mut lines, &deliveries) => sent,
         };
-        // Waits for the records in flight. A second signal ends the command at once.
+        // Waits for the records in flight. A second signal ends the command immediately.
         drop(deliveries);
         let settled = tokio::select! {
             biased;

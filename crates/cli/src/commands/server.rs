@@ -20,7 +20,7 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// Settings come from the file, environment variables over it, flags over both; `highwater config print-default` lists
 /// them all. SIGTERM or SIGINT shuts it down cleanly: leadership moves away first, data is flushed, exit code 0. A
-/// second signal ends it at once.
+/// second signal ends it immediately.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -46,7 +46,7 @@ pub struct Server {
     /// only after its start.
     #[arg(long, requires = "config", hide_short_help = true)]
     wait_for_config: bool,
-    /// End at once when standard input closes: for a process that must not outlive the one that started it.
+    /// End immediately when standard input closes: for a process that must not outlive the one that started it.
     #[arg(long, hide = true)]
     end_with_stdin: bool,
     #[command(flatten)]

@@ -17,7 +17,7 @@ use crate::deadline::from_now;
 
 /// The timeout of one attempt. A broker lists and checks the objects of all partitions of a topic meanwhile.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
-/// The number of topics that are restored at once.
+/// The number of topics that are restored concurrently.
 const TOPICS_AT_ONCE: usize = 16;
 
 /// The result of [`Admin::restore_cluster`]. The numbers count what this call has added.

@@ -245,7 +245,7 @@ impl Accumulator {
     }
 
     /// Handles a request that the leader rejected because of one of its batches, with nothing written. The `others` are
-    /// sent again at once, with new sequence numbers. `given_up`, the batch at fault, is returned with its error.
+    /// sent again immediately, with new sequence numbers. `given_up`, the batch at fault, is returned with its error.
     #[must_use]
     pub fn on_rejection(
         &mut self,

@@ -89,7 +89,7 @@ impl Outbox {
         self.update(|state| state.end = Some(StreamEnd::Orderly));
     }
 
-    /// Breaks the stream off at once. The transport takes nothing more.
+    /// Breaks the stream off immediately. The transport takes nothing more.
     pub fn abort(&self) {
         self.update(|state| {
             state.frames.clear();

@@ -118,7 +118,7 @@ impl ProducerRecord {
     }
 
     /// Tells queues not to deliver the record before this time, by the header `highwater-deliver-at`. In an ordered
-    /// queue, later records of its key wait too. Consumers that are not workers of a queue get the record at once.
+    /// queue, later records of its key wait too. Consumers that are not workers of a queue get the record immediately.
     #[must_use]
     pub fn deliver_at(self, time: TimestampMs) -> Self {
         self.header(DELIVER_AT_HEADER, time.get().to_string())

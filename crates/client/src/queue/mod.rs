@@ -152,7 +152,8 @@ impl QueueWorker {
     /// Waits for the results of all acknowledgements, releases the worker's other records, and leaves the group.
     /// Other workers get the released records after the back-off, so finish or stop the work on all deliveries first.
     ///
-    /// Prefetched records that `recv` has not returned are refunded: they are available at once, and lose no delivery.
+    /// Prefetched records that `recv` has not returned are refunded: they are available immediately, and lose no
+    /// delivery.
     ///
     /// Takes at most 20 s if brokers do not respond. The [`Confirmation`] of each acknowledgement has its result.
     ///

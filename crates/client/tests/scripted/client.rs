@@ -54,7 +54,7 @@ async fn a_topic_that_no_broker_knows_is_reported_before_the_wait_for_it_ends() 
         assert_eq!(rejected.unwrap_err().code, ErrorCode::UnknownTopic);
     }
     let asked = fake.lock().metadata_calls;
-    assert!(asked <= 4, "{asked} calls for records that were all sent at once");
+    assert!(asked <= 4, "{asked} calls for records that were all sent together");
 }
 
 #[tokio::test]

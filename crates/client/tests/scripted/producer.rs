@@ -143,7 +143,7 @@ async fn without_a_leader_nothing_is_sent_and_the_outcome_is_known() {
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome, failed.attempts), (ErrorCode::RequestTimedOut, Outcome::NotApplied, 0));
-    // A leader that appears in time is used at once.
+    // A leader that appears in time is used immediately.
     let delivery = producer.send(record("b")).await.unwrap();
     fake.change_leader("t", 0, Some(1));
     soon(delivery).await.unwrap();

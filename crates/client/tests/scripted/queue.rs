@@ -52,7 +52,7 @@ async fn decisions_go_out_as_ranges_with_the_next_fetch() {
     call.confirm([None, None]);
     assert_eq!((result(accepted).await, result(renewed).await), (Ok(()), Ok(())));
 
-    // A fetch is waiting, so this one goes alone and at once.
+    // A fetch is waiting, so this one goes alone and immediately.
     let accepted = f.accept();
     let alone = fake.share_call().await;
     assert_eq!((alone.acks(), alone.request.fetch.is_some()), (vec!["5-5 accept".to_owned()], false));

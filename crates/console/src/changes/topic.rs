@@ -146,7 +146,7 @@ impl Change for Alter {
             format!("/topics/{name}"),
         )
         .body(comparison(rows))
-        .warn_if(may_delete, "This can delete records at once, also those that no group has read.")
+        .warn_if(may_delete, "This can delete records immediately, also those that no group has read.")
         .warn_if(grows, "Keys will go to other partitions than before, and partitions can't be removed again.")
         .command(command))
     }

@@ -13,7 +13,7 @@ use crate::problem::Problem;
 
 /// The longest time for which a page waits for the quota. Consumers of the same user often owe a second.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// A download has at most the quota of this many seconds, which an idle client may use at once.
+/// A download has at most the quota of this many seconds, which an idle client may use in one burst.
 const DOWNLOAD_SECONDS: usize = 10;
 
 /// The quota of a viewer.
@@ -45,7 +45,7 @@ impl<'a> ViewerQuota<'a> {
         self.charge_bytes(records.iter().map(|record| payload_bytes(record).min(shown_bytes_max)).sum());
     }
 
-    /// Shortens a download to what the quota allows at once, and charges for the rest.
+    /// Shortens a download to what the quota allows in one burst, and charges for the rest.
     pub fn charge_download(&self, records: &mut Vec<ConsumerRecord>) {
         let per_second = self.client.as_ref().map_or(usize::MAX, MeteredClient::fetch_bytes_max);
         self.charge_bytes(truncate(records, per_second.saturating_mul(DOWNLOAD_SECONDS)));

@@ -2,7 +2,7 @@
 //! that. No I/O: time is an argument.
 //!
 //! Example: a link between brokers breaks and recovers again and again. The first break moves a partition's
-//! leadership at once. After that, leadership stays where it is for 30 s, after the next move for 60 s, then
+//! leadership immediately. After that, leadership stays where it is for 30 s, after the next move for 60 s, then
 //! for 2 minutes, and so on, up to an hour. So an unstable link does not move leadership all the time.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -85,7 +85,7 @@ impl ActiveLoop {
                 Some(proposal) = self.commands.recv() => {
                     let error = not_active(self.me, &metrics.borrow());
                     proposal.reject(error);
-                    // Rejects all waiting commands at once, so that none waits for the others.
+                    // Rejects all waiting commands together, so that none waits for the others.
                     while let Ok(proposal) = self.commands.try_recv() {
                         proposal.reject(not_active(self.me, &metrics.borrow()));
                     }

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::sessions::ConnectionId;
 
-/// The most commands that may wait. Further ones are rejected at once, which is better than a response that comes
+/// The most commands that may wait. Further ones are rejected immediately, which is better than a response that comes
 /// too late.
 const QUEUE_LENGTH: usize = 4096;
 

@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(addresses.address_to_try(2, &node(10)), node(10));
         addresses.on_no_response(2, &node(10), &node(10));
         addresses.on_no_response(2, &node(10), &node(10));
-        assert_eq!(addresses.address_to_try(2, &node(10)), node(20), "two calls that failed at once count as one");
+        assert_eq!(addresses.address_to_try(2, &node(10)), node(20), "two calls that failed together count as one");
         assert!(addresses.set_stated(2, node(30)) && !addresses.set_stated(2, node(30)));
         let mut tried = Vec::new();
         for _ in 0..3 {

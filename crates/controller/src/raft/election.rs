@@ -187,7 +187,7 @@ pub(crate) fn hand_over_vote(request: &HandOverRequest) -> Vote {
 }
 
 /// Tells the other voters that this leader stops. The one with the longest log is others_told last and holds an
-/// election at once. Returns whether it has agreed.
+/// election immediately. Returns whether it has agreed.
 pub(crate) async fn hand_over(me: u64, raft: &Raft, peers: &Peers, deadline: Duration) -> bool {
     let now = raft.metrics().borrow().clone();
     if now.state != ServerState::Leader {

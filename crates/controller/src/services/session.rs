@@ -93,7 +93,7 @@ impl BrokerSession {
                     }
                     let image = images.borrow_and_update().clone();
                     self.send_metadata(&image).await?;
-                    // A broker that waits to stop is told at once, and not only after its next heartbeat.
+                    // A broker that waits to stop is told immediately, and not only after its next heartbeat.
                     if self.wants_shutdown && !may_stop_now && self.may_stop(&image) {
                         may_stop_now = self.respond_to_heartbeat(&image).await?;
                     }

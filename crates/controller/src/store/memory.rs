@@ -42,7 +42,7 @@ impl MemStore {
     }
 
     /// Simulates a crash of the process. The first `kept` of the unsynced writes are on disk all the same, and
-    /// the others are lost. Writes in progress fail. The store can be used again at once, by the next process.
+    /// the others are lost. Writes in progress fail. The store can be used again immediately, by the next process.
     pub fn crash(&self, kept: usize) {
         let mut state = self.lock();
         let kept = kept.min(state.pending.len());

@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 const NAME: &str = "reserve";
 /// The size of the reserve. It is enough for eight starts on a full disk.
 const RESERVE_BYTES: u64 = 8 << 20;
-/// The bytes that are released at a time. sled writes at most 512 KiB at once.
+/// The bytes that are released at a time. sled writes at most 512 KiB at a time.
 const PART_BYTES: u64 = 1 << 20;
 /// The reserve is filled up again once the disk has this many free bytes.
 const FREE_BYTES_PLENTY: u64 = 8 * RESERVE_BYTES;

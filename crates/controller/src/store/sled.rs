@@ -1,7 +1,7 @@
 //! Stores a controller's data on disk, in a sled database.
 //!
 //! One thread owns the database. It takes all waiting requests and applies them in order as one atomic batch.
-//! Then it syncs the database and responds to all callers at once (group commit).
+//! Then it syncs the database and responds to all callers together (group commit).
 //!
 //! A sync takes two steps. sled's `flush` writes the data to the file, but does not force it to disk (sled
 //! #1452). So `fdatasync` on the same file follows. Only one thread does this, because concurrent flushes can
@@ -48,7 +48,7 @@ pub struct SledStore {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Closes the database before it returns, so that the directory can be opened again at once.
+/// Closes the database before it returns, so that the directory can be opened again immediately.
 impl Drop for SledStore {
     fn drop(&mut self) {
         self.requests = None;

@@ -15,7 +15,7 @@
 //!   an acknowledgement is never held, and holds are short. The interval is shortened to match them.
 //! - librdkafka does not acknowledge an empty first assignment, so it would wait an interval for its partitions. Its join
 //!   can't be held instead, because it does not leave the group if it is closed before the response. So a new member that
-//!   waits for partitions is told to ask again soon, a few times, unless it acknowledges. Other clients do that at once.
+//!   waits for partitions is told to ask again soon, a few times, unless it acknowledges. Other clients do that immediately.
 //!
 //! **Invariant**: a reply that is held does not change the member's partitions. So it can be replaced, or sent late.
 

@@ -43,7 +43,7 @@ impl SharePartition {
     /// record may have become a dead letter, and the member would believe that it is accepted.
     ///
     /// A lock that an operator has ended is an error that does not stop the others. Kafka's clients acknowledge a whole poll
-    /// at once, and never again.
+    /// in one request, and never again.
     pub fn acknowledge(
         &mut self,
         member: &MemberId,

@@ -38,7 +38,7 @@ const LOADED_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// Time between two searches for expired transactional ids.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// The most transactions that one call of `on_time` aborts, and the most ids that it removes: their records form one
-/// batch. The next call follows at once if some are left.
+/// batch. The next call follows immediately if some are left.
 const TIMER_RECORDS_MAX: usize = 500;
 
 /// The state of all transactional ids in one partition of `__transaction_state`. The [module](super) explains the

@@ -42,7 +42,7 @@ fn connections(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
             limit.setting
         ),
         why: format!(
-            "Further connections are closed at once. The most come from {address}: {}.{}",
+            "Further connections are closed immediately. The most come from {address}: {}.{}",
             format_thousands(*open),
             client.unwrap_or_default()
         ),

@@ -334,7 +334,7 @@ fn skipped_records(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
 
 fn ignored_delays(queue: &QueueReport) -> Option<Finding> {
     (queue.recent.invalid_delivery_times > 0).then(|| Finding {
-        what: format!("Queue `{}` delivers records at once that were meant to be delayed.", queue.group),
+        what: format!("Queue `{}` delivers records immediately that were meant to be delayed.", queue.group),
         why: format!(
             "In the last {}, {} had a header `{DELIVER_AT_HEADER}` that is not a time.",
             format_duration(queue.recent_time),

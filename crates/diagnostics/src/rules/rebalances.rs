@@ -114,7 +114,7 @@ fn short_stays<'a>(group: &GroupReport, recent: &[&'a MemberChange]) -> Vec<&'a 
     let from_first = recent.iter().copied().skip_while(|change| !is_departure(change));
     let successors = arrivals(from_first.clone());
     let is_short = |change: &&MemberChange| is_departure(change) && successors.contains(change.member.as_str());
-    // A job that is alone disturbs nobody. It is in trouble only if it comes back at once, and does not get on.
+    // A job that is alone disturbs nobody. It is in trouble only if it comes back immediately, and does not get on.
     let has_not_committed =
         from_first.clone().next().is_some_and(|first| group.last_commit.is_none_or(|at| at < first.at));
     let has_records = group.partitions.is_empty() || group.known_lag() > 0;

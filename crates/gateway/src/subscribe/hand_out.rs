@@ -20,7 +20,7 @@ const POLL_WAIT: Duration = Duration::from_millis(500);
 /// The longest time between two polls of the group while the client grants no credit, reads no responses or has used
 /// up its quota.
 const ATTEND_WAIT: Duration = Duration::from_millis(200);
-/// The pause after a failure that does not end the stream. One that comes again at once must not keep a CPU
+/// The pause after a failure that does not end the stream. One that comes again immediately must not keep a CPU
 /// busy.
 const FAILURE_PAUSE: Duration = Duration::from_millis(1);
 /// The member may take this long to tell its group that it leaves. Without that, the coordinator removes it after the

@@ -202,7 +202,7 @@ pub(crate) struct Call {
 
 impl Call {
     /// Waits until this broker has metadata. Without metadata it would call every topic unknown (T48). Some clients
-    /// then forget the topic, and others repeat the request at once and without end.
+    /// then forget the topic, and others repeat the request immediately and without end.
     pub(crate) async fn wait_for_metadata(&self) -> Result<(), CloseConnection> {
         let link = &self.listener.api.link;
         if link.image().version == MetadataVersion::ZERO {

@@ -91,7 +91,7 @@ impl Network {
         origin::is_supported()
     }
 
-    /// Adds an impairment to those that exist. It takes effect at once.
+    /// Adds an impairment to those that exist. It takes effect immediately.
     pub fn impair(&self, impairment: Impairment) -> ImpairmentId {
         let id = ImpairmentId(self.next.fetch_add(1, Ordering::Relaxed));
         self.impairments.send_modify(|all| all.push((id, impairment)));
@@ -110,8 +110,8 @@ impl Network {
         self.impairments.send_modify(|all| all.retain(|(other, _)| *other != id));
     }
 
-    /// Resets every connection between `a` and `b`, whichever of them has opened it. New connections can be opened at
-    /// once.
+    /// Resets every connection between `a` and `b`, whichever of them has opened it. New connections can be opened
+    /// immediately.
     pub fn reset(&self, a: Side, b: Side) {
         // Sending fails only if there is no connection.
         let _ = self.resets.send((a, b));
@@ -193,7 +193,8 @@ async fn wait_for_reset(resets: &mut broadcast::Receiver<(Side, Side)>, a: Host,
                 return;
             }
             Ok(_) => {}
-            // Too many resets came at once, and some were missed. One of them may have been for this connection.
+            // Too many resets came at the same time, and some were missed. One of them may have been for this
+            // connection.
             Err(broadcast::error::RecvError::Lagged(_)) => return,
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
         }

@@ -109,7 +109,7 @@ pub enum AdminCommand {
         election: Election,
         partitions: BTreeSet<TopicPartition>,
     },
-    /// Moves replicas to other brokers (KIP-455). The response comes at once; each move ends later, when all new
+    /// Moves replicas to other brokers (KIP-455). The response comes immediately; each move ends later, when all new
     /// replicas are in sync. Each partition is accepted or rejected by itself.
     ReassignPartitions {
         /// The replicas that each partition should have, the preferred leader first. `None` cancels the current move.

@@ -17,7 +17,7 @@ use crate::replica_condition::{LogPresence, LostStorage, ReplicaReport};
 
 /// Decides the ISR proposals of a leader. Each is accepted or rejected by itself.
 ///
-/// An accepted proposal can move the leadership at once: if the leader is shutting down or its data is corrupt, and
+/// An accepted proposal can move the leadership immediately: if the leader is shutting down or its data is corrupt, and
 /// another replica can lead now. Then the response is that the leader epoch is fenced.
 pub(super) fn alter_partitions(
     image: &ClusterImage,

@@ -151,8 +151,8 @@ fn check_plan(
 /// Returns the partition with the replicas of `target` and those that are let go later.
 ///
 /// If another move is replaced, the replicas from before it stay the ones that a cancel goes back to. A replica that
-/// the replaced move has brought leaves at once if it is not in sync. Otherwise it stays until the end of the new move,
-/// because it may have committed records that few others have.
+/// the replaced move has brought leaves immediately if it is not in sync. Otherwise it stays until the end of the new
+/// move, because it may have committed records that few others have.
 fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], reason: MoveReason) -> PartitionState {
     reach::mark_if(old.is_moving(), Mark::MoveReplaced);
     let original = old.original_replicas();

@@ -55,7 +55,7 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
     }
     if before.is_backed_up && !after.uses_bucket() && !after.deletes_on_disable {
         return reject(
-            "without backup.enable=true its snapshots would be deleted at once. To delete them, also set \
+            "without backup.enable=true its snapshots would be deleted immediately. To delete them, also set \
              remote.log.delete.on.disable=true",
         );
     }

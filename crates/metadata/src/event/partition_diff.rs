@@ -162,7 +162,7 @@ impl<'a> PartitionDiff<'a> {
             let (from, to) = compare(&self.new.original_replicas(), &new_target);
             events.push(EventKind::MoveBegan { from, to, reason: self.new.move_reason, partitions: self.partitions() });
         } else if has_other_target && !has_same_brokers(&original, &new_target) {
-            // The replicas that the partition should have were all in sync, so that the move has ended at once.
+            // The replicas that the partition should have were all in sync, so that the move has ended immediately.
             events.push(ended(&new_target, false, Some(0)));
         }
         events

@@ -33,7 +33,7 @@ fn cluster(racks: &[Option<u8>], placed_on: u32, topics: &[(u32, u32)]) -> Clust
     cluster
 }
 
-/// Carries out all moves at once.
+/// Carries out all moves in one step.
 fn apply(image: &mut ClusterImage, moves: &[PlannedMove]) {
     for PlannedMove { partition, to, .. } in moves {
         let topic = Arc::make_mut(image.topics.get_mut(&partition.topic).unwrap());

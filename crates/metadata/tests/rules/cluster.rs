@@ -1,4 +1,4 @@
-//! A controller without Raft: it decides a command and replays its records at once.
+//! A controller without Raft: it decides a command and replays its records immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -96,7 +96,7 @@ pub fn a_replica_that_leaves_begins_a_new_leader_epoch_although_the_leader_stays
     let mut cluster = cluster(3, &[1, 2, 3]);
     let before = cluster.partition().leader_epoch;
     reassign(&mut cluster, Some(&[1, 2])).unwrap();
-    assert_eq!(cluster.partition().replicas, ids(&[1, 2]), "both are in sync, so the move ends at once");
+    assert_eq!(cluster.partition().replicas, ids(&[1, 2]), "both are in sync, so the move ends immediately");
     assert!(cluster.leader() == Some(1) && cluster.partition().leader_epoch > before);
 }
 

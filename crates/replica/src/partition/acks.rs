@@ -72,7 +72,7 @@ struct PendingResults {
 
 impl PendingProduce {
     /// Creates a request for `partitions`, whose response goes to `responses`. A request without partitions gets its
-    /// response at once.
+    /// response immediately.
     pub fn new(
         token: u64,
         partitions: impl Iterator<Item = TopicPartition>,

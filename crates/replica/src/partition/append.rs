@@ -89,7 +89,7 @@ struct StoredBatches {
 }
 
 impl Partition {
-    /// Appends the batches, and completes their slot of the request: at once, or when they are acknowledged.
+    /// Appends the batches, and completes their slot of the request: immediately, or when they are acknowledged.
     pub fn append(self: &Arc<Self>, to_append: ToAppend) {
         let question = self.with_state(|state, wakeups| state.append_or_verify(self, to_append, wakeups));
         if let Some(question) = question {
@@ -113,7 +113,7 @@ impl Partition {
         let Some(verifier) = self.context.verifier.get() else {
             let none = "this broker can't reach transaction coordinators yet";
             let error = RequestError::new(ErrorCode::CoordinatorNotAvailable, none);
-            // Another attempt would fail in the same way, so an outdated response is delivered again at once.
+            // Another attempt would fail in the same way, so an outdated response is delivered again immediately.
             while this.on_coordinator_response(&writer, Err(error.clone())) == Err(OutdatedResponse) {}
             return;
         };
@@ -197,7 +197,8 @@ impl LockedState {
         }
     }
 
-    /// Returns the query to which the transaction's coordinator must respond before the append. `None`: append at once.
+    /// Returns the query to which the transaction's coordinator must respond before the append. `None`: append
+    /// immediately.
     fn required_verification(
         &mut self,
         partition: &Partition,

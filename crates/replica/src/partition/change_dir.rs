@@ -60,7 +60,7 @@ impl Partition {
                 return Ok(TakeOutcome::Rejected);
             }
             if let Some(end) = state.log.end_of_sync() {
-                // Under load, each sync is followed by the next one at once.
+                // Under load, each sync is followed by the next one immediately.
                 state.log.set_to_be_moved(true);
                 return Err(end);
             }

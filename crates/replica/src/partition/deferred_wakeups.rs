@@ -55,7 +55,7 @@ impl DeferredWakeups {
         for (subscription, changes) in &self.subscriptions {
             subscription.mark(*changes);
         }
-        // Requests that waited come before those that get their responses at once, because they arrived earlier.
+        // Requests that waited come before those that get their responses immediately, because they arrived earlier.
         for (waiter, outcome) in self.acks {
             waiter.complete(outcome);
         }

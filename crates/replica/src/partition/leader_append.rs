@@ -51,7 +51,7 @@ impl LockedState {
     ///   waits for 110. Broker 2 is woken and fetches the records. Its next fetch, from offset 110, acknowledges them.
     ///   Once they are on the disk of broker 1 as well, the high watermark moves to 110, and the request completes.
     /// - Had broker 1 been alone in the ISR, with `durability=replicated`, the high watermark would be 110 when this
-    ///   returns. The request gets its response at once, and is never queued.
+    ///   returns. The request gets its response immediately, and is never queued.
     /// - Had broker 2 been elected in epoch 8 before, step 1 would fail, and the log would still end at 100.
     pub(super) fn append_as_leader(
         &mut self,

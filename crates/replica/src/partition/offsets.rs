@@ -216,7 +216,7 @@ impl Partition {
         }
     }
 
-    /// Checks the offset. Unless the topic is tiered, moves the start of the log, which hides the records at once.
+    /// Checks the offset. Unless the topic is tiered, moves the start of the log, which hides the records immediately.
     fn begin_delete(&self, before: Option<Offset>) -> Result<Deletion, PartitionError> {
         self.with_state(|state, wakeups| {
             let policy = state.config.cleanup_policy;

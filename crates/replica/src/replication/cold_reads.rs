@@ -33,7 +33,8 @@ pub(super) struct ColdReads {
 }
 
 impl ColdReads {
-    /// Starts a read. If its file is missing, the read ends only after a pause, so that it can be tried again at once.
+    /// Starts a read. If its file is missing, the read ends only after a pause, so that it can be tried again
+    /// immediately.
     pub(super) fn start(
         &self,
         context: &Arc<LeaderContext>,

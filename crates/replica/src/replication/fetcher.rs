@@ -375,7 +375,8 @@ impl Fetcher {
                 self.followed.to_fetch.insert(tp);
             }
             Ok(FollowerReaction::NewSession) => return Err(error.message.clone()),
-            // Newer metadata starts a fetch at once. The pause is for a leader that does not know yet that it leads.
+            // Newer metadata starts a fetch immediately. The pause is for a leader that does not know yet that it
+            // leads.
             Ok(FollowerReaction::RetryLater | FollowerReaction::WaitForMetadata) => self.retry_later(tp),
             Err(error) => self.on_local_failure(tp, &error),
         }

@@ -8,7 +8,7 @@
 //! - [`heal`] repairs corrupt records with those of the leader.
 //!
 //! The crate `highwater-replication-core` decides, under the lock of each partition. This module carries records and
-//! positions of many partitions at once.
+//! positions of many partitions together.
 //!
 //! **Invariants**
 //! - A partition uses the same stream for as long as both processes run.

@@ -1,11 +1,11 @@
 //! The leader's end of one replication stream of a follower.
 //!
 //! Each fetch is an acknowledgement, which is processed when it arrives. A fetch that asks for records gets its
-//! response when there are some: at once, or when the log has grown. One response has as many partitions as are ready
-//! and fit.
+//! response when there are some: immediately, or when the log has grown. One response has as many partitions as are
+//! ready and fit.
 //!
 //! New values of high watermark and log start are sent along with records. If there are none, the values are sent
-//! alone after [`POSITIONS_DELAY`]. Sending each at once would cost a response for each change (T27).
+//! alone after [`POSITIONS_DELAY`]. Sending each immediately would cost a response for each change (T27).
 //!
 //! A follower processes a response as a whole, before it acknowledges anything. So old records for a new replica are sent
 //! in small pieces, one for each response, after the records that producers wait for.

@@ -3,8 +3,8 @@
 //!
 //! The rate is adaptive. It is halved whenever produce requests take longer than usual, and grows by a tenth while
 //! they do not. Example: produce requests usually take 4 ms, and copies get 64 MiB/s. Then the requests take 9 ms,
-//! which is above the limit of 1.5 * 4 ms + 2 ms = 8 ms. Copies get 32 MiB/s at once, and 35 MiB/s once requests are
-//! below 8 ms again.
+//! which is above the limit of 1.5 * 4 ms + 2 ms = 8 ms. Copies get 32 MiB/s immediately, and 35 MiB/s once requests
+//! are below 8 ms again.
 //!
 //! The slowest requests count as well, because the average hides them: of 100 requests, 98 may take 3 ms, and 2 wait
 //! 150 ms for a disk that is busy with copies. So the rate is also halved if the p99 stays above twice its usual value.

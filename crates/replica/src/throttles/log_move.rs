@@ -26,8 +26,8 @@ impl LogMoveThrottle {
         self.rate.send_if_modified(|current| std::mem::replace(current, rate) != rate);
     }
 
-    /// Returns true at once if more may be copied. Otherwise it waits for up to 30 s, and returns false. The caller then
-    /// looks whether the log shall still move, and asks again.
+    /// Returns true immediately if more may be copied. Otherwise it waits for up to 30 s, and returns false. The caller
+    /// then looks whether the log shall still move, and asks again.
     pub(crate) async fn wait(&self) -> bool {
         let mut changes = self.rate.subscribe();
         let Some(rate) = *changes.borrow_and_update() else { return true };

@@ -111,7 +111,8 @@ impl TierTask {
         futures::future::join4(uploads, self.apply_retention(), self.delete_objects(), self.download(&requested)).await;
     }
 
-    /// Reports the result of a step, and waits until the next one is due. `Ok(true)`: there may be more to do at once.
+    /// Reports the result of a step, and waits until the next one is due. `Ok(true)`: there may be more to do
+    /// immediately.
     pub async fn pause_after(&self, activity: Activity, result: Result<bool, StepError>, backoff: &mut Backoff) {
         let pause = match result {
             Ok(has_more) => {

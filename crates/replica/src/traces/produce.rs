@@ -197,7 +197,7 @@ impl FollowerTimes {
         if self.acknowledged.is_none() {
             span.error = Some("the follower had not acknowledged the records when the request ended".to_owned());
         }
-        // A follower whose fsync ended before its next fetch acknowledges both steps at once.
+        // A follower whose fsync ended before its next fetch acknowledges both steps together.
         if let Some(copied) = self.copied.filter(|copied| *copied < acknowledged) {
             span.add("copy", appended, copied);
             span.add("fsync", copied, acknowledged);

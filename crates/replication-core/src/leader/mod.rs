@@ -178,8 +178,8 @@ impl Leader {
             }
             progress.acknowledge(fetch, leader.log.end, leader.config.durability, leader.now);
             progress.compare_with_high_watermark(leader.high_watermark);
-            // A member of the ISR that lacks committed records has lost what it acknowledged. It must leave the ISR at
-            // once, so that it can't be elected.
+            // A member of the ISR that lacks committed records has lost what it acknowledged. It must leave the ISR
+            // immediately, so that it can't be elected.
             let has_lost_records = fetch.fetch_offset < leader.high_watermark && leader.view.isr.contains(&follower);
             // T46: a follower with a full disk can't catch up. If it kept its place in the ISR for `lag_time_max`,
             // every write would wait for it.

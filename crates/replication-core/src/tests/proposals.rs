@@ -372,7 +372,7 @@ fn a_write_after_the_stream_broke_gives_the_follower_no_more_time() {
     test.at(LAG + ms(1));
     assert_eq!(members(&test.leader.tick(test.now)), [(1, -1), (2, 12)]);
     // If a follower was last heard from longer ago than `lag_time_max` when its stream is found broken, it is removed
-    // at once.
+    // immediately.
     let mut other = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = (other.fetch(2, 100), other.fetch(3, 100));
     let _ = other.at(ms(30_000)).append(110);

@@ -90,7 +90,7 @@ pub enum Step {
         choice: usize,
     },
     Elect(usize),
-    /// Elects a member of the ISR. It is the first to hear of it, and may write at once.
+    /// Elects a member of the ISR. It is the first to hear of it, and may write immediately.
     Failover {
         node: usize,
         count: usize,

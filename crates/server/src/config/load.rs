@@ -1,4 +1,4 @@
-//! Reads the settings: defaults, then the file, then environment variables and flags. Reports all mistakes at once,
+//! Reads the settings: defaults, then the file, then environment variables and flags. Reports all mistakes together,
 //! each with its line, its variable or its flag.
 
 use std::collections::BTreeMap;

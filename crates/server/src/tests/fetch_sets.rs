@@ -63,7 +63,7 @@ async fn change_partition(test: &mut TestBroker, random: &dyn Entropy, tp: Topic
                 test.acknowledge(tp, 2, end);
             }
         }
-        // The log start moves at once. Only the response waits for the followers.
+        // The log start moves immediately. Only the response waits for the followers.
         6 if leads => drop(futures::FutureExt::now_or_never(partition.delete_records(None))),
         0..=6 if state.leader == Some(broker(2)) => {
             let response = leader_response(test, tp, |response| response.high_watermark = Offset::new(end));

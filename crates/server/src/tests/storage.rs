@@ -588,7 +588,7 @@ async fn a_replica_whose_disk_does_not_respond_steps_back_where_the_others_suffi
     test.change(shared, |state| (state.isr, state.elr) = (vec![broker(2)], vec![broker(3)])).await;
     assert!(test.partitions.unusable().is_empty());
     test.change(shared, |state| (state.isr, state.elr) = (vec![broker(2), broker(3)], vec![])).await;
-    assert!(test.partitions.unusable().is_empty(), "the broker does not report it as unusable again at once");
+    assert!(test.partitions.unusable().is_empty(), "the broker does not report it as unusable again immediately");
 
     test.disk.stall(false);
     let response = producer.next_response().await;

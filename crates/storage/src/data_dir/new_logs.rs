@@ -1,4 +1,4 @@
-//! Creates many logs at once, with one fsync: each gets a [placeholder](crate::placeholder) instead of a directory.
+//! Creates many logs together, with one fsync: each gets a [placeholder](crate::placeholder) instead of a directory.
 
 use std::io;
 use std::sync::Arc;

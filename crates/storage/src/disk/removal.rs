@@ -21,11 +21,11 @@ use super::real::id_of;
 use super::threads::DiskThreads;
 use super::{DiskSpace, FileId};
 
-/// Bytes that are freed in one step. Smaller files are removed at once.
+/// Bytes that are freed in one step. Smaller files are removed immediately.
 const STEP_BYTES: u64 = 4 << 20;
 /// Pause between two steps, in which fsyncs can run.
 const PAUSE: Duration = Duration::from_millis(4);
-/// The most files that wait to be freed. Each of them takes a file descriptor. Further ones are freed at once.
+/// The most files that wait to be freed. Each of them takes a file descriptor. Further ones are freed immediately.
 const WAITING_MAX: usize = 64;
 
 pub(super) type SpaceOf = fn(&Path) -> io::Result<DiskSpace>;
@@ -106,14 +106,15 @@ impl FileRemover {
         Ok(())
     }
 
-    /// Returns whether the file system needs the space of removed files at once: less than a twentieth is available.
+    /// Returns whether the file system needs the space of removed files immediately: less than a twentieth is
+    /// available.
     fn is_short_of_space(&self, path: &Path) -> bool {
         (self.space_of)(path).is_ok_and(|space| space.available < space.total / 20)
     }
 
     fn free_in_steps(&self, file: Arc<File>) {
         self.threads.submit(Box::new(move || {
-            // If this fails, the file system frees everything at once when the file is closed.
+            // If this fails, the file system frees everything in one step when the file is closed.
             let mut len = file.metadata().map_or(0, |found| found.len());
             while len > 0 {
                 // A whole number of steps, because a partial block would be written once more.

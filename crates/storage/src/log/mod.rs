@@ -443,7 +443,7 @@ impl Log {
         })
     }
 
-    /// Removes the files of a segment at once, without waiting for a sync.
+    /// Removes the files of a segment immediately, without waiting for a sync.
     fn remove_segment(&self, sealed: &SealedSegment) -> io::Result<()> {
         remove_files(&*self.disk, &sealed.segment.paths())
     }

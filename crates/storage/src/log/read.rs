@@ -49,7 +49,7 @@ impl ReadPlan {
         self.cached_bytes().is_none()
     }
 
-    /// Returns the records, as pieces with whole batches. Resolves at once unless it [needs I/O](Self::needs_io).
+    /// Returns the records, as pieces with whole batches. Resolves immediately unless it [needs I/O](Self::needs_io).
     pub async fn read(self) -> Result<Vec<Bytes>, ReadError> {
         match self {
             Self::Empty => Ok(Vec::new()),

@@ -44,7 +44,7 @@ pub const BATCHES_KEPT: usize = 5;
 /// The most producers that a partition remembers, besides those with an open transaction. This is 16 times the number
 /// of connections of a broker.
 pub const PRODUCERS_MAX: usize = 1 << 16;
-/// The number of producers above [`PRODUCERS_MAX`] that are forgotten at once, so that the search for the oldest ones
+/// The number of producers above [`PRODUCERS_MAX`] that are forgotten at a time, so that the search for the oldest ones
 /// is rare.
 const PRODUCERS_SLACK: usize = PRODUCERS_MAX / 8;
 

@@ -133,7 +133,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Runs the schedule until `length` has passed. Once `stop` is set, no more faults begin, and those that have
-    /// begun are ended at once. Returns the faults, and what the driver found wrong with the nodes.
+    /// begun are ended immediately. Returns the faults, and what the driver found wrong with the nodes.
     pub async fn run(
         mut self,
         length: Duration,

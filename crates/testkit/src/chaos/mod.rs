@@ -111,8 +111,8 @@ pub fn cluster_config(
     (config, without)
 }
 
-/// Runs one round: load, faults, recovery, and the check of the history. Once `stop` is set, the faults end at once.
-/// `say` is called with a line for each fault.
+/// Runs one round: load, faults, recovery, and the check of the history. Once `stop` is set, the faults end
+/// immediately. `say` is called with a line for each fault.
 pub async fn round(
     subject: &mut ClusterUnderTest,
     config: &RoundConfig,

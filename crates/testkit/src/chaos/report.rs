@@ -137,7 +137,7 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "stalls of a partition: {}, p50 {:.2} s, p99 {:.2} s, max {:.2} s; of all at once: {:.2} s at most",
+            "stalls of a partition: {}, p50 {:.2} s, p99 {:.2} s, max {:.2} s; of all simultaneously: {:.2} s at most",
             self.stalls.count, self.stalls.p50, self.stalls.p99, self.stalls.max, self.stall_overall
         )?;
         match self.whole_after {

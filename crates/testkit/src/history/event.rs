@@ -319,7 +319,7 @@ pub enum Event {
     /// The cluster decided wrongly about a permission. `granted`: it carried out a request that the sender was not
     /// authorized for. Otherwise it rejected one that the sender was authorized for.
     WrongAccess { granted: bool, what: String },
-    /// The controllers have committed a change of the partition. Changes that follow each other at once may appear as
+    /// The controllers have committed a change of the partition. Changes that follow each other closely may appear as
     /// one.
     Decided { partition: PartitionName, roles: Box<ReplicaRoles> },
     /// A subscriber was told that its commit of `offset` has succeeded. After that, the coordinator reported `stored`.

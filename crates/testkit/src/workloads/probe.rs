@@ -35,7 +35,7 @@ pub struct ProbeTargets {
 }
 
 impl Probe {
-    /// Tries everything at once. Returns the signs that the history must have now if everything works.
+    /// Tries everything concurrently. Returns the signs that the history must have now if everything works.
     ///
     /// # Panics
     /// If the producer rejects its settings.

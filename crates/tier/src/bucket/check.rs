@@ -9,7 +9,7 @@ const DIRECTORY: &str = ".probes";
 const CONTENT: Bytes = Bytes::from_static(b"Highwater checks its permissions with this object. It can be deleted.\n");
 
 /// Makes each call that a tier needs, with a small object that it deletes again. Returns the first call that fails.
-/// `nonce` is a random number, so that several brokers can check at once.
+/// `nonce` is a random number, so that several brokers can check concurrently.
 pub async fn check_bucket(bucket: &dyn Bucket, nonce: u64) -> Result<(), BucketError> {
     let directory = format!("{DIRECTORY}/{nonce:016x}");
     let key = format!("{directory}/probe");

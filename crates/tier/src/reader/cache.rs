@@ -71,7 +71,7 @@ pub(super) struct Cache<K, V> {
     released: Notify,
 }
 
-/// Ends [`Priority::Awaited`] when a reader has got the value, or has given up. A fetch gives up at once if a footer is not
+/// Ends [`Priority::Awaited`] when a reader has got the value, or has given up. A fetch gives up immediately if a footer is not
 /// in the cache. If that footer stayed awaited, it could keep out those that lead to it, for [`IDLE_MAX`].
 struct Asked<'a, K: Ord, V> {
     cache: &'a Cache<K, V>,

@@ -93,7 +93,7 @@ impl TierReader {
     }
 
     /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first one
-    /// alone has more. The future is ready at once if the cache has the block, and the footers that lead to it.
+    /// alone has more. The future is ready immediately if the cache has the block, and the footers that lead to it.
     pub async fn read(&self, tier: &Tier, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
         self.read_in(tier, &self.find_block(tier, offset).await?.0, offset, bytes_max).await
     }

@@ -159,7 +159,7 @@ async fn many_small_pieces_are_written_in_full_records() {
     assert!(connection.is_write_vectored());
     let sent: Vec<u8> = (0..PIECE * PIECES).map(|at| (at / 7) as u8).collect();
     let pieces: Vec<IoSlice<'_>> = sent.chunks(PIECE).map(IoSlice::new).collect();
-    assert_eq!(connection.write_vectored(&pieces).await.unwrap(), sent.len(), "they are encrypted at once");
+    assert_eq!(connection.write_vectored(&pieces).await.unwrap(), sent.len(), "they are encrypted together");
     connection.flush().await.unwrap();
     assert_eq!(received.await.unwrap(), sent);
 

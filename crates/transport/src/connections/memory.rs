@@ -8,7 +8,7 @@
 //!
 //! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
 //! 1. Four connections get their 56 MiB. The other six get [`SMALL_RESPONSE_BYTES`].
-//! 2. A consumer asks for 50 MiB. It gets [`SMALL_RESPONSE_BYTES`] at once, and so again with each request.
+//! 2. A consumer asks for 50 MiB. It gets [`SMALL_RESPONSE_BYTES`] immediately, and so again with each request.
 //! 3. The [watchdog](super::watchdog) closes the connections that do not read. The consumer gets 50 MiB again.
 
 use std::sync::Arc;

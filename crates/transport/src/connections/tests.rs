@@ -14,14 +14,14 @@ fn host(number: u8) -> Option<IpAddr> {
     Some(IpAddr::from([10, 0, 0, number]))
 }
 
-/// Connects as a node that makes a call at once.
+/// Connects as a node that makes a call immediately.
 fn admit_node(limiter: &Arc<ConnectionLimiter>, address: Option<IpAddr>) -> Result<AdmittedConnection, Rejection> {
     let slot = limiter.admit(address, NODES_LISTENER)?;
     slot.slot.mark_authenticated();
     Ok(slot)
 }
 
-/// Connects as a client that authenticates at once.
+/// Connects as a client that authenticates immediately.
 fn admit_client(limiter: &Arc<ConnectionLimiter>, address: Option<IpAddr>) -> Result<AdmittedConnection, Rejection> {
     limiter.admit(address, DEFAULT_LISTENER).inspect(|slot| slot.slot.mark_authenticated())
 }

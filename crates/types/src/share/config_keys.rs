@@ -71,7 +71,7 @@ group_config_keys! {
     PENDING_MAX, Int, "100000", "a whole number from 1 to 250000",
         "the most unfinished records of a partition that its leader tracks, while it reads past those that wait";
     LOCKS_MAX, Int, "2000", "a whole number from 1 to 10000",
-        "the most records of a partition that workers hold at once";
+        "the most records of a partition that workers hold at a time";
     LOCK_DURATION, Int, "30000", "a whole number of milliseconds from 1000 to 3600000",
         "time that a worker has for a record before it is delivered again";
     BACKOFF_MAX, Int, "60000", "a whole number of milliseconds from 0 to 86400000",

@@ -66,7 +66,7 @@ pub enum AcknowledgeType {
     Release,
     /// The same as `Release`, with this delay instead of the back-off. At most [`RELEASE_DELAY_MAX`].
     ReleaseAfter(Duration),
-    /// The application has never seen the record. It is delivered again at once, and this delivery does not count.
+    /// The application has never seen the record. It is delivered again immediately, and this delivery does not count.
     Refund,
     /// The record can't be processed. It becomes a dead letter if the group has a topic for them.
     Reject,

@@ -46,7 +46,8 @@ impl Script<'_> {
         self.wait(self.rng.pick(&[500..4_000, 6_000..12_000, 6_000..12_000]));
     }
 
-    /// Takes the brokers down, at once or one after the other. The operator may move replicas after the first one.
+    /// Takes the brokers down, simultaneously or one after the other. The operator may move replicas after the first
+    /// one.
     pub(super) fn go_down(&mut self, hosts: &[String]) {
         let pause_ms = self.rng.pick(&[0..0, 150..700, 150..700, 150..700]);
         for (index, host) in hosts.iter().enumerate() {

@@ -160,7 +160,7 @@ async fn responses_and_actions_are_held_back_until_their_state_is_committed_read
     assert_eq!(soon(get).await.unwrap(), Ok(Some("1".into())));
     assert_eq!(soon(rejected).await.unwrap(), Err(CallError::Shard(Rejection)));
     assert_eq!(soon(test.actions.recv()).await.unwrap().action, "set a");
-    // Everything is committed, so a read returns at once.
+    // Everything is committed, so a read returns immediately.
     assert_eq!(soon(test.get("a")).await.unwrap(), Ok(Some("1".into())));
     test.end().await;
 }

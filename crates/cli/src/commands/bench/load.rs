@@ -38,7 +38,7 @@ pub struct LoadArgs {
     /// The time for which a batch that is not full waits for more records, in milliseconds. [default: the client's]
     #[arg(long, value_name = "MS")]
     pub linger_ms: Option<f64>,
-    /// Requests on their way to one broker at once. [default: the client's]
+    /// Requests on their way to one broker at a time. [default: the client's]
     #[arg(long, value_name = "COUNT")]
     pub in_flight: Option<usize>,
     /// Producers, each with its own connections.

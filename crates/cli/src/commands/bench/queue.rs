@@ -50,7 +50,7 @@ pub struct Queue {
     /// Bytes of each record's value.
     #[arg(long, short = 's', default_value = "100", value_parser = size_within(16..=1_000_000), value_name = "BYTES")]
     record_size: u32,
-    /// The most records of a partition that the workers hold at once (share.partition.max.record.locks).
+    /// The most records of a partition that the workers hold at a time (share.partition.max.record.locks).
     #[arg(
         long,
         default_value = "2000",
@@ -58,7 +58,7 @@ pub struct Queue {
         value_name = "COUNT"
     )]
     locks: u32,
-    /// The most records that one worker holds at once. [default: --locks divided by twice the workers]
+    /// The most records that one worker holds at a time. [default: --locks divided by twice the workers]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000), value_name = "COUNT")]
     prefetch: Option<u32>,
     /// The backlog: the records that are written before the workers start.

@@ -11,7 +11,8 @@ use highwater_local_cluster::{Action, RemoteCluster};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
-/// Timeout for a response from the process that runs the cluster. It responds at once, unless it serves another client.
+/// Timeout for a response from the process that runs the cluster. It responds immediately, unless it serves another
+/// client.
 pub const RESPONSE_MAX: Duration = Duration::from_secs(10);
 
 /// A node of a cluster that `highwater cluster up` runs on this machine.

@@ -12,7 +12,7 @@ use super::{Consume, Printer};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_message;
 
-/// The longest wait of one poll. The next poll follows at once.
+/// The longest wait of one poll. The next poll follows immediately.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints which partitions the member gets and loses. This goes to standard error, because standard output is for

@@ -29,9 +29,9 @@ const OLDEST_SHOWN_MAX: usize = 10;
 /// Show a queue: its rules, the unfinished records of each partition, and its workers.
 ///
 /// START is the lowest offset that is not finished. The partition's leader has not looked at UNREAD records yet. A
-/// worker can get READY records at once, and holds LOCKED ones. DELAYED records wait for their delivery time or their
-/// back-off, and BLOCKED ones for an earlier record of their key. LAG counts all unfinished records. A dash stands for
-/// a number that is not known, because the leader does not respond.
+/// worker can get READY records immediately, and holds LOCKED ones. DELAYED records wait for their delivery time or
+/// their back-off, and BLOCKED ones for an earlier record of their key. LAG counts all unfinished records. A dash
+/// stands for a number that is not known, because the leader does not respond.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,7 +1,7 @@
 //! `highwater queue work`: runs a command for each record of a queue, or prints the records.
 //!
 //! A fetched record is locked, so no other worker can help with it. This worker therefore gives the client credit
-//! only for records on which it can begin at once.
+//! only for records on which it can begin immediately.
 
 mod command;
 
@@ -250,7 +250,7 @@ struct WorkRun<'a> {
     worker: &'a QueueWorker,
     /// The queue's configs at the start. `None`: the user may not see them.
     config: Option<ShareConfig>,
-    /// The most records on which work can go on at once.
+    /// The most records on which work can go on concurrently.
     slots: u64,
     /// The records for which the client has got credit, those that it has returned, and those whose work has ended.
     granted: u64,

@@ -289,7 +289,7 @@ impl Membership {
                 member = self.identity.member,
                 ?interval,
                 "the application did not poll within max_poll_interval, so its partitions go to other members: poll \
-                 more often, take fewer records at once, or raise max_poll_interval"
+                 more often, take fewer records at a time, or raise max_poll_interval"
             );
             self.state = MembershipState::PollExpired { leave_sent: false };
             self.target = None;
@@ -385,7 +385,7 @@ impl Membership {
         is_known.then(|| self.leave_request())
     }
 
-    /// Sends the next heartbeat at once. Needed when the coordinator has a newer member epoch than this member.
+    /// Sends the next heartbeat immediately. Needed when the coordinator has a newer member epoch than this member.
     pub fn heartbeat_now(&mut self, now: Instant) {
         self.next_heartbeat = now;
     }

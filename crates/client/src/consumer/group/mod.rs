@@ -56,8 +56,8 @@ use crate::{CommitError, ConsumeError, InvalidSetting};
 /// - A partition whose start can't be found, for example without a leader, is [stalled](Self::stalled). The member
 ///   takes it later, and reads the others meanwhile.
 /// - Commits are sent one at a time, in the order of the calls.
-/// - [`close`](Self::close) the consumer, so that other members get its partitions at once. A consumer that is dropped
-///   leaves the group too, but does not commit.
+/// - [`close`](Self::close) the consumer, so that other members get its partitions immediately. A consumer that is
+///   dropped leaves the group too, but does not commit.
 pub struct GroupConsumer {
     inner: Consumer,
     group: Arc<GroupShared>,
@@ -142,8 +142,8 @@ impl GroupConsumer {
         })
     }
 
-    /// Joins the group and subscribes to these topics, or changes the subscription. Returns at once: the partitions are
-    /// assigned during the polls that follow.
+    /// Joins the group and subscribes to these topics, or changes the subscription. Returns immediately: the partitions
+    /// are assigned during the polls that follow.
     pub fn subscribe(&mut self, subscription: impl Into<Subscription>) {
         self.group.lock().subscribe(subscription.into().into_wire(), Instant::now());
         self.group.wake.notify_one();
@@ -311,7 +311,7 @@ impl GroupConsumer {
         self.inner.resume(topic, partition)
     }
 
-    /// Leaves the group, so that other members get the partitions at once.
+    /// Leaves the group, so that other members get the partitions immediately.
     ///
     /// With auto commit, the processed records are committed first. Those that the last poll returned do not count as
     /// processed, unless they were [committed](Self::commit). The listener is told that the partitions are revoked. The

@@ -24,7 +24,7 @@
 //! - A new coordinator continues where the previous one was: generations, member ids and instance ids stay valid. Only
 //!   requests that were waiting are lost, and members that were not in any generation yet. Both have to send their
 //!   requests again.
-//! - Each request gets exactly one response: at once, later, or when a newer request of the member replaces it.
+//! - Each request gets exactly one response: immediately, later, or when a newer request of the member replaces it.
 //! - A member can commit offsets only in the current generation (T40).
 
 pub(super) mod consumer_protocol;

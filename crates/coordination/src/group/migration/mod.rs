@@ -20,7 +20,7 @@
 //! - A partition has one owner among the members of both protocols. A classic member owns what it was assigned or said
 //!   to own, until it joins without that partition or is removed (P5).
 //! - The generation of a classic member is its member epoch. It can commit offsets only in that generation (T40).
-//! - No request waits: each gets its response at once from the state in the log.
+//! - No request waits: each gets its response immediately from the state in the log.
 
 mod downgrade;
 mod translation;

@@ -17,7 +17,7 @@ use crate::group::timers::Timer;
 use crate::group::{Error, Heartbeat, HeartbeatReply, record};
 
 impl GroupShard {
-    /// Lets a member join, stay or leave. It gets its whole target assignment at once.
+    /// Lets a member join, stay or leave. It gets its whole target assignment in one step.
     pub(super) fn share_heartbeat(&mut self, now: Now, request: &Heartbeat, config: &ShareConfig) -> Handled {
         check_heartbeat(request)?;
         let Heartbeat { group: id, member, .. } = request;

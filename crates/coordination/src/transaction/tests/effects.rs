@@ -137,7 +137,7 @@ fn a_new_producer_aborts_the_open_transaction_and_fences_its_predecessor() {
     let zombie = open(&mut c, &id);
     assert_eq!(code(c.init(&id, None)), ErrorCode::ConcurrentTransactions);
     assert_eq!(c.transaction(&id).state, TransactionState::Prepare(Abort));
-    // The old producer is fenced at once, even before the new one has its epoch.
+    // The old producer is fenced immediately, even before the new one has its epoch.
     assert_eq!(code(c.end(&id, zombie, Abort)), ErrorCode::ProducerFenced);
     c.complete();
     assert_eq!(code(c.init(&id, Some(zombie))), ErrorCode::ProducerFenced);

@@ -330,7 +330,7 @@ impl World {
         if *epoch <= producer.epoch.get() {
             *epoch = producer.epoch.get();
             let open = *leader.open.entry(producer.id).or_insert(producer);
-            assert_eq!(open, producer, "two transactions are open at once");
+            assert_eq!(open, producer, "two transactions are open simultaneously");
         }
     }
 

@@ -92,7 +92,7 @@ fn an_early_addition_waits_at_most_3_s_and_is_lost_with_the_coordinator() {
     assert_eq!(
         code(c.add(&id, other, &[partition(0)])),
         ErrorCode::ProducerFenced,
-        "a fenced producer is rejected at once"
+        "a fenced producer is rejected immediately"
     );
     c.crash(0);
     c.complete();

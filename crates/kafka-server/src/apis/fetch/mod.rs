@@ -4,7 +4,7 @@
 //! As in the gRPC API, a request reads only the partitions that have changed, and waits if it finds too few bytes (`reader`).
 //! A response without a session still has every partition of its request.
 //!
-//! A client that has used up its quota gets an empty response at once, and keeps its session (KIP-219).
+//! A client that has used up its quota gets an empty response immediately, and keeps its session (KIP-219).
 
 mod empty_batches;
 mod encode;
@@ -67,8 +67,8 @@ pub(crate) const LAYOUT: Layout = Layout {
 /// The first version in which requests identify topics by id.
 pub(crate) const TOPIC_IDS_SINCE: i16 = 13;
 
-/// Delays the response to a request of which every partition is rejected. Some clients repeat such a request at once,
-/// thousands of times a second.
+/// Delays the response to a request of which every partition is rejected. Some clients repeat such a request
+/// immediately, thousands of times a second.
 const ALL_REJECTED_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a fetch for one partition.

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Carries out a change at once: all new replicas are in sync, and the preferred leader leads.
+/// Carries out a change in one step: all new replicas are in sync, and the preferred leader leads.
 fn carry_out(image: &mut ClusterImage, planned: &PlannedMove, now: TimestampMs) {
     let topic = Arc::make_mut(image.topics.get_mut(&planned.partition.topic).unwrap());
     let state = &mut topic.partitions[planned.partition.partition.get() as usize];
@@ -42,7 +42,7 @@ fn leaders_are_spread_by_another_order_of_the_replicas() {
     ));
     assert!(moves[0].reason.starts_with("broker 1 was to lead 9 partitions, and broker "), "{}", moves[0].reason);
     moves.iter().for_each(|replica_move| carry_out(&mut cluster.image, &replica_move.planned, NOW));
-    assert_eq!(leaders(&cluster.image), [3, 3, 3], "all at once, because nothing is copied");
+    assert_eq!(leaders(&cluster.image), [3, 3, 3], "all at the same time, because nothing is copied");
 }
 
 /// Brokers 1 and 3 have no partition in common. So brokers 2 and 4 pass on what they get from broker 1.

@@ -39,7 +39,7 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
     }
 }
 
-/// Starts a link that reports each metadata version as applied at once, as a broker without partitions would.
+/// Starts a link that reports each metadata version as applied immediately, as a broker without partitions would.
 fn start(config: LinkConfig) -> ClusterLink {
     let link = ClusterLink::start(config, Env::real());
     let mut watch = link.watch();

@@ -77,7 +77,7 @@ async fn a_starting_broker_publishes_no_metadata_from_before_its_registration() 
     let first = within(watch.next()).await.unwrap();
     let names: Vec<_> = first.image.topics.values().map(|topic| topic.name.as_str()).collect();
     assert_eq!((names, first.image.partition(there).is_some()), (vec!["there"], true));
-    // From now on, every change is published at once.
+    // From now on, every change is published immediately.
     let before = fake.image().version.get();
     fake.hold_at(Some(before + 1));
     fake.create_topic("new", &[2], &[]);

@@ -61,7 +61,7 @@ impl Entropy for Pauses {
 pub(super) struct Cluster {
     pub nodes: BTreeMap<u32, Node>,
     pub image: Arc<Mutex<ClusterImage>>,
-    /// The brokers that receive each change at once.
+    /// The brokers that receive each change immediately.
     receiving_metadata: Arc<Mutex<BTreeMap<u32, Arc<Partitions>>>>,
     next_topic: u128,
 }
@@ -233,7 +233,7 @@ impl Cluster {
         let arrived = Instant::now();
         let request = ProduceRequest { token: 0, caller, arrived, acks, transaction: None, partitions: vec![to] };
         let produced = self.nodes[&id].records.produce(request, None, &responses);
-        produced.now_or_never().expect("what is small is taken at once");
+        produced.now_or_never().expect("what is small is taken immediately");
         taken
     }
 

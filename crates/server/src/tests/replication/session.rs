@@ -271,7 +271,7 @@ async fn a_leader_that_stops_does_not_wait_for_the_registration_of_a_follower() 
     assert_eq!(end_of(&known.next_response().await), 1);
     cluster.nodes[&1].replicas.tasks.stopping.cancel();
     let end = soon(unknown.responses.message()).await;
-    assert!(matches!(end, Ok(None)), "the stream ends at once, and without an error: {end:?}");
+    assert!(matches!(end, Ok(None)), "the stream ends immediately, and without an error: {end:?}");
 }
 
 #[tokio::test]

@@ -70,7 +70,7 @@ struct Member {
     config: MemberConfig,
     coordinator: Coordinator,
     state: Mutex<State>,
-    /// Wakes the heartbeats, because a member of KIP-848 acknowledges an assignment at once.
+    /// Wakes the heartbeats, because a member of KIP-848 acknowledges an assignment immediately.
     assignment_changed: Notify,
 }
 

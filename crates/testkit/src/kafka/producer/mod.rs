@@ -211,8 +211,8 @@ impl Producer {
         self.send_with(record, drop);
     }
 
-    /// Queues a record. `report` is called exactly once, and at once if the producer has an error. It must not call the
-    /// producer.
+    /// Queues a record. `report` is called exactly once, and immediately if the producer has an error. It must not call
+    /// the producer.
     ///
     /// # Panics
     /// If the producer is transactional, and has neither an open transaction nor an error.

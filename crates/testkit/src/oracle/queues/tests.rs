@@ -52,7 +52,7 @@ impl HistoryBuilder {
         self.event(Event::Queue { group: "q".into(), what: Box::new(what) })
     }
 
-    /// The worker asks for records, and is given this one at once, in leader epoch 0.
+    /// The worker asks for records, and is given this one immediately, in leader epoch 0.
     fn given(self, worker: u32, offset: i64, count: u16) -> Self {
         self.given_as(worker, offset, count, |_| {})
     }

@@ -41,7 +41,7 @@ impl Application {
         Self { queue, number, deliveries: AtomicU64::new(0) }
     }
 
-    /// Records a delivery, and draws what to do with it. After the load, each record is accepted at once.
+    /// Records a delivery, and draws what to do with it. After the load, each record is accepted immediately.
     pub fn on_delivery(&self, record: DeliveredRecord) -> Task {
         let queue = &self.queue;
         let delivery = DeliveryId { worker: self.number, number: self.deliveries.fetch_add(1, Ordering::Relaxed) };
@@ -79,7 +79,7 @@ impl Application {
     }
 
     /// Waits until the worker's life is over. Workers come and go only during the load. After [`Ending::Vanish`], the caller
-    /// has to drop its connections at once.
+    /// has to drop its connections immediately.
     pub async fn ending(&self) -> Ending {
         let queue = &self.queue;
         tokio::select! {

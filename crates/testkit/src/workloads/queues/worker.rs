@@ -1,4 +1,4 @@
-//! A worker that uses the Rust client, and works on several records at once.
+//! A worker that uses the Rust client, and works on several records concurrently.
 
 use std::sync::Arc;
 

@@ -364,7 +364,7 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// P5, T38 and T40 for both protocols at once. `World::take` compares the live state with the replayed state after
+    /// P5, T38 and T40 for both protocols together. `World::take` compares the live state with the replayed state after
     /// each step.
     #[test]
     fn p5_a_partition_has_one_owner_among_members_of_both_protocols_and_the_group_settles(

@@ -75,7 +75,8 @@ impl World {
         }
     }
 
-    /// Sends a join and a sync, which must get a response at once. Returns the generation and the assigned partitions.
+    /// Sends a join and a sync, which must get a response immediately. Returns the generation and the assigned
+    /// partitions.
     fn rejoin(&mut self, id: &str, owned: &[u32]) -> (i32, Vec<u32>) {
         let join = self.join(again(id, owned));
         let joined = self.joined(join);

@@ -191,7 +191,7 @@ impl World {
         request_id
     }
 
-    /// Sends a request that must get a response at once.
+    /// Sends a request that must get a response immediately.
     fn ask(&mut self, request: Request) -> Reply {
         let request_id = self.send(request);
         self.replies.remove(&request_id).unwrap()
