@@ -66,7 +66,7 @@ struct InPieces<'a> {
 
 impl AsyncRead for InPieces<'_> {
     fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        let size = *self.sizes.next().expect("there is at least one size");
+        let size = *self.sizes.next().expect("at least one size exists");
         let (piece, rest) = self.bytes.split_at(size.min(into.remaining()).min(self.bytes.len()));
         into.put_slice(piece);
         self.bytes = rest;

@@ -25,7 +25,7 @@ async fn fixture() -> Option<Fixture> {
 }
 
 fn disk(fixture: &Fixture) -> &SmallDisk {
-    fixture.cluster.disk(SMALL).expect("it has a small one")
+    fixture.cluster.disk(SMALL).expect("the node has a small disk")
 }
 
 /// The other brokers take over, and the broker recovers by itself. It notices the full disk by the free space that is
@@ -67,11 +67,11 @@ async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_
     // disk.
     fixture.client.admin().create_topic(NewTopic::new(alone, 3, 1)).await.expect("a new topic");
     let metadata = fixture.client.metadata_when(|all| all.topic(alone).is_some()).await;
-    let partitions = &metadata.topic(alone).expect("it was there").partitions;
+    let partitions = &metadata.topic(alone).expect("the topic exists").partitions;
     let own = partitions
         .iter()
         .find(|partition| partition.leader.map(NodeId::Broker) == Some(SMALL))
-        .expect("each broker has one")
+        .expect("each broker leads a partition")
         .id;
     let write = async |patience| {
         let client: &Client = &fixture.client;

@@ -29,13 +29,13 @@ async fn fixture() -> Option<Fixture> {
 
 fn cut(fixture: &Fixture, from: Side, to: Side) -> ImpairmentId {
     fixture.history.fault(format!("no bytes from {from} to {to}"));
-    let network = fixture.cluster.network().expect("it is proxied");
+    let network = fixture.cluster.network().expect("the cluster is proxied");
     network.impair(Impairment { from, to, effect: Effect::Cut })
 }
 
 fn heal(fixture: &Fixture, cuts: impl IntoIterator<Item = ImpairmentId>, aftermath: Aftermath) {
     fixture.history.fault("the cut ends");
-    let network = fixture.cluster.network().expect("it is proxied");
+    let network = fixture.cluster.network().expect("the cluster is proxied");
     cuts.into_iter().for_each(|id| network.lift(id, aftermath));
 }
 

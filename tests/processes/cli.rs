@@ -21,7 +21,7 @@ pub fn highwater(bootstrap: &str, args: &str, input: &str) -> Output {
         .spawn()
         .expect("the binary runs");
     // The command may end without reading its input. Its exit code shows whether that was right.
-    let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
+    let _ = child.stdin.take().expect("stdin is piped").write_all(input.as_bytes());
     child.wait_with_output().expect("the binary ends")
 }
 
@@ -118,7 +118,7 @@ async fn every_command_does_what_it_says_and_exits_as_documented() {
     let writers = fixture.start_writers();
     fixture.wait_acknowledged(50).await;
     writers.stop().await;
-    let node = fixture.cluster.node(crate::common::broker(leader)).expect("it is there");
+    let node = fixture.cluster.node(crate::common::broker(leader)).expect("the node exists");
     let data = node.data_dir().display().to_string();
     let dumped = succeeds(&at, &format!("log dump {data} -o json --records"), "");
     let kinds: Vec<String> =
@@ -216,8 +216,8 @@ async fn a_running_consume_says_when_no_broker_can_be_reached_and_when_one_is_re
     succeeds(&at, &format!("produce {TOPIC} --timeout 30"), "after\n");
     both_say("after");
     for mut reader in readers {
-        reader.kill().expect("it runs");
-        reader.wait().expect("it ends");
+        reader.kill().expect("the reader runs");
+        reader.wait().expect("the reader exits");
     }
 }
 
@@ -244,9 +244,9 @@ fn a_configuration_is_checked_with_line_numbers_and_the_default_is_good() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("h.toml");
     let path = file.display().to_string();
-    std::fs::write(&file, succeeds("", "config print-default", "")).expect("it can be written");
+    std::fs::write(&file, succeeds("", "config print-default", "")).expect("the file is writable");
     succeeds("", &format!("config check --config {path}"), "");
-    std::fs::write(&file, "[broker]\nid = 1\nlisten = \"nowhere\"\n").expect("it can be written");
+    std::fs::write(&file, "[broker]\nid = 1\nlisten = \"nowhere\"\n").expect("the file is writable");
     let said = fails("", &format!("config check --config {path}"), "", 2);
     assert!(said.contains("h.toml:3: broker.listen must be HOST:PORT"), "{said}");
     let said = fails("", &format!("server --config {path}"), "", 2);
@@ -262,7 +262,7 @@ fn a_configuration_is_checked_together_with_its_certificates_if_they_are_there()
     let write = |key: &str| {
         let own = format!("certificate = \"{path}/node-1.pem\"\ncertificate_key = \"{path}/{key}\"");
         std::fs::write(&file, format!("[security]\n{own}\ncluster_ca = \"{path}/cluster-ca.pem\"\n"))
-            .expect("it can be written");
+            .expect("the file is writable");
     };
     let check = format!("config check --config {}", file.display());
     write("node-1.key");
@@ -279,7 +279,7 @@ fn a_configuration_is_checked_together_with_its_certificates_if_they_are_there()
 #[test]
 fn a_port_in_use_is_named_before_anything_is_written() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let taken = listener.local_addr().expect("it has an address").port();
+    let taken = listener.local_addr().expect("the listener has an address").port();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().display();
     for (role, other) in [("controller", "broker"), ("broker", "controller")] {
@@ -291,7 +291,7 @@ fn a_port_in_use_is_named_before_anything_is_written() {
         let said = String::from_utf8_lossy(&output.stderr);
         let last = said.lines().last().unwrap_or_default();
         assert!(last.starts_with("error: ") && last.contains(&taken.to_string()), "{said}");
-        assert_eq!(std::fs::read_dir(&dir).expect("it is there").count(), 0, "the {role} has left files");
+        assert_eq!(std::fs::read_dir(&dir).expect("the directory exists").count(), 0, "the {role} has left files");
     }
 }
 
@@ -306,7 +306,7 @@ async fn the_nodes_of_a_local_cluster_end_with_the_process_that_runs_them() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary runs");
-    let lines = std::io::BufRead::lines(std::io::BufReader::new(up.stdout.take().expect("it is piped")));
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(up.stdout.take().expect("stdout is piped")));
     let mut pids = Vec::new();
     for line in lines {
         let line = line.expect("text");
@@ -322,8 +322,8 @@ async fn the_nodes_of_a_local_cluster_end_with_the_process_that_runs_them() {
     }
     assert_eq!(pids.len(), 2);
     assert!(pids.iter().copied().all(is_running));
-    up.kill().expect("it runs");
-    up.wait().expect("it ends");
+    up.kill().expect("`cluster up` runs");
+    up.wait().expect("`cluster up` exits");
     wait_until("the end of the nodes", || !pids.iter().copied().any(is_running)).await;
 
     // The cluster can be started again with its old data and ports. A signal shuts it down cleanly.
@@ -333,11 +333,11 @@ async fn the_nodes_of_a_local_cluster_end_with_the_process_that_runs_them() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary runs");
-    let lines = std::io::BufRead::lines(std::io::BufReader::new(up.stdout.take().expect("it is piped")));
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(up.stdout.take().expect("stdout is piped")));
     assert!(lines.map(|line| line.expect("text")).any(|line| line.contains("Ctrl-C")), "it did not come up again");
     let id = rustix::process::Pid::from_raw(up.id().cast_signed()).expect("a process id");
-    rustix::process::kill_process(id, rustix::process::Signal::INT).expect("it runs");
+    rustix::process::kill_process(id, rustix::process::Signal::INT).expect("`cluster up` runs");
     let ended = tokio::time::timeout(Duration::from_secs(30), tokio::task::spawn_blocking(move || up.wait())).await;
-    let status = ended.expect("it ends soon").expect("no panic").expect("it was not reaped");
+    let status = ended.expect("`cluster up` exits soon").expect("no panic").expect("the process was not reaped");
     assert_eq!(status.code(), Some(0));
 }

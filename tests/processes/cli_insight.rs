@@ -101,12 +101,12 @@ fn hear(said: &Receiver<String>, heard: &mut String, text: &str) {
 async fn ctrl_c_ends_the_live_view_with_exit_code_0_and_gives_the_terminal_back() {
     let fixture = Fixture::new().await;
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a pseudoterminal");
-    grantpt(&keyboard).expect("it is ours");
-    unlockpt(&keyboard).expect("it is ours");
-    let name = ptsname(&keyboard, Vec::<u8>::new()).expect("it has a name");
-    let terminal = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).expect("it is there");
+    grantpt(&keyboard).expect("the terminal is granted");
+    unlockpt(&keyboard).expect("the terminal is unlocked");
+    let name = ptsname(&keyboard, Vec::<u8>::new()).expect("the terminal has a name");
+    let terminal = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).expect("the terminal opens");
     // macOS sets PENDIN by itself when a terminal returns to canonical mode.
-    let modes = || tcgetattr(&terminal).expect("it is a terminal").local_modes - LocalModes::PENDIN;
+    let modes = || tcgetattr(&terminal).expect("the terminal has modes").local_modes - LocalModes::PENDIN;
     let before = modes();
     let mut top = Command::new(BINARY)
         .args(["top", "--bootstrap", &fixture.cluster.bootstrap()])
@@ -127,8 +127,8 @@ async fn ctrl_c_ends_the_live_view_with_exit_code_0_and_gives_the_terminal_back(
     hear(&said, &mut heard, TOPIC);
     assert_ne!(modes(), before, "a key needs no line end");
     let id = Pid::from_raw(top.id().cast_signed()).expect("a process id");
-    kill_process(id, Signal::INT).expect("it runs");
+    kill_process(id, Signal::INT).expect("`top` runs");
     hear(&said, &mut heard, "\x1b[?1049l");
-    assert_eq!(top.wait().expect("it ends").code(), Some(0));
+    assert_eq!(top.wait().expect("`top` exits").code(), Some(0));
     assert_eq!(modes(), before);
 }

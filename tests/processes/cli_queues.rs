@@ -69,7 +69,7 @@ impl Worker {
     /// Waits for the end, checks the exit code, and returns the output.
     async fn end(mut self, code: i32) -> String {
         self.wait_for_output(" accepted, ").await;
-        assert_eq!(self.process.wait().expect("it ends").code(), Some(code), "{}", self.output());
+        assert_eq!(self.process.wait().expect("the process exits").code(), Some(code), "{}", self.output());
         self.output()
     }
 }
@@ -207,7 +207,7 @@ async fn a_long_command_keeps_its_lock_and_survives_ctrl_c(at: &str, directory: 
     let script = "echo begun; sleep 4; until [ -e finish ]; do sleep 0.05; done";
     let worker = Worker::start(at, directory, "encoder", script);
     worker.wait_for_output("begun").await;
-    kill_process_group(Pid::from_child(&worker.process), Signal::INT).expect("it runs");
+    kill_process_group(Pid::from_child(&worker.process), Signal::INT).expect("the worker runs");
     worker.wait_for_output("waiting for 1 command").await;
     std::fs::write(directory.join("finish"), "").expect("the directory is writable");
     assert!(worker.end(0).await.ends_with("1 accepted, 0 released, 0 rejected\n"));
@@ -236,7 +236,7 @@ async fn a_second_ctrl_c_names_the_record_that_it_makes_the_queue_skip(at: &str,
     let worker = Worker::start(at, directory, "scanner", "echo begun; exec sleep 600");
     for output in ["begun", "waiting for 1 command"] {
         worker.wait_for_output(output).await;
-        kill_process_group(Pid::from_child(&worker.process), Signal::INT).expect("it runs");
+        kill_process_group(Pid::from_child(&worker.process), Signal::INT).expect("the worker runs");
     }
     let output = worker.end(1).await;
     assert!(output.contains("scans/0@0 (delivery 2) is released: its command was killed"), "{output}");
@@ -263,7 +263,7 @@ async fn concurrent_redrives_take_turns(at: &str, directory: &Path) {
     Worker::start(at, directory, "courier --until-empty", "exit 65").end(0).await;
     let redrive = || json(&succeeds(at, "queue redrive courier --timeout 60 -o json", ""))["redriven"].as_u64();
     let mut counts = std::thread::scope(|scope| {
-        [(); 4].map(|()| scope.spawn(redrive)).map(|thread| thread.join().expect("it succeeds"))
+        [(); 4].map(|()| scope.spawn(redrive)).map(|thread| thread.join().expect("the redrive succeeds"))
     });
     counts.sort_unstable();
     assert_eq!(counts, [0, 0, 0, 6].map(Some));

@@ -75,8 +75,8 @@ async fn records_are_copied_between_topics_and_read_from_the_end() {
     let producer = fixture.client.transactional_producer(TransactionalConfig::new("one")).await;
     let mut producer = producer.expect("a coordinator is there");
     let transaction = producer.begin().await.expect("no other is open");
-    drop(transaction.send(ProducerRecord::new("to").value("in a transaction")).await.expect("it is accepted"));
-    transaction.commit().await.expect("it is committed");
+    drop(transaction.send(ProducerRecord::new("to").value("in a transaction")).await.expect("the record is accepted"));
+    transaction.commit().await.expect("the transaction commits");
     let measured = json(&succeeds(&at, "bench consume --topic to --repeat 1 -o json", ""));
     assert_eq!(measured["records"], 5, "{measured}");
 
@@ -87,17 +87,17 @@ async fn records_are_copied_between_topics_and_read_from_the_end() {
 
 /// Reads `count` lines from the command's output.
 fn lines_of(child: &mut Child, count: usize) -> Vec<String> {
-    let out = BufReader::new(child.stdout.take().expect("it is piped"));
+    let out = BufReader::new(child.stdout.take().expect("stdout is piped"));
     out.lines().take(count).map(|line| line.expect("text")).collect()
 }
 
 /// Sends Ctrl-C. Returns the exit code and the standard error.
 fn interrupt(mut child: Child) -> (Option<i32>, String) {
     let id = rustix::process::Pid::from_raw(child.id().cast_signed()).expect("a process id");
-    rustix::process::kill_process(id, rustix::process::Signal::INT).expect("it runs");
+    rustix::process::kill_process(id, rustix::process::Signal::INT).expect("the process runs");
     let mut said = String::new();
-    child.stderr.take().expect("it is piped").read_to_string(&mut said).expect("text");
-    (child.wait().expect("it ends").code(), said)
+    child.stderr.take().expect("stderr is piped").read_to_string(&mut said).expect("text");
+    (child.wait().expect("the process exits").code(), said)
 }
 
 fn start(bootstrap: &str, args: &str) -> Child {
@@ -120,8 +120,8 @@ async fn an_interrupted_command_says_what_is_done() {
     succeeds(&at, "produce orders -k : --from-line 4", input);
     assert_eq!(succeeds(&at, "consume orders --until-end", ""), "1\n2\n3\n");
     let mut producer = start(&at, "produce orders --report");
-    let mut typed = producer.stdin.take().expect("it is piped");
-    typed.write_all(b"4\n5\n").expect("it reads");
+    let mut typed = producer.stdin.take().expect("stdin is piped");
+    typed.write_all(b"4\n5\n").expect("the producer reads stdin");
     assert_eq!(lines_of(&mut producer, 2), ["0\t3", "0\t4"]);
     let (code, said) = interrupt(producer);
     assert_eq!(code, Some(1));

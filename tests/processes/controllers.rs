@@ -48,7 +48,7 @@ async fn a_controller_is_added_and_an_initial_voter_removed_while_records_are_wr
     let new = fixture.cluster.start_new_controller().await.unwrap_or_else(|error| panic!("{error}"));
     fixture.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
     let NodeId::Controller(id) = new else { panic!("{new} is no controller") };
-    let port = fixture.cluster.node(new).expect("it is there").port();
+    let port = fixture.cluster.node(new).expect("the node exists").port();
     let address = HostPort { host: "127.0.0.1".to_owned(), port };
     fixture.client.admin().add_controller(id, address).await.unwrap_or_else(|error| panic!("{error}"));
     let voters = fixture.voters().await;
@@ -95,7 +95,7 @@ async fn controllers_start_on_full_disks_and_decide() {
             .unwrap_or_else(|error| panic!("{error}"));
         controllers.into_iter().for_each(|id| fixture.kill(id));
         for id in controllers {
-            fixture.cluster.disk(id).expect("it has a small one").fill(0).expect("root may");
+            fixture.cluster.disk(id).expect("the node has a small disk").fill(0).expect("root may");
         }
         controllers.into_iter().for_each(|id| fixture.start(id));
         fixture.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));

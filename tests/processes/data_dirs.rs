@@ -26,7 +26,7 @@ fn add_data_dir(fixture: &Fixture, id: BrokerId) -> String {
     let before = list(&format!("{first:?}"));
     assert!(text.contains(&before), "{text}");
     let text = text.replace(&before, &list(&format!("{first:?}, {second:?}")));
-    std::fs::write(node.config_path(), text).expect("it can be changed");
+    std::fs::write(node.config_path(), text).expect("the file is writable");
     second
 }
 

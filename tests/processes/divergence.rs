@@ -23,7 +23,7 @@ async fn records_that_only_a_dead_leader_had_are_truncated_when_it_comes_back() 
     let old = fixture.leader(0);
     let followers: Vec<_> = fixture.cluster.broker_ids().into_iter().filter(|id| *id != old).collect();
     for id in &followers {
-        fixture.cluster.pause(broker(*id)).expect("it runs");
+        fixture.cluster.pause(broker(*id)).expect("the broker runs");
     }
     // With `acks=leader` the leader acknowledges these records although its followers are paused. They may be lost,
     // so they have a history of their own.
@@ -34,7 +34,7 @@ async fn records_that_only_a_dead_leader_had_are_truncated_when_it_comes_back() 
     wait_until("records that only the leader has", || lone.acknowledged() >= 20).await;
     fixture.kill(broker(old));
     for id in &followers {
-        fixture.cluster.resume(broker(*id)).expect("it is there");
+        fixture.cluster.resume(broker(*id)).expect("the broker is paused");
     }
     let elsewhere = |partition: &PartitionMetadata| partition.leader.is_some_and(|leader| leader != old);
     fixture.wait_partitions("new leaders", |partitions| partitions.iter().all(elsewhere)).await;

@@ -54,12 +54,12 @@ async fn a_paused_leader_is_replaced_and_follows_once_it_continues() {
     fixture.wait_acknowledged(300).await;
     let paused = fixture.leader(0);
     fixture.history.fault(format!("pause of broker {paused}"));
-    fixture.cluster.pause(broker(paused)).expect("it runs");
+    fixture.cluster.pause(broker(paused)).expect("the broker runs");
     let led = |partition: &highwater_client::PartitionMetadata| partition.leader.is_some_and(|leader| leader != paused);
     fixture.wait_partitions("new leaders", |partitions| partitions.iter().all(led)).await;
     fixture.wait_acknowledged(300).await;
     fixture.history.fault(format!("broker {paused} goes on"));
-    fixture.cluster.resume(broker(paused)).expect("it is there");
+    fixture.cluster.resume(broker(paused)).expect("the broker is paused");
     fixture.wait_all_in_sync().await;
     fixture.wait_acknowledged(100).await;
     writers.stop().await;

@@ -19,13 +19,13 @@ async fn a_paused_follower_leaves_the_isr_and_joins_it_again_once_it_has_caught_
     // A broker that leads no partition would be best. If this one leads some, they are stalled while it is paused.
     let paused = fixture.partition(0).replicas.into_iter().find(|id| *id != fixture.leader(0)).expect("three replicas");
     fixture.history.fault(format!("pause of broker {paused}"));
-    fixture.cluster.pause(broker(paused)).expect("it runs");
+    fixture.cluster.pause(broker(paused)).expect("the broker runs");
     let gone = |partition: &PartitionMetadata| partition.leader == Some(paused) || !partition.isr.contains(&paused);
     fixture.wait_partitions("a smaller ISR", |partitions| partitions.iter().all(gone)).await;
     // Two of three replicas are enough for `min.insync.replicas`.
     fixture.wait_acknowledged(200).await;
     fixture.history.fault(format!("broker {paused} goes on"));
-    fixture.cluster.resume(broker(paused)).expect("it is there");
+    fixture.cluster.resume(broker(paused)).expect("the broker is paused");
     fixture.wait_all_in_sync().await;
     fixture.wait_acknowledged(200).await;
     writers.stop().await;

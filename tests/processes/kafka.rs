@@ -36,7 +36,7 @@ impl Kafka {
     }
 
     pub(crate) async fn connect_by(net: &dyn Net, port: u16) -> Self {
-        Self { io: net.connect("127.0.0.1", port).await.expect("it listens"), correlation_id: 0 }
+        Self { io: net.connect("127.0.0.1", port).await.expect("the broker listens"), correlation_id: 0 }
     }
 
     /// Connects to the leader of the topic's first partition. Waits until that broker knows that it leads.
@@ -55,7 +55,7 @@ impl Kafka {
                 }
             }
         };
-        timeout(SOON, leads).await.expect("it leads");
+        timeout(SOON, leads).await.expect("the broker leads");
         (leader, kafka)
     }
 
@@ -78,7 +78,7 @@ impl Kafka {
 
     pub(crate) async fn send<R: Request>(&mut self, version: i16, request: &R) {
         let frame = self.encode(version, request);
-        self.send_bytes(&frame).await.expect("it is taken");
+        self.send_bytes(&frame).await.expect("the frame is sent");
     }
 
     pub(crate) async fn send_bytes(&mut self, bytes: &[u8]) -> std::io::Result<()> {
@@ -127,7 +127,7 @@ pub(crate) fn batch(values: std::ops::Range<u32>) -> Bytes {
     let mut builder = BatchBuilder::with_capacity(Compression::None, None, 1024);
     for value in values {
         let time = TimestampMs::new(1_700_000_000_000 + i64::from(value));
-        builder.append(time, Some(b"key"), Some(value.to_string().as_bytes()), &[]).expect("it fits");
+        builder.append(time, Some(b"key"), Some(value.to_string().as_bytes()), &[]).expect("the record fits");
     }
     builder.build().expect("records")
 }
@@ -182,7 +182,7 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         let asked = MetadataRequestTopic::default().with_name(Some(name(TOPIC)));
         let metadata = kafka.call(version, &MetadataRequest::default().with_topics(Some(vec![asked]))).await;
         assert_eq!(metadata.brokers.len(), 3, "version {version}");
-        let port = fixture.cluster.node(broker(leader)).expect("there").port();
+        let port = fixture.cluster.node(broker(leader)).expect("the node exists").port();
         let described =
             metadata.brokers.iter().find(|broker| broker.node_id.0 as u32 == leader.get()).expect("the leader");
         assert_eq!((&*described.host, described.port), ("127.0.0.1", i32::from(port)));
@@ -227,8 +227,8 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
     }
 
     // The same topic is written through gRPC.
-    let grpc = fixture.cluster.node(broker(leader)).expect("there").port();
-    let mut thin = RecordsClient::connect(format!("http://127.0.0.1:{grpc}")).await.expect("it listens");
+    let grpc = fixture.cluster.node(broker(leader)).expect("the node exists").port();
+    let mut thin = RecordsClient::connect(format!("http://127.0.0.1:{grpc}")).await.expect("the broker listens");
     let record = |value: u32| v1::PublishRecord {
         value: Some(value.to_string().into()),
         partition: Some(0),
@@ -244,11 +244,11 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
     assert_eq!(published.results.len(), 10);
     let all: Vec<u32> = (0..next + 10).collect();
     let mut responses =
-        thin.read(v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() }).await.expect("there").into_inner();
+        thin.read(v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() }).await.expect("the read starts").into_inner();
     let mut read = Vec::new();
-    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("it can be read") {
-        let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec()).expect("there");
-        read.extend(response.records.into_iter().map(|record| value(record).parse::<u32>().expect("there")));
+    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds") {
+        let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec()).expect("UTF-8");
+        read.extend(response.records.into_iter().map(|record| value(record).parse::<u32>().expect("a number")));
     }
     assert_eq!(read, all, "read through gRPC, written through both protocols");
 
@@ -310,7 +310,7 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
     let stored = writer.call(9, &produce(-1, batch(0..3))).await;
     assert_eq!(stored.responses[0].partition_responses[0].error_code, 0);
     let woken = reader.receive::<FetchRequest>(12, 3).await;
-    assert_eq!(values_of(woken.responses[0].partitions[0].records.as_ref().expect("there")), [0, 1, 2]);
+    assert_eq!(values_of(woken.responses[0].partitions[0].records.as_ref().expect("records")), [0, 1, 2]);
     let stale = reader.call(12, &go_on(2, 0)).await;
     assert_eq!(stale.error_code, 71, "the epoch was used");
 
@@ -329,10 +329,10 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let rejected = timeout(SOON, knows).await.expect("it says who leads");
+    let rejected = timeout(SOON, knows).await.expect("the broker names the leader");
     assert_eq!(rejected.node_endpoints[0].node_id.0 as u32, leader.get());
     let metadata = other.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let id = metadata.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it knows the topic").topic_id;
+    let id = metadata.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic is known").topic_id;
     let rejected = other.call(16, &fetch(16, id, 0, 0).with_session_epoch(-1)).await;
     let partition = &rejected.responses[0].partitions[0];
     assert_eq!((partition.error_code, partition.current_leader.leader_id.0 as u32), (6, leader.get()));
@@ -354,14 +354,14 @@ async fn invalid_requests_close_their_connection_and_other_clients_are_not_affec
     ];
     for (what, frame) in nonsense {
         let mut outsider = Kafka::connect(&fixture, leader).await;
-        outsider.io.write_all(&frame).await.expect("it is taken");
+        outsider.io.write_all(&frame).await.expect("the frame is sent");
         assert!(outsider.is_closed().await, "{what}");
     }
     // Clients that send slowly take little memory, and hold up no other client.
     let mut slow = Vec::new();
     for _ in 0..64 {
         let mut one = Kafka::connect(&fixture, leader).await;
-        one.io.write_all(&[&(90_i32 << 20).to_be_bytes()[..], &[0, 0, 0, 9]].concat()).await.expect("it is taken");
+        one.io.write_all(&[&(90_i32 << 20).to_be_bytes()[..], &[0, 0, 0, 9]].concat()).await.expect("the frame is sent");
         slow.push(one);
     }
     let mut corrupt = batch(0..1).to_vec();

@@ -94,21 +94,21 @@ fn text(text: &str) -> StrBytes {
 /// The broker that coordinates the group, through both protocols.
 async fn coordinator(fixture: &Fixture) -> (CoordinatorClient<Channel>, Kafka) {
     let client = |id: BrokerId| {
-        let port = fixture.cluster.node(broker(id)).expect("there").port();
+        let port = fixture.cluster.node(broker(id)).expect("the node exists").port();
         CoordinatorClient::connect(format!("http://127.0.0.1:{port}"))
     };
     let kind = v1::CoordinatorKind::Group.into();
     let asked = v1::FindCoordinatorRequest { kind, key: GROUP.to_owned() };
     let deadline = tokio::time::Instant::now() + SOON;
     let found = loop {
-        let mut any = client(fixture.leader(0)).await.expect("it listens");
+        let mut any = client(fixture.leader(0)).await.expect("the broker listens");
         match any.find_coordinator(asked.clone()).await {
             Ok(found) => break BrokerId::new(found.into_inner().broker_id),
             Err(status) => assert!(tokio::time::Instant::now() < deadline, "{status}"),
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     };
-    (client(found).await.expect("it listens"), Kafka::connect(fixture, found).await)
+    (client(found).await.expect("the broker listens"), Kafka::connect(fixture, found).await)
 }
 
 /// KafkaJS resets a group by committing -1 or -2, which are Kafka's names for the end and the beginning of a log.

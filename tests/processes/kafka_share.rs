@@ -114,7 +114,7 @@ async fn call_newer<R: Request>(kafka: &mut Kafka, request: &R, position: usize,
     let length = u32::try_from(frame.len() - 4).expect("small");
     frame[..4].copy_from_slice(&length.to_be_bytes());
     frame[6..8].copy_from_slice(&(version + 1).to_be_bytes());
-    kafka.send_bytes(&frame).await.expect("it is sent");
+    kafka.send_bytes(&frame).await.expect("the frame is sent");
     // The header has the correlation id, and no tagged fields.
     kafka.read_frame().await.expect("a response").slice(5..)
 }
@@ -129,7 +129,7 @@ struct Member {
 
 impl Member {
     async fn connect(fixture: &Fixture, broker: BrokerId, id: &'static str) -> Self {
-        let topic = Uuid::from_bytes(*fixture.client.metadata().topic(TOPIC).expect("it exists").id.as_bytes());
+        let topic = Uuid::from_bytes(*fixture.client.metadata().topic(TOPIC).expect("the topic exists").id.as_bytes());
         Self { kafka: Kafka::connect(fixture, broker).await, id, topic, epoch: 0 }
     }
 

@@ -367,7 +367,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
     let fixture = Fixture::new().await;
     let (_, mut any) = Kafka::of_leader(&fixture).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it is there").topic_id;
+    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic exists").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     for age in 0..=1 {
         aged.age = age;
@@ -391,7 +391,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
             });
         assert_eq!(joined.error_code, 0, "age {age}: {:?}", joined.error_message);
         assert!(joined.heartbeat_interval_ms > 0);
-        let member = joined.member_id.clone().expect("its id");
+        let member = joined.member_id.clone().expect("a member id");
         assert!(age == 0 || &*member == "by-itself");
 
         // The member is assigned everything, immediately or with a later heartbeat, and confirms that.
@@ -603,7 +603,7 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
     let fixture = Fixture::new().await;
     let (_, mut any) = Kafka::of_leader(&fixture).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it is there").topic_id;
+    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic exists").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     let mut value = 0;
     let mut visible = Vec::new();

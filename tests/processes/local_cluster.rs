@@ -24,7 +24,7 @@ impl Up {
 
     fn start(data: &Path) -> Self {
         let mut process = Self::command(data).stdout(Stdio::piped()).spawn().expect("the binary runs");
-        let lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
+        let lines = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
         Self { process, lines }
     }
 
@@ -70,13 +70,13 @@ async fn a_node_that_dies_is_started_again_and_one_that_was_ended_on_purpose_onl
     let said = String::from_utf8_lossy(&rejected.stderr);
     assert!(rejected.status.code() == Some(2) && said.contains("a cluster runs in"), "{said}");
 
-    kill_process(first, Signal::TERM).expect("it runs");
+    kill_process(first, Signal::TERM).expect("the process runs");
     let said = up.line_with("broker 1 ");
     assert!(said.contains("stays off") && said.contains("highwater cluster start broker-1 --data-dir"), "{said}");
     let (done, said) = cluster("start", "broker-1", &data);
     assert!(done, "{said}");
 
-    kill_process(second, Signal::KILL).expect("it runs");
+    kill_process(second, Signal::KILL).expect("the process runs");
     let said = up.line_with("broker 2 ended");
     assert!(said.contains("signal: 9") && said.contains("take over"), "{said}");
     up.line_with("broker 2 starts again");

@@ -28,7 +28,7 @@ pub async fn ask(fixture: &Fixture, node: NodeId, what: &str) -> (String, String
     };
     wait_until("a line about the port of the metrics", || port().is_some()).await;
     let response = async {
-        let mut stream = TcpStream::connect(("127.0.0.1", port().expect("it is known"))).await?;
+        let mut stream = TcpStream::connect(("127.0.0.1", port().expect("the port is known"))).await?;
         stream.write_all(format!("{what} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").as_bytes()).await?;
         let mut text = String::new();
         stream.read_to_string(&mut text).await?;

@@ -42,15 +42,15 @@ fn a_server_without_configuration_serves_all_clients_at_one_port_and_explains_er
     assert!(said.contains("--from does not count") && said.contains("reset-offsets"), "{said}");
 
     // A browser gets a page from the same port.
-    let mut browser = TcpStream::connect(&at).expect("it listens");
-    browser.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("it reads");
+    let mut browser = TcpStream::connect(&at).expect("the node listens");
+    browser.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("the request is sent");
     let mut page = String::new();
     browser.read_to_string(&mut page).expect("a response, and the end");
     assert!(page.contains("This is Highwater, broker 1") && page.contains("node.metrics_listen"), "{page}");
 
     // At the controller's port, it is told where the brokers are.
-    let mut browser = TcpStream::connect(&controller).expect("it listens");
-    browser.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("it reads");
+    let mut browser = TcpStream::connect(&controller).expect("the controller listens");
+    browser.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("the request is sent");
     let mut page = String::new();
     browser.read_to_string(&mut page).expect("a response, and the end");
     assert!(page.contains("controller 1") && page.contains(&at), "{page}");

@@ -24,10 +24,10 @@ async fn the_quick_start_works_with_a_users_own_file() {
         said += &format!("{}\n", line.expect("text"));
         if said.ends_with("Ctrl-C ends it and removes its files.\n") {
             let id = rustix::process::Pid::from_child(&run);
-            rustix::process::kill_process(id, rustix::process::Signal::INT).expect("it runs");
+            rustix::process::kill_process(id, rustix::process::Signal::INT).expect("the process runs");
         }
     }
-    assert_eq!(run.wait().expect("it ends").code(), Some(0), "{said}");
+    assert_eq!(run.wait().expect("the process exits").code(), Some(0), "{said}");
     // The cluster still runs, and its addresses are printed for both kinds of clients.
     for (wanted, count) in [("HIGHWATER_BOOTSTRAP=", 3), ("bootstrap.servers=", 3)] {
         let addresses = said.lines().find_map(|line| line.trim().split_once(wanted)).expect(wanted).1;

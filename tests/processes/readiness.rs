@@ -53,10 +53,10 @@ async fn a_broker_is_ready_once_its_replicas_are_in_sync() {
     fixture.kill(broker(follower));
     let is_gone = |partitions: &[PartitionMetadata]| partitions.iter().all(|state| !state.isr.contains(&follower));
     fixture.wait_partitions("a smaller ISR", is_gone).await;
-    fixture.cluster.pause(broker(leader)).expect("it runs");
+    fixture.cluster.pause(broker(leader)).expect("the broker runs");
     restart(&mut fixture, broker(follower)).await;
     wait_for_readiness(&fixture, broker(follower), "not in sync yet").await;
-    fixture.cluster.resume(broker(leader)).expect("it is there");
+    fixture.cluster.resume(broker(leader)).expect("the broker is paused");
     wait_for_readiness(&fixture, broker(follower), "ok").await;
 }
 

@@ -60,7 +60,7 @@ async fn a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
     let corrupt = fixture.partition(0).replicas[0];
     fixture.kill(broker(corrupt));
     let topic = fixture.client.metadata().topic(TOPIC).expect("the topic is there").id;
-    let data = fixture.cluster.node(broker(corrupt)).expect("it is there").data_dir();
+    let data = fixture.cluster.node(broker(corrupt)).expect("the node exists").data_dir();
     for partition in 0..PARTITIONS {
         flip_a_bit(&data.join(format!("{topic}-{partition}")));
     }
@@ -98,7 +98,7 @@ fn flip_a_bit(directory: &Path) {
         true
     })
     .expect("the segment can be read");
-    let position = usize::try_from(batches[batches.len() / 2]).expect("it is a small file");
+    let position = usize::try_from(batches[batches.len() / 2]).expect("the file is small");
     let mut bytes = std::fs::read(&segment).expect("the segment can be read");
     bytes[position] ^= 0x10;
     std::fs::write(&segment, bytes).expect("the segment can be written");

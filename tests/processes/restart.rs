@@ -17,7 +17,7 @@ async fn restarting_every_broker_in_turn_loses_nothing_and_each_exits_with_0() {
     for stopped in fixture.cluster.broker_ids() {
         fixture.wait_acknowledged(200).await;
         fixture.history.fault(format!("SIGTERM to broker {stopped}"));
-        let status = fixture.cluster.stop(broker(stopped), Duration::from_secs(20)).await.expect("it ends cleanly");
+        let status = fixture.cluster.stop(broker(stopped), Duration::from_secs(20)).await.expect("the node stops cleanly");
         assert_eq!(
             status.code(),
             Some(0),
@@ -43,7 +43,7 @@ async fn a_cluster_that_was_shut_down_whole_comes_back_with_everything() {
     // The order of nodes has brokers last. It is reversed here, so that brokers stop first.
     for node in &nodes {
         fixture.history.fault(format!("SIGTERM to {node}"));
-        let status = fixture.cluster.stop(*node, Duration::from_secs(30)).await.expect("it ends cleanly");
+        let status = fixture.cluster.stop(*node, Duration::from_secs(30)).await.expect("the node stops cleanly");
         assert_eq!(status.code(), Some(0), "{node}: {}", fixture.cluster.node(*node).unwrap().log_tail(20));
     }
     fixture.cluster.start_all().expect("the binary starts");
@@ -86,7 +86,7 @@ async fn a_broker_that_is_stopped_while_it_creates_many_logs_completes_and_close
     let admin = fixture.client.admin();
     let creation = tokio::spawn(async move { admin.create_topic(NewTopic::new("large", LOGS as u32, 3)).await });
     wait_until("the first placeholder", || names().iter().any(is_placeholder)).await;
-    let status = fixture.cluster.stop(stopped, Duration::from_secs(120)).await.expect("it ends cleanly");
+    let status = fixture.cluster.stop(stopped, Duration::from_secs(120)).await.expect("the node stops cleanly");
     creation.abort();
     assert_eq!(status.code(), Some(0));
     let names = names();

@@ -99,7 +99,7 @@ impl Certificates {
     pub fn configure(&self, cluster: &LocalCluster, node: NodeId, cluster_tls: &str, more: &str) {
         let own = self.of_node(number_of(node));
         let ca = self.ca();
-        let path = cluster.node(node).expect("it is in the cluster").config_path();
+        let path = cluster.node(node).expect("the node exists").config_path();
         let text = std::fs::read_to_string(&path).expect("the cluster has written it");
         let others = text.split("\n[security]").next().unwrap_or_default();
         let security = format!(
@@ -165,7 +165,7 @@ impl SecureCluster {
             );
             certificates.configure(&cluster, NodeId::broker(id), "require", &security);
             let port = free_port(&BTreeSet::new()).expect("a free port");
-            let path = cluster.node(NodeId::broker(id)).expect("it is in the cluster").config_path();
+            let path = cluster.node(NodeId::broker(id)).expect("the node exists").config_path();
             let text = std::fs::read_to_string(&path).expect("the cluster has written it");
             let listen = format!("[broker]\ninternal_listen = \"127.0.0.1:{port}\"");
             std::fs::write(&path, text.replace("[broker]", &listen)).expect("the directory is writable");
@@ -190,7 +190,7 @@ impl SecureCluster {
     }
 
     pub fn port(&self, node: NodeId) -> u16 {
-        self.cluster.node(node).expect("it is in the cluster").port()
+        self.cluster.node(node).expect("the node exists").port()
     }
 
     /// Writes records, and waits until both replicas have them.
@@ -198,7 +198,7 @@ impl SecureCluster {
         let producer = self.client.producer(ProducerConfig::default()).expect("the defaults are valid");
         for _ in 0..records {
             let sent = producer.send(ProducerRecord::new(TOPIC).value("x")).await;
-            sent.expect("there is room").await.unwrap_or_else(|error| panic!("{error}"));
+            sent.expect("the record is queued").await.unwrap_or_else(|error| panic!("{error}"));
         }
     }
 
@@ -360,7 +360,7 @@ async fn a_node_speaks_only_for_itself_and_only_in_a_broker_epoch_that_it_was_gi
     secure.write(1).await;
     let controller = secure.port(NodeId::controller(1));
     let leader = secure.ports_for_nodes[0];
-    let topic = secure.client.topic(TOPIC).await.expect("it was created");
+    let topic = secure.client.topic(TOPIC).await.expect("the topic was created");
     let leader_epoch = topic.partitions[0].leader_epoch.get();
     let fetch = |broker_id, broker_epoch| {
         // The log ends at offset 1, so this acknowledges the whole log.
@@ -405,7 +405,7 @@ async fn a_node_speaks_only_for_itself_and_only_in_a_broker_epoch_that_it_was_gi
 
 /// Returns `bytes` after their length.
 fn with_length(bytes: &[u8]) -> Vec<u8> {
-    let length = i32::try_from(bytes.len()).expect("it is short");
+    let length = i32::try_from(bytes.len()).expect("the frame is short");
     [&length.to_be_bytes()[..], bytes].concat()
 }
 
@@ -426,7 +426,7 @@ fn plain_login(user: &str, password: &str) -> Vec<u8> {
 
 /// Authenticates by Kafka's protocol. Returns whether the broker accepts the password.
 pub async fn log_in_by_kafka(net: &Arc<dyn Net>, port: u16, user: &str) -> bool {
-    let mut connection = net.connect("127.0.0.1", port).await.expect("it listens");
+    let mut connection = net.connect("127.0.0.1", port).await.expect("the node listens");
     connection.write_all(&sasl_handshake(0)).await.expect("the broker reads");
     let length = connection.read_i32().await.expect("a response");
     let mut response = vec![0; usize::try_from(length).expect("a length")];
@@ -441,7 +441,7 @@ pub async fn log_in_by_kafka(net: &Arc<dyn Net>, port: u16, user: &str) -> bool 
 async fn a_failed_login_is_logged_with_the_user_and_the_address() {
     let secure = SecureCluster::start().await;
     assert!(!log_in_by_kafka(&secure.certificates.net(None), secure.port(NodeId::broker(2)), "mallory").await);
-    let path = secure.cluster.node(NodeId::broker(2)).expect("it is in the cluster").log_path();
+    let path = secure.cluster.node(NodeId::broker(2)).expect("the node exists").log_path();
     let is_logged = || std::fs::read_to_string(&path).is_ok_and(|log| log.contains(r#""mallory" address="127.0.0.1""#));
     wait_until("a line with the user and the address", is_logged).await;
 }
@@ -450,10 +450,10 @@ async fn a_failed_login_is_logged_with_the_user_and_the_address() {
 async fn a_name_with_a_line_break_makes_no_line_in_the_log() {
     let secure = SecureCluster::start().await;
     let net = secure.certificates.net(None);
-    let mut connection = net.connect("127.0.0.1", secure.port(NodeId::broker(1))).await.expect("it listens");
+    let mut connection = net.connect("127.0.0.1", secure.port(NodeId::broker(1))).await.expect("the node listens");
     // FindCoordinator for a group that nobody may see without authentication. The broker logs its name.
     connection.write_all(&kafka_request(10, 0, b"\0\x08x\nforged")).await.expect("the broker reads");
-    let path = secure.cluster.node(NodeId::broker(1)).expect("it is in the cluster").log_path();
+    let path = secure.cluster.node(NodeId::broker(1)).expect("the node exists").log_path();
     let log = || std::fs::read_to_string(&path).expect("the node has a log");
     wait_until("a line about the group", || log().contains("forged")).await;
     let log = log();
@@ -483,7 +483,7 @@ async fn neither_logs_nor_commands_show_passwords_or_private_keys() {
     // A file that has the password where a key is expected.
     let no_key = certificates.dir.path().join("password");
     std::fs::write(&no_key, PASSWORD).expect("the directory is writable");
-    let config = secure.cluster.node(NodeId::broker(1)).expect("it is in the cluster").config_path();
+    let config = secure.cluster.node(NodeId::broker(1)).expect("the node exists").config_path();
     let show = |path: &Path| path.display().to_string();
     let ca = show(&ca);
     let certificate = show(&own.certificate);
@@ -529,11 +529,11 @@ fn a_node_that_outsiders_could_reach_without_tls_does_not_start() {
 fn a_node_warns_at_its_start_that_others_can_read_its_private_key() {
     let certificates = Certificates::new();
     let own = certificates.of_node(1);
-    std::fs::set_permissions(&own.key, Permissions::from_mode(0o604)).expect("it is our file");
+    std::fs::set_permissions(&own.key, Permissions::from_mode(0o604)).expect("the key file is ours");
     let [certificate, key] = [&own.certificate, &own.key].map(|path| path.display().to_string());
     // The server ends immediately, because it can't listen.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let listen = taken.local_addr().expect("it listens").to_string();
+    let listen = taken.local_addr().expect("the listener has an address").to_string();
     let mut server = Command::new(BINARY);
     server.args(["server", "--security-certificate", &certificate, "--security-certificate-key", &key]);
     let output = server.args(["--controller-listen", &listen]).current_dir(&certificates.dir).output();

@@ -95,7 +95,7 @@ impl Rollout {
     async fn stop(&mut self, node: NodeId) {
         self.fixture.history.fault(format!("stop of {node}"));
         let status = self.fixture.cluster.stop(node, SOON).await.unwrap_or_else(|error| panic!("{error}"));
-        let process = self.fixture.cluster.node(node).expect("it is in the cluster");
+        let process = self.fixture.cluster.node(node).expect("the node exists");
         assert_eq!(status.code(), Some(0), "{node}: {}", process.log_tail(20));
     }
 
@@ -134,7 +134,7 @@ async fn a_running_cluster_gets_tls_users_and_acls_node_by_node_and_no_client_fa
         rollout.restart_controller(cluster_tls).await;
         rollout.restart_brokers(cluster_tls, security).await;
     }
-    let controller = rollout.fixture.cluster.node(NodeId::controller(1)).expect("it is in the cluster").port();
+    let controller = rollout.fixture.cluster.node(NodeId::controller(1)).expect("the node exists").port();
     let plaintext: Arc<dyn Net> = Arc::new(TcpNet);
     assert_rejected("without TLS", &plaintext, controller).await;
 

@@ -13,8 +13,8 @@ use v1::records_client::RecordsClient;
 use crate::common::{Fixture, SOON, TOPIC, broker, wait_until};
 
 async fn connect(fixture: &Fixture, id: BrokerId) -> RecordsClient<Channel> {
-    let port = fixture.cluster.node(broker(id)).expect("it is one of the nodes").port();
-    RecordsClient::connect(format!("http://127.0.0.1:{port}")).await.expect("it listens")
+    let port = fixture.cluster.node(broker(id)).expect("the node exists").port();
+    RecordsClient::connect(format!("http://127.0.0.1:{port}")).await.expect("the broker listens")
 }
 
 fn request(values: std::ops::Range<u32>) -> v1::PublishRequest {
@@ -36,7 +36,7 @@ async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
     let request = v1::ReadRequest { topic: TOPIC.to_owned(), isolation_level, ..Default::default() };
     let mut responses = through.read(request).await.expect("the topic is there").into_inner();
     let mut values = Vec::new();
-    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("it can be read") {
+    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds") {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec());
         values.extend(
             response.records.into_iter().map(|record| value(record).expect("text").parse::<u32>().expect("a number")),
@@ -62,14 +62,14 @@ async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() 
     assert_eq!(read(&mut other).await, (0..100).collect::<Vec<_>>());
     let mut followed = 0;
     while followed < 100 {
-        let response = timeout(SOON, following.message()).await.expect("a response").expect("it goes on");
-        followed += response.expect("it has no end").records.len();
+        let response = timeout(SOON, following.message()).await.expect("a response").expect("the read continues");
+        followed += response.expect("the stream has no end").records.len();
     }
 
     // A broker that shuts down tells its clients so. Another broker can still be used.
     fixture.start(broker(leader));
     fixture.wait_all_in_sync().await;
-    fixture.cluster.stop(broker(others[1]), SOON).await.expect("it ends");
+    fixture.cluster.stop(broker(others[1]), SOON).await.expect("the broker stops");
     let ended = loop {
         match timeout(SOON, following.message()).await.expect("an end") {
             Ok(Some(_)) => {}
@@ -89,7 +89,7 @@ async fn a_request_is_stored_only_as_a_whole_or_the_thin_client_is_told() {
     let mut client = connect(&fixture, fixture.leader(0)).await;
     let mut mixed = request(0..3);
     mixed.records[1].value = Some(vec![0; 5000].into());
-    let status = timeout(SOON, client.publish(mixed)).await.expect("a response").expect_err("one is too large");
+    let status = timeout(SOON, client.publish(mixed)).await.expect("a response").expect_err("one record is too large");
     let error = error_from_status(&status);
     assert_eq!(error.error_code(), ErrorCode::RecordTooLarge, "{error:?}");
     assert!(error.outcome_unknown && error.message.contains("1 of 3"), "{error:?}");
@@ -171,7 +171,7 @@ async fn p3_numbered_requests_are_stored_once_and_in_order_although_brokers_die(
             loop {
                 turn += 1;
                 let id = brokers[turn % brokers.len()];
-                let port = fixture.cluster.node(broker(id)).expect("it is one of the nodes").port();
+                let port = fixture.cluster.node(broker(id)).expect("the node exists").port();
                 let Ok(mut through) = RecordsClient::connect(format!("http://127.0.0.1:{port}")).await else {
                     continue;
                 };
@@ -231,7 +231,7 @@ async fn p3_each_request_is_stored_once_although_its_broker_dies_and_responses_a
     let mut fixture = Fixture::new().await;
     fixture.wait_all_in_sync().await;
     let brokers = fixture.cluster.broker_ids();
-    let port = |id: &BrokerId| fixture.cluster.node(broker(*id)).expect("it is one of the nodes").port();
+    let port = |id: &BrokerId| fixture.cluster.node(broker(*id)).expect("the node exists").port();
     let ports: Vec<u16> = brokers.iter().map(port).collect();
     let asked = Arc::new(AtomicUsize::new(0));
     let stored = Arc::new(AtomicU64::new(0));

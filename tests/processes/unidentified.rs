@@ -26,7 +26,7 @@ async fn garbage_half_open_connections_and_oversized_frames_do_not_affect_other_
         {
             let mut connection = connect();
             if bytes != preface {
-                connection.write_all(preface).expect("it is open");
+                connection.write_all(preface).expect("the connection is open");
             }
             // This may fail, because the node may have closed the connection already.
             let _ = connection.write_all(bytes);

@@ -260,7 +260,7 @@ mod tests {
         // The server's host fails with the same error.
         let ended =
             (0..1000).find_map(|_| sim.step().map(|done| done.then_some(Ok(()))).unwrap_or_else(|e| Some(Err(e))));
-        let error = ended.expect("it ends").unwrap_err();
+        let error = ended.expect("the call ends").unwrap_err();
         assert!(error.to_string().contains("reset"), "{error}");
     }
 

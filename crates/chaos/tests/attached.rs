@@ -69,7 +69,7 @@ async fn bootstrap_checks_a_cluster_under_the_given_faults_and_leaves_nothing_be
     assert_eq!(round["faults"][0][1], "kill broker-2", "{report:#}");
     assert!(round["acknowledged"].as_u64() > Some(0) && round["read"].as_u64() > Some(0), "{report:#}");
     let list =
-        Command::new(highwater()).args(["topic", "list", "--bootstrap", &bootstrap]).output().expect("it starts");
+        Command::new(highwater()).args(["topic", "list", "--bootstrap", &bootstrap]).output().expect("the CLI starts");
     assert!(list.status.success() && !String::from_utf8_lossy(&list.stdout).contains("highwater-chaos-"), "{list:?}");
 }
 
@@ -106,7 +106,7 @@ async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
         report["kinds"].as_array().expect("kinds").iter().filter_map(|report| report["faults"].as_u64()).sum();
     assert!(faults > 0 && report["counts"]["acknowledged"].as_u64() > Some(100), "{report:#}");
     // The process that runs the cluster has not ended: it knows that the nodes were killed on purpose.
-    let ended = runner.0.try_wait().expect("it is our child");
+    let ended = runner.0.try_wait().expect("the runner is our child");
     if ended.is_some() {
         let mut said = String::new();
         runner.0.stderr.take().expect("piped").read_to_string(&mut said).expect("text");

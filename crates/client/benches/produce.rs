@@ -110,7 +110,7 @@ async fn client() -> Client {
         .add_service(MetadataServer::new(Acknowledger { port }))
         .serve_with_incoming(incoming(listener));
     tokio::spawn(server);
-    Client::connect(format!("127.0.0.1:{port}")).await.expect("it listens")
+    Client::connect(format!("127.0.0.1:{port}")).await.expect("the server listens")
 }
 
 /// Sends `count` records, waits until all are acknowledged, and returns how long that took.

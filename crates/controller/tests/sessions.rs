@@ -427,7 +427,7 @@ async fn invalid_messages_are_rejected_with_a_reason_and_do_not_disturb_the_clus
     });
     assert_eq!(ended.await, Some(invalid));
 
-    quorum.execute(active, &create_topic("still-there", 1)).await.expect("it goes on");
+    quorum.execute(active, &create_topic("still-there", 1)).await.expect("the quorum still accepts commands");
     assert_eq!(quorum.running[&active].raft_position().term, term, "nobody was deposed");
     assert_eq!(broker.registrations.load(std::sync::atomic::Ordering::Relaxed), 1, "nobody was disturbed");
     drop(half_open);

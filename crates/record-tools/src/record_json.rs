@@ -33,7 +33,7 @@ pub fn write_record_json(out: &mut dyn Write, decoded: &DecodedRecord<'_>) -> io
     }
     // The decoded texts are copied into the object. Parsing them would sort their fields.
     let object = object.to_string();
-    out.write_all(object.strip_suffix('}').expect("it is an object").as_bytes())?;
+    out.write_all(object.strip_suffix('}').expect("the JSON is an object").as_bytes())?;
     for (name, json) in [("decoded_key", decoded.key.json()), ("decoded_value", decoded.value.json())] {
         json.map_or(Ok(()), |json| write!(out, ",\"{name}\":{json}"))?;
     }

@@ -65,9 +65,9 @@ async fn one_broker_stops_and_another_one_dies(fixture: &mut Fixture, at: &str) 
 }
 
 async fn one_broker_stalls(fixture: &Fixture, at: &str) {
-    fixture.cluster.pause(THIRD).expect("it runs");
+    fixture.cluster.pause(THIRD).expect("the broker runs");
     until_found(at, "broker_silent", &["Broker 3 has fallen silent", "stalled"]).await;
-    fixture.cluster.resume(THIRD).expect("it runs");
+    fixture.cluster.resume(THIRD).expect("the broker is paused");
     until_over(at, "broker_silent").await;
     until_healthy(at);
 }
@@ -119,9 +119,9 @@ async fn a_broker_that_falls_behind_again_and_again_is_explained() {
     let writers = fixture.start_writers();
     fixture.wait_acknowledged(100).await;
     for round in 0..3 {
-        fixture.cluster.pause(THIRD).expect("it runs");
+        fixture.cluster.pause(THIRD).expect("the broker runs");
         until_isr_changes(at, 2 * round + 1).await;
-        fixture.cluster.resume(THIRD).expect("it runs");
+        fixture.cluster.resume(THIRD).expect("the broker is paused");
         until_isr_changes(at, 2 * round + 2).await;
     }
     let found = until_found(at, "broker_flapping", &["Broker 3 has fallen behind", "within an hour"]).await;

@@ -66,13 +66,13 @@ async fn groups_read_slowly(client: &Client, at: &str) {
     ] {
         let is_it = |finding: &Value| finding["code"] == code && finding["subjects"][0] == format!("group {group}");
         let found = until(at, text, |all| all.iter().any(is_it)).await;
-        let found = found.into_iter().find(is_it).expect("it is there");
+        let found = found.into_iter().find(is_it).expect("the finding exists");
         assert_says(&found, &[text]);
         assert!(follow(at, &found, 0).contains("orders"));
     }
     for task in tasks {
         task.abort();
-        let ended = task.await.expect_err("it does not end by itself");
+        let ended = task.await.expect_err("the task does not end by itself");
         assert!(ended.is_cancelled(), "{ended}");
     }
 }
@@ -180,7 +180,7 @@ async fn records_that_are_deleted_unread_or_rejected_are_explained() {
     let shop = Client::builder().bootstrap([&at]).client_id("shop").build().await.expect("the cluster runs");
     let producer = shop.producer(ProducerConfig::default()).expect("the defaults are valid");
     let future = ProducerRecord::new("prices").value("1").timestamp(TimestampMs::new(i64::MAX / 2));
-    producer.send(future).await.expect("the record is queued").await.expect_err("its timestamp is rejected");
+    producer.send(future).await.expect("the record is queued").await.expect_err("the record's timestamp is rejected");
     until_found(
         &at,
         "requests_rejected",

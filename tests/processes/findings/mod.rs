@@ -43,7 +43,7 @@ async fn until(at: &str, what: &str, is_so: impl Fn(&[Value]) -> bool) -> Vec<Va
 async fn until_found(at: &str, code: &str, texts: &[&str]) -> Value {
     let is_it = |value: &Value| value["code"] == code && texts.iter().all(|text| value.to_string().contains(text));
     let findings = until(at, &format!("{code} with {texts:?}"), |all| all.iter().any(is_it)).await;
-    findings.into_iter().find(is_it).expect("it is there")
+    findings.into_iter().find(is_it).expect("the finding exists")
 }
 
 /// Waits until there is no finding with this code.

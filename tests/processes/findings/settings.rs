@@ -38,7 +38,7 @@ async fn start() -> Fixture {
 
 /// Replaces texts in the configuration of a node. It counts from the node's next start.
 fn configure(cluster: &LocalCluster, node: NodeId, changes: &[(&str, &str)]) {
-    let path = cluster.node(node).expect("it is in the cluster").config_path();
+    let path = cluster.node(node).expect("the node exists").config_path();
     let mut text = std::fs::read_to_string(&path).expect("the cluster has written it");
     for (old, new) in changes {
         assert!(text.contains(old), "no {old} in {text}");

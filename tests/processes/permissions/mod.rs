@@ -172,7 +172,7 @@ impl GuardedCluster {
 /// Connects the super user and [`USER`], once the broker is unfenced.
 async fn connect(cluster: &LocalCluster, certificates: &Certificates) -> (Client, Target) {
     let [admin_net, net] = [SUPER_USER, USER].map(|user| certificates.net(Some(certificates.of_user(user))));
-    let broker = cluster.node(NodeId::broker(1)).expect("it is in the cluster");
+    let broker = cluster.node(NodeId::broker(1)).expect("the node exists");
     let env = Env { net: Arc::clone(&admin_net), ..Env::real() };
     let admin = Client::builder().bootstrap([cluster.bootstrap()]).env(env).connect_timeout(SOON).build().await;
     let admin = admin.unwrap_or_else(|error| panic!("{error}\n{}", broker.log_tail(5)));

@@ -108,7 +108,7 @@ fn a_replica_without_space_leaves_at_once_and_joins_again_once_it_has_caught_up(
     assert_eq!(idle.effects.propose_isr, None, "it has all there is: nothing waits for it");
     let _ = test.append(110);
     assert_eq!(test.fetch(2, 110), high_watermark(100));
-    let left = test.try_fetch(&full(100)).unwrap().effects.propose_isr.expect("it is to leave");
+    let left = test.try_fetch(&full(100)).unwrap().effects.propose_isr.expect("the leader proposes to shrink the ISR");
     assert_eq!(left.new_isr.iter().map(|member| member.broker).collect::<Vec<_>>(), [b(1), b(2)]);
     assert_eq!(test.fetch(2, 110), no_effects(), "until that is decided it counts");
     assert_eq!(test.on_view(&view(&[1, 2], 8), &[1, 2, 3]), high_watermark(110));

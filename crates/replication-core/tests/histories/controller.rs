@@ -58,7 +58,7 @@ impl Controller {
     }
 
     pub fn latest(&self) -> &Image {
-        self.images.last().expect("there always is a version")
+        self.images.last().expect("at least one image exists")
     }
 
     fn alive(&self) -> AliveBrokers {

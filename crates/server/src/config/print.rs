@@ -45,7 +45,7 @@ fn to_toml(value: &RawValue) -> String {
 fn wrap(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = vec![String::new()];
     for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is always a line");
+        let line = lines.last_mut().expect("at least one line exists");
         if !line.is_empty() && line.len() + word.len() >= WIDTH {
             lines.push(word.to_owned());
         } else {

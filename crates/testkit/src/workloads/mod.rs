@@ -84,7 +84,7 @@ impl OwnRuntime {
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.0.as_ref().expect("it is there until it is dropped").spawn(work)
+        self.0.as_ref().expect("the runtime exists until the drop").spawn(work)
     }
 }
 

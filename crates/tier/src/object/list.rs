@@ -70,7 +70,7 @@ pub(super) fn extended(earlier: &[Run], newest: Run) -> Vec<Run> {
             written_at: earlier.written_at.max(later.written_at),
             ..later
         };
-        let merged = runs.drain(first..).reduce(merge).expect("there are 32");
+        let merged = runs.drain(first..).reduce(merge).expect("32 runs are merged");
         runs.push(Run { level: merged.level.saturating_add(1), ..merged });
     }
     runs

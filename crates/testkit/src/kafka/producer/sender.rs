@@ -97,7 +97,7 @@ async fn next_response(links: &mut BTreeMap<i32, Link>) -> (Vec<SentBatch>, Resu
     let poll = |cx: &mut std::task::Context<'_>| {
         for link in links.values_mut() {
             if let Some(Poll::Ready(response)) = link.requests.front_mut().map(|(_, pending)| pending.poll_unpin(cx)) {
-                return Poll::Ready((link.requests.pop_front().expect("it was just polled").0, response));
+                return Poll::Ready((link.requests.pop_front().expect("the request was just polled").0, response));
             }
         }
         Poll::Pending

@@ -102,7 +102,7 @@ impl Accumulator {
         if batches.back().is_none_or(|last| last.is_closed) {
             batches.push_back(Batch::new(now));
         }
-        let last = batches.back_mut().expect("there is an open batch");
+        let last = batches.back_mut().expect("a batch is open");
         last.records.push(queued);
         last.bytes += bytes;
         number
