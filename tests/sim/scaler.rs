@@ -21,7 +21,7 @@ use crate::faults::{BrokerChange, Fault};
 use crate::node::Switch;
 use crate::world::World;
 
-/// The pause between two looks at the metadata.
+/// The interval at which the metadata is polled.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The most moves that one request begins.
 const MOVES_MAX: usize = 20;

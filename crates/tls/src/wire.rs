@@ -10,7 +10,7 @@ use bytes::{Buf as _, BytesMut};
 use highwater_env::BoxedIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 
-/// Number of bytes that are read at a time, at first and at most. It doubles as long as that many bytes are there.
+/// Initial and maximum size of one read. The size doubles as long as reads fill it.
 const READ_AHEAD_BYTES: usize = 16 << 10;
 const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -18,7 +18,7 @@ const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
 /// which would be five system calls for each TLS record.
 pub(crate) struct Wire {
     io: BoxedIo,
-    /// Bytes that were read from `io`, and not from this. Has no memory while the connection is idle.
+    /// Bytes that were read from `io` but not yet returned to the caller. Holds no memory while the connection is idle.
     ahead: BytesMut,
     /// Number of bytes to read at a time.
     ahead_bytes: usize,
@@ -32,7 +32,7 @@ impl Wire {
         Self { io, ahead: BytesMut::new(), ahead_bytes: READ_AHEAD_BYTES, first: None, reads_ahead: true }
     }
 
-    /// Stops to read ahead, which costs a copy and helps only rustls.
+    /// Disables read-ahead, which costs a copy and helps only rustls.
     #[must_use]
     pub fn into_plaintext(self) -> Self {
         Self { reads_ahead: false, ..self }

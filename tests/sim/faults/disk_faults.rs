@@ -1,7 +1,7 @@
 //! Faults that take data from the disks of brokers and controllers.
 //!
-//! Such a fault is left out where the guarantees or the guides say that it is not survived: if it would destroy the last
-//! copy of a partition (except in reckless seeds), or if an operator must not do it.
+//! Such a fault is skipped if the guarantees or the guides do not promise that the cluster survives it: if it would
+//! destroy the last copy of a partition (except in reckless seeds), or if an operator must not do it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
