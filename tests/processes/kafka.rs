@@ -243,10 +243,14 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
     let published = timeout(SOON, thin.publish(publish)).await.expect("a response").expect("stored").into_inner();
     assert_eq!(published.results.len(), 10);
     let all: Vec<u32> = (0..next + 10).collect();
-    let mut responses =
-        thin.read(v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() }).await.expect("the read starts").into_inner();
+    let mut responses = thin
+        .read(v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() })
+        .await
+        .expect("the read starts")
+        .into_inner();
     let mut read = Vec::new();
-    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds") {
+    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds")
+    {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec()).expect("UTF-8");
         read.extend(response.records.into_iter().map(|record| value(record).parse::<u32>().expect("a number")));
     }
@@ -361,7 +365,10 @@ async fn invalid_requests_close_their_connection_and_other_clients_are_not_affec
     let mut slow = Vec::new();
     for _ in 0..64 {
         let mut one = Kafka::connect(&fixture, leader).await;
-        one.io.write_all(&[&(90_i32 << 20).to_be_bytes()[..], &[0, 0, 0, 9]].concat()).await.expect("the frame is sent");
+        one.io
+            .write_all(&[&(90_i32 << 20).to_be_bytes()[..], &[0, 0, 0, 9]].concat())
+            .await
+            .expect("the frame is sent");
         slow.push(one);
     }
     let mut corrupt = batch(0..1).to_vec();

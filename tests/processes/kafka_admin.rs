@@ -175,7 +175,8 @@ async fn topics_are_created_extended_and_deleted_in_every_version() {
         assert_eq!(codes, [if version == 1 { unknown } else { 0 }, unknown], "version {version}");
     }
     let metadata = kafka.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let id = metadata.topics.iter().find(|topic| topic.name == Some(name("made-7"))).expect("the topic exists").topic_id;
+    let id =
+        metadata.topics.iter().find(|topic| topic.name == Some(name("made-7"))).expect("the topic exists").topic_id;
     let by_id = DeleteTopicState::default().with_name(None).with_topic_id(id);
     let by_name = DeleteTopicState::default().with_name(Some(name("made-6")));
     let delete = |topics| DeleteTopicsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS);

@@ -367,7 +367,8 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
     let fixture = Fixture::new().await;
     let (_, mut any) = Kafka::of_leader(&fixture).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic exists").topic_id;
+    let topic_id =
+        topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic exists").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     for age in 0..=1 {
         aged.age = age;
@@ -603,7 +604,8 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
     let fixture = Fixture::new().await;
     let (_, mut any) = Kafka::of_leader(&fixture).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic exists").topic_id;
+    let topic_id =
+        topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("the topic exists").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     let mut value = 0;
     let mut visible = Vec::new();

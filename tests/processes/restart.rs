@@ -17,7 +17,8 @@ async fn restarting_every_broker_in_turn_loses_nothing_and_each_exits_with_0() {
     for stopped in fixture.cluster.broker_ids() {
         fixture.wait_acknowledged(200).await;
         fixture.history.fault(format!("SIGTERM to broker {stopped}"));
-        let status = fixture.cluster.stop(broker(stopped), Duration::from_secs(20)).await.expect("the node stops cleanly");
+        let status =
+            fixture.cluster.stop(broker(stopped), Duration::from_secs(20)).await.expect("the node stops cleanly");
         assert_eq!(
             status.code(),
             Some(0),

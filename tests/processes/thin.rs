@@ -36,7 +36,8 @@ async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
     let request = v1::ReadRequest { topic: TOPIC.to_owned(), isolation_level, ..Default::default() };
     let mut responses = through.read(request).await.expect("the topic is there").into_inner();
     let mut values = Vec::new();
-    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds") {
+    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds")
+    {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec());
         values.extend(
             response.records.into_iter().map(|record| value(record).expect("text").parse::<u32>().expect("a number")),

@@ -44,7 +44,8 @@ async fn check_open_fetches(guarded: &GuardedCluster) {
         request.with_session_id(opened.session_id).with_session_epoch(epoch)
     };
     let (requests, to_send) = mpsc::channel(1);
-    let ask = async |wait_ms| requests.send(grpc_requests::fetch(target, 0, wait_ms)).await.expect("the stream is open");
+    let ask =
+        async |wait_ms| requests.send(grpc_requests::fetch(target, 0, wait_ms)).await.expect("the stream is open");
     ask(1).await;
     let responses = DataClient::new(target.channel.clone()).fetch(ReceiverStream::new(to_send)).await;
     let mut responses = responses.expect("a stream").into_inner();

@@ -110,8 +110,8 @@ impl InsightRequests {
 
     /// Returns whether the metadata says before `deadline` that a broker that did not respond is fenced.
     ///
-    /// Example: broker 3 is killed. Its port refuses connections immediately, and the controllers fence the broker 100
-    /// ms later. A report from the time in between would call it a broker that runs and does not respond.
+    /// Example: broker 3 is killed. Its port refuses connections immediately, and the controllers fence the broker
+    /// 100 ms later. A report from the time in between would call it a broker that runs and does not respond.
     async fn learns_of_dead_broker(&self, report: &ClusterReport, deadline: Instant) -> bool {
         let online = report.image.brokers.values().filter(|broker| broker.is_active()).map(|broker| broker.id);
         let silent: Vec<BrokerId> = online.filter(|id| !report.brokers.contains_key(id)).collect();

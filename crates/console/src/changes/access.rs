@@ -228,7 +228,9 @@ impl Change for DeleteAcl {
             return Err(Problem::not_found("There is no such ACL."));
         }
         let effect = match acl.permission {
-            Permission::Allow => "Clients that need this permission are denied immediately, unless another ACL allows it.",
+            Permission::Allow => {
+                "Clients that need this permission are denied immediately, unless another ACL allows it."
+            }
             Permission::Deny => "Clients get this permission immediately, if another ACL allows it.",
         };
         Ok(Preview::new(Tab::Access, "Delete this ACL?", "Delete the ACL", "/acls")

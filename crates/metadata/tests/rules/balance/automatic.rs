@@ -57,7 +57,10 @@ fn moving_to_broker_4() -> (Cluster, ClusterDisks, AutoBalancer, Vec<BalanceMove
     let mut balancer = AutoBalancer::default();
     let moves = next_moves(&mut balancer, &cluster.image, &disks, NOW);
     reassign(&mut cluster, targets(&moves));
-    assert!(next_moves(&mut balancer, &cluster.image, &disks, after(1_000)).is_empty(), "all that may move concurrently do");
+    assert!(
+        next_moves(&mut balancer, &cluster.image, &disks, after(1_000)).is_empty(),
+        "all that may move concurrently do"
+    );
     (cluster, disks, balancer, moves)
 }
 
