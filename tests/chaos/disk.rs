@@ -76,11 +76,11 @@ async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_
     let write = async |patience| {
         let client: &Client = &fixture.client;
         let config = ProducerConfig::default().delivery_timeout(patience);
-        let producer = client.producer(config).expect("allowed");
+        let producer = client.producer(config).expect("the config is valid");
         let record = ProducerRecord::new(alone).partition(own.get()).value("v");
         producer.send(record).await.expect("room in the buffer").await
     };
-    write(SOON).await.expect("space");
+    write(SOON).await.expect("the disk has space");
     disk(&fixture).fill(RESERVE / 2).expect("root may");
     let full = async || write(std::time::Duration::from_secs(1)).await.err().map(|error| error.to_string());
     let deadline = tokio::time::Instant::now() + SOON;

@@ -185,8 +185,8 @@ async fn a_running_consume_says_when_no_broker_can_be_reached_and_when_one_is_re
         let mut command = Command::new(BINARY);
         command.args(["consume", TOPIC]).args(args).env("HIGHWATER_BOOTSTRAP", &at);
         let mut reader = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let out = reader.stdout.take().expect("piped");
-        let err = reader.stderr.take().expect("piped");
+        let out = reader.stdout.take().expect("the output is piped");
+        let err = reader.stderr.take().expect("the output is piped");
         for from in [Box::new(out) as Box<dyn Read + Send>, Box::new(err)] {
             let heard = heard.clone();
             std::thread::spawn(move || {

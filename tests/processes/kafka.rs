@@ -71,7 +71,7 @@ impl Kafka {
         frame.put_i32(0);
         header.encode(&mut frame, R::header_version(version)).expect("a header");
         request.encode(&mut frame, version).expect("a request");
-        let length = i32::try_from(frame.len() - 4).expect("small");
+        let length = i32::try_from(frame.len() - 4).expect("the frame is small");
         frame[..4].copy_from_slice(&length.to_be_bytes());
         frame
     }
@@ -157,7 +157,10 @@ pub(crate) fn values_of(records: &Bytes) -> Vec<u32> {
     let value = |record: highwater_record::Record| record.value.expect("a value");
     records
         .map(|record| {
-            String::from_utf8(value(record.expect("sound")).to_vec()).expect("text").parse().expect("a number")
+            String::from_utf8(value(record.expect("the record is valid")).to_vec())
+                .expect("text")
+                .parse()
+                .expect("a number")
         })
         .collect()
 }
@@ -240,7 +243,8 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         records: (next..next + 10).map(record).collect(),
         ..Default::default()
     };
-    let published = timeout(SOON, thin.publish(publish)).await.expect("a response").expect("stored").into_inner();
+    let published =
+        timeout(SOON, thin.publish(publish)).await.expect("a response").expect("the write is stored").into_inner();
     assert_eq!(published.results.len(), 10);
     let all: Vec<u32> = (0..next + 10).collect();
     let mut responses = thin

@@ -60,13 +60,17 @@ async fn kafka_clients_read_transactions_written_through_grpc_once_they_are_comm
         let transaction = producer.begin().await.expect("the one before is ended");
         for value in values {
             let record = ProducerRecord::new(TOPIC).partition(0).value(value.to_string());
-            transaction.send(record).await.expect("room").await.expect("stored");
+            transaction.send(record).await.expect("the record fits").await.expect("the write is stored");
         }
         let ended = if commits { transaction.commit().await } else { transaction.abort().await };
         ended.expect("an end");
     }
     let open = producer.begin().await.expect("the one before is ended");
-    open.send(ProducerRecord::new(TOPIC).partition(0).value("15")).await.expect("room").await.expect("stored");
+    open.send(ProducerRecord::new(TOPIC).partition(0).value("15"))
+        .await
+        .expect("the record fits")
+        .await
+        .expect("the write is stored");
     let mut kafka = Kafka::connect(&fixture, fixture.leader(0)).await;
     let committed: Vec<u32> = (5..10).chain(12..15).collect();
     assert_eq!(read_committed(&mut kafka).await, (committed.clone(), false), "the open one holds readers up");

@@ -111,7 +111,7 @@ async fn call_newer<R: Request>(kafka: &mut Kafka, request: &R, position: usize,
     let old = kafka.encode(version, request);
     let position = old.len() - request.compute_size(version).expect("a request") + position;
     let mut frame = [&old[..position], new_fields, &old[position..]].concat();
-    let length = u32::try_from(frame.len() - 4).expect("small");
+    let length = u32::try_from(frame.len() - 4).expect("the frame is small");
     frame[..4].copy_from_slice(&length.to_be_bytes());
     frame[6..8].copy_from_slice(&(version + 1).to_be_bytes());
     kafka.send_bytes(&frame).await.expect("the frame is sent");

@@ -468,7 +468,9 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
 /// A batch with one record of a transaction.
 pub(crate) fn in_transaction(producer: (i64, i16), sequence: i32, value: u32) -> Bytes {
     let mut builder = BatchBuilder::with_capacity(Compression::None, None, 128);
-    builder.append(TimestampMs::new(1_700_000_000_000), None, Some(value.to_string().as_bytes()), &[]).expect("room");
+    builder
+        .append(TimestampMs::new(1_700_000_000_000), None, Some(value.to_string().as_bytes()), &[])
+        .expect("the record fits");
     builder.set_producer(ProducerId::new(producer.0), ProducerEpoch::new(producer.1), Sequence::new(sequence));
     builder.set_transactional(true);
     builder.build().expect("a record")

@@ -30,7 +30,8 @@ async fn with_too_few_in_sync_replicas_writes_are_rejected_and_reads_go_on() {
         .retry_backoff(retry_backoff)
         .retry_backoff_max(retry_backoff);
     let producer = fixture.client.producer(config).expect("the settings are allowed");
-    let rejected = producer.send(ProducerRecord::new(TOPIC).partition(0).value("rejected")).await.expect("accepted");
+    let rejected =
+        producer.send(ProducerRecord::new(TOPIC).partition(0).value("rejected")).await.expect("the record is queued");
     let error = tokio::time::timeout(SOON, rejected).await.expect("a response").expect_err("too few are in sync");
     // At its delivery timeout, the producer reports the error that it was given.
     assert_eq!((error.code, error.outcome), (ErrorCode::NotEnoughReplicas, Outcome::NotApplied), "{error}");

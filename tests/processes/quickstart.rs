@@ -20,7 +20,7 @@ async fn the_quick_start_works_with_a_users_own_file() {
         .spawn()
         .expect("the binary runs");
     let mut said = String::new();
-    for line in BufReader::new(run.stdout.take().expect("piped")).lines() {
+    for line in BufReader::new(run.stdout.take().expect("the output is piped")).lines() {
         said += &format!("{}\n", line.expect("text"));
         if said.ends_with("Ctrl-C ends it and removes its files.\n") {
             let id = rustix::process::Pid::from_child(&run);

@@ -27,7 +27,10 @@ fn request(values: std::ops::Range<u32>) -> v1::PublishRequest {
 }
 
 async fn publish(through: &mut RecordsClient<Channel>, values: std::ops::Range<u32>) {
-    let response = timeout(SOON, through.publish(request(values.clone()))).await.expect("a response").expect("stored");
+    let response = timeout(SOON, through.publish(request(values.clone())))
+        .await
+        .expect("a response")
+        .expect("the write is stored");
     assert_eq!(response.into_inner().results.len(), values.len());
 }
 
@@ -132,17 +135,23 @@ async fn p3_a_numbered_request_that_is_repeated_through_another_broker_is_stored
     let brokers = fixture.cluster.broker_ids();
     let mut one = connect(&fixture, brokers[0]).await;
     let mut other = connect(&fixture, brokers[1]).await;
-    let first = publish_numbered(&mut one, 1, 0..5).await.expect("stored");
-    assert_eq!(publish_numbered(&mut one, 1, 0..5).await.expect("known"), first);
+    let first = publish_numbered(&mut one, 1, 0..5).await.expect("the write is stored");
+    assert_eq!(publish_numbered(&mut one, 1, 0..5).await.expect("the duplicate is recognized"), first);
     assert_eq!(publish_numbered(&mut other, 1, 0..5).await.expect("known there too"), first);
     let gap = publish_numbered(&mut other, 3, 10..15).await.expect_err("2 is missing");
     assert_eq!(gap.error_code(), ErrorCode::OutOfOrderSequence);
     assert!(gap.message.contains("the next one is 2") && !gap.outcome_unknown, "{}", gap.message);
-    publish_numbered(&mut other, 2, 5..10).await.expect("stored");
+    publish_numbered(&mut other, 2, 5..10).await.expect("the write is stored");
     // The first broker does not know yet that another one has served this publisher. It finds out when its producer
     // is fenced.
-    publish_numbered(&mut one, 3, 10..15).await.expect("stored");
-    assert!(publish_numbered(&mut other, 2, 5..10).await.expect("known").iter().all(|place| place.error.is_none()));
+    publish_numbered(&mut one, 3, 10..15).await.expect("the write is stored");
+    assert!(
+        publish_numbered(&mut other, 2, 5..10)
+            .await
+            .expect("the duplicate is recognized")
+            .iter()
+            .all(|place| place.error.is_none())
+    );
     let unknown = publish_numbered(&mut one, 1, 0..5).await.expect("long known");
     assert!(unknown.iter().all(|place| place.offset.is_none() && place.error.is_none()));
     assert_eq!(read_committed(&mut other, 15).await, (0..15).collect::<Vec<_>>());

@@ -109,7 +109,7 @@ async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
     let ended = runner.0.try_wait().expect("the runner is our child");
     if ended.is_some() {
         let mut said = String::new();
-        runner.0.stderr.take().expect("piped").read_to_string(&mut said).expect("text");
+        runner.0.stderr.take().expect("the output is piped").read_to_string(&mut said).expect("text");
         panic!("the cluster ended: {said}");
     }
 }

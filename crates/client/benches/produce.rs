@@ -121,9 +121,9 @@ async fn produce(client: &Client, partitioning: Partitioning, value: Bytes, coun
     let began = Instant::now();
     for _ in 0..count {
         let record = ProducerRecord::new(&topic).value(value.clone());
-        drop(black_box(producer.send(record).await.expect("accepted")));
+        drop(black_box(producer.send(record).await.expect("the record is queued")));
     }
-    producer.flush().await.expect("acknowledged");
+    producer.flush().await.expect("the records are acknowledged");
     began.elapsed()
 }
 

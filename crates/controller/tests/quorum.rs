@@ -252,7 +252,7 @@ async fn a_controller_that_does_not_respond_is_not_added_and_the_rejection_says_
 async fn a_controller_that_can_t_start_says_why_in_one_line() {
     let mut quorum = Quorum::start(1).await;
     let store = quorum.directories[&1].path().join("metadata");
-    let locked = Controller::open_store(&quorum.config(1)).err().expect("locked");
+    let locked = Controller::open_store(&quorum.config(1)).err().expect("the store is locked");
     assert!(matches!(locked, StartError::Store(StoreError::Locked { .. })), "{locked}");
     assert!(locked.to_string().contains(&store.display().to_string()));
 

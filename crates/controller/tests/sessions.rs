@@ -189,7 +189,7 @@ async fn a_new_process_of_a_broker_registers_only_after_the_old_one_is_fenced() 
     let (_quorum, port) = one_controller().await;
     let mut old = FakeBroker::register(port, 1, 1).await.unwrap();
     old.until_unfenced().await;
-    let error = FakeBroker::register(port, 1, 2).await.err().expect("rejected");
+    let error = FakeBroker::register(port, 1, 2).await.err().expect("the call is rejected");
     assert_eq!(error.code(), v1::ErrorCode::DuplicateBrokerRegistration, "{error:?}");
     assert!(error.retriable);
     let epoch = old.broker_epoch;
@@ -209,7 +209,7 @@ async fn a_broker_that_stops_is_told_when_its_leadership_has_moved() {
         ToBroker::Heartbeat(ack) if ack.controlled_shutdown_complete => Some(()),
         _ => None,
     });
-    complete.await.expect("told");
+    complete.await.expect("the broker is told");
     let image = quorum.running[&1].image();
     assert_eq!(image.topic_by_name("t").unwrap().partitions[0].leader, Some(BrokerId::new(2)));
     assert_eq!(image.led_by(BrokerId::new(1)), 0);
@@ -361,7 +361,9 @@ async fn invalid_messages_are_rejected_with_a_reason_and_do_not_disturb_the_clus
             half_open.push(io);
         } else {
             let mut response = Vec::new();
-            let _ = tokio::time::timeout(Duration::from_secs(10), io.read_to_end(&mut response)).await.expect("closed");
+            let _ = tokio::time::timeout(Duration::from_secs(10), io.read_to_end(&mut response))
+                .await
+                .expect("the connection is closed");
         }
     }
 

@@ -75,7 +75,8 @@ async fn check_open_metadata_streams(guarded: &GuardedCluster) {
     guarded.add_acl(Permission::Allow, Requirement::topic(Describe)).await;
     let watch = async |topics: Vec<String>| {
         let mut client = MetadataClient::new(guarded.target.channel.clone());
-        let mut updates = client.watch_metadata(v1::WatchMetadataRequest { topics }).await.expect("open").into_inner();
+        let mut updates =
+            client.watch_metadata(v1::WatchMetadataRequest { topics }).await.expect("the stream opens").into_inner();
         let configs = next(&mut updates).await.expect("a snapshot").topics.remove(0).configs;
         assert_eq!(Vec::from_iter(configs), [(MESSAGE_BYTES_MAX.0.to_owned(), MESSAGE_BYTES_MAX.1.to_owned())]);
         updates

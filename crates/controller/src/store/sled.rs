@@ -475,7 +475,7 @@ mod tests {
     async fn opening_a_store_twice_fails_as_in_use() {
         let directory = tempfile::tempdir().unwrap();
         let _store = SledStore::open(directory.path()).unwrap();
-        let error = SledStore::open(directory.path()).err().expect("rejected");
+        let error = SledStore::open(directory.path()).err().expect("the call is rejected");
         assert!(matches!(error, StoreError::Locked { .. }), "{error}");
     }
 

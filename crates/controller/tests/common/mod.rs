@@ -393,7 +393,10 @@ impl LiveBroker {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         });
-        tokio::time::timeout(DEADLINE, unfenced.wait_for(|unfenced| *unfenced)).await.expect("unfenced").unwrap();
+        tokio::time::timeout(DEADLINE, unfenced.wait_for(|unfenced| *unfenced))
+            .await
+            .expect("the broker is unfenced")
+            .unwrap();
         Self { task, unfenced, registrations }
     }
 }

@@ -10,7 +10,7 @@ use super::driver::{Coordinator, Reply, id, identity, partition};
 use crate::{CoordinatorRecord, ProducerIdentity, Shard};
 
 fn code(reply: Reply) -> ErrorCode {
-    reply.expect_err("rejected").code()
+    reply.expect_err("the call is rejected").code()
 }
 
 fn open(coordinator: &mut Coordinator, id: &TransactionalId) -> ProducerIdentity {

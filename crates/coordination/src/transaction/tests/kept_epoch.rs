@@ -11,7 +11,7 @@ use super::driver::{Coordinator, Reply, add_request, id, partition};
 use crate::ProducerIdentity;
 
 fn code(reply: Reply) -> ErrorCode {
-    reply.expect_err("rejected").code()
+    reply.expect_err("the call is rejected").code()
 }
 
 fn begin(c: &mut Coordinator, id: &TransactionalId) -> ProducerIdentity {
