@@ -118,7 +118,8 @@ impl Replicas {
                 let dir = Arc::clone(dir);
                 let clock = clock.clone();
                 let metrics = Arc::clone(metrics);
-                tasks.spawn(Scrubber { partitions: partitions(), dir, clock, metrics, schedule }.run());
+                let scrubber = Scrubber { partitions: partitions(), dir, clock, metrics, schedule };
+                tasks.tracker.spawn(scrubber.run(tasks.stopping.clone()));
             }
         }
         tasks.spawn(flush_new_logs::run(partitions()));

@@ -11,6 +11,7 @@ use highwater_settings::BrokerSettings;
 use highwater_storage::{DataDir, ReadError, ReadPlan, ScrubProgress, is_out_of_descriptors, run_on};
 use highwater_types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::every;
 use crate::clock::Clock;
@@ -84,17 +85,27 @@ struct Pass {
 }
 
 impl Scrubber {
-    pub(crate) async fn run(self) {
+    /// Runs passes until the broker stops, and then saves the progress of the pass that this interrupts.
+    pub(crate) async fn run(self, stopping: CancellationToken) {
+        let mut running = None;
+        stopping.run_until_cancelled(self.run_passes(&mut running)).await;
+        if let Some(pass) = running.as_mut().filter(|_| !self.dir.status().is_stalled()) {
+            self.save(pass).await;
+        }
+    }
+
+    async fn run_passes(&self, running: &mut Option<Pass>) {
         let mut interval = every(PERIOD.min(self.schedule.interval / 4));
         while self.dir.status().offline_reason().is_none() {
             interval.tick().await;
             if let Some(progress) = self.schedule.due_pass(self.dir.scrub_progress(), self.clock.cluster_timestamp()) {
-                self.run_pass(progress).await;
+                self.run_pass(progress, running).await;
+                *running = None;
             }
         }
     }
 
-    async fn run_pass(&self, progress: ScrubProgress) {
+    async fn run_pass(&self, progress: ScrubProgress, running: &mut Option<Pass>) {
         let Some((first, first_offset)) = progress.next else { return };
         let mut logs = Vec::new();
         let mut bytes = 0;
@@ -106,18 +117,18 @@ impl Scrubber {
         };
         self.partitions.for_each(note_log).await;
         let bytes_per_second = self.schedule.bytes_per_second(bytes);
-        let mut pass = Pass { progress, bytes_per_second, saved_at: Instant::now() };
-        self.save(&mut pass).await;
+        let pass = running.insert(Pass { progress, bytes_per_second, saved_at: Instant::now() });
+        self.save(pass).await;
         let mut turn = Turn::default();
         for tp in logs.into_iter().filter(|tp| *tp >= first) {
             turn.count_partition().await;
-            self.scrub_log(tp, if tp == first { first_offset } else { Offset::ZERO }, &mut pass).await;
+            self.scrub_log(tp, if tp == first { first_offset } else { Offset::ZERO }, pass).await;
         }
         pass.progress.next = None;
         if !pass.progress.has_skipped {
             pass.progress.verified_at = self.clock.cluster_timestamp();
         }
-        self.save(&mut pass).await;
+        self.save(pass).await;
     }
 
     /// Verifies a log from `from` up to the end that it has now, and notes its corruption.
@@ -207,7 +218,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pass_keeps_its_rate_and_continues_after_a_restart() {
-        let settings = BrokerSettings { scrub_bytes_per_second_max: 10 << 10, ..settings(ME) };
+        let settings = BrokerSettings { scrub_bytes_per_second_max: 60 << 10, ..settings(ME) };
         let mut test =
             TestReplicas::start_with(highwater_storage::sim::SimDisk::new(1), three_brokers(), &settings).await;
         let tp = partition_of(test.create_topic(1, &[ME], &[("retention.ms", "-1")]).await, 0);
@@ -215,8 +226,8 @@ mod tests {
         for _ in 0..6 {
             test.append(tp, Acks::All, None, batch(&[&value])).await.unwrap();
         }
-        // Each batch takes a minute, and the first pass begins after one.
-        sleep(3 * PERIOD + PERIOD / 2).await;
+        // The first pass begins after a minute, and each batch takes 10 s. So only the shutdown saves the progress.
+        sleep(PERIOD + Duration::from_secs(25)).await;
         let size = batch(&[&value]).len() as u64;
         assert_eq!(test.metrics.scrubbed_bytes.get(), 3 * size);
         let image = test.image.clone();
