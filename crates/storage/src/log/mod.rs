@@ -303,12 +303,18 @@ impl Log {
     }
 
     /// Notes a corrupt range that a read from the disk has found ([`crate::ReadError::Corrupt`]), so that it gets
-    /// healed.
+    /// healed. Logs the range unless it is known, so that several reads of it cause one line.
     pub fn note_corruption(&mut self, range: CorruptRange) {
         self.checked(|log| {
             let range = CorruptRange { start: range.start.max(log.start), end: range.end.min(log.end_offset()) };
             if range.is_empty() {
                 return;
+            }
+            if !log.corruption.iter().any(|known| known.start <= range.start && range.end <= known.end) {
+                tracing::warn!(
+                    directory = %log.dir.display(), %range,
+                    "found corruption in a segment; it is to be healed from another replica"
+                );
             }
             // Ranges that touch become one, but only within a segment: a heal job works on one segment.
             let segment_of = |offset: Offset| log.sealed.partition_point(|sealed| sealed.end <= offset);

@@ -223,14 +223,7 @@ impl FileRead {
         let mut scanner = Scanner::new(file, position, expected, self.len).with_end_offset(Some(self.end));
         let next = scanner.find_next_good_batch(self.end)?.map_or(self.end, |(_, offset)| offset);
         // A corrupt range has one offset at least.
-        let range = CorruptRange { start: expected, end: next.max(expected.next()) };
-        tracing::warn!(
-            file = %self.segment.log_path().display(),
-            position,
-            %range,
-            "found corruption in a segment; it is to be healed from another replica"
-        );
-        Ok(ReadError::Corrupt(range))
+        Ok(ReadError::Corrupt(CorruptRange { start: expected, end: next.max(expected.next()) }))
     }
 }
 
