@@ -61,6 +61,10 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }}: {{ $labels.dir }} will be full within 4 hours"}
+      - alert: HighwaterSegmentUnreadable
+        expr: increase(highwater_scrub_read_errors_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }}: the scrubber can't read a segment; its log names the file"}
       - alert: HighwaterFsyncSlow
         expr: histogram_quantile(0.99, sum by (instance, dir, le) (rate(highwater_fsync_seconds_bucket[5m]))) > 0.25
         for: 10m

@@ -162,6 +162,7 @@ impl BrokerScrape {
         page.add(&f::COPY_RATE, &[], self.throttles.copying.bytes_per_second());
         page.add(&f::SCRUB_BYTES, &[], metrics.scrubbed_bytes.get());
         page.add(&f::SCRUB_CORRUPTIONS, &[], metrics.scrubbed_corruptions.get());
+        page.add(&f::SCRUB_READ_ERRORS, &[], metrics.scrub_read_errors.get());
         page.add(&f::COMPACTIONS, &["done"], metrics.compactions.get());
         page.add(&f::COMPACTIONS, &["failed"], metrics.compactions_failed.get());
         page.add(&f::COMPACTION_READ_BYTES, &[], metrics.compaction_bytes_before.get());

@@ -151,6 +151,7 @@ families! {
         "Time since the scrubber has completed a full pass, or else since its first pass began.";
     SCRUB_BYTES: Counter "highwater_scrub_read_bytes_total" [] "Log bytes that the scrubber has verified.";
     SCRUB_CORRUPTIONS: Counter "highwater_scrub_corruptions_total" [] "Corrupt ranges that the scrubber has found.";
+    SCRUB_READ_ERRORS: Counter "highwater_scrub_read_errors_total" [] "Segments that the scrubber could not read.";
     COMPACTIONS: Counter "highwater_compactions_total" ["result"] "Passes of log compaction.";
     COMPACTION_READ_BYTES: Counter "highwater_compaction_read_bytes_total" [] "Log bytes that compaction replaced.";
     COMPACTION_WRITTEN_BYTES: Counter "highwater_compaction_written_bytes_total" []

@@ -25,6 +25,7 @@ pub struct ReplicaMetrics {
     pub compaction_bytes_after: Counter,
     pub scrubbed_bytes: Counter,
     pub scrubbed_corruptions: Counter,
+    pub scrub_read_errors: Counter,
     pub traces_sent: Counter,
     pub traces_dropped: Counter,
 }

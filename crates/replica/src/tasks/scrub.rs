@@ -123,6 +123,7 @@ impl Scrubber {
         for tp in logs.into_iter().filter(|tp| *tp >= first) {
             turn.count_partition().await;
             self.scrub_log(tp, if tp == first { first_offset } else { Offset::ZERO }, pass).await;
+            pass.progress.has_skipped |= self.partitions.find(tp).is_ok_and(|partition| partition.is_unopened());
         }
         pass.progress.next = None;
         if !pass.progress.has_skipped {
@@ -170,7 +171,12 @@ impl Scrubber {
                 }
                 Err(ReadError::Io { source, .. }) if is_out_of_descriptors(&source) => {}
                 Err(error) => {
-                    tracing::warn!(partition = %tp, %error, "the scrubber can't read a segment, and skips the rest of it");
+                    // The records are not noted as corrupt. The error may pass, and a leader would give up its only copy.
+                    self.metrics.scrub_read_errors.inc();
+                    tracing::error!(
+                        partition = %tp, %error,
+                        "the scrubber can't read a segment, and skips the rest of it; check the disk"
+                    );
                     (from, pass.progress.has_skipped) = (segment_end, true);
                 }
             }
@@ -235,5 +241,24 @@ mod tests {
         sleep(10 * PERIOD).await;
         assert_eq!(test.metrics.scrubbed_bytes.get(), 3 * size);
         assert_eq!(test.partition(tp).dir().scrub_progress().unwrap().next, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_segment_that_can_t_be_read_is_reported_and_its_pass_does_not_count() {
+        let settings = BrokerSettings { scrub_interval_ms: 10_000, ..settings(ME) };
+        let mut test =
+            TestReplicas::start_with(highwater_storage::sim::SimDisk::new(1), three_brokers(), &settings).await;
+        // The cluster's time follows tokio's clock, and the wall clock does not.
+        test.clock.cluster_time().set_from_heartbeat(0, 0);
+        let tp = partition_of(test.create_topic(1, &[ME], &[("retention.ms", "-1")]).await, 0);
+        test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
+        let has_full_pass = || test.partitions.scrub_age(&test.partition(tp).dir()) < Duration::from_secs(15);
+        sleep(Duration::from_secs(16)).await;
+        test.disk.fail_reads(Some(".log"));
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!((test.metrics.scrub_read_errors.get(), has_full_pass()), (2, false));
+        test.disk.fail_reads(None);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!((test.metrics.scrub_read_errors.get(), has_full_pass()), (2, true));
     }
 }

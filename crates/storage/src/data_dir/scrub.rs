@@ -20,7 +20,7 @@ pub struct ScrubProgress {
     pub began_at: TimestampMs,
     /// The position at which the latest pass continues. `None` once that pass has ended.
     pub next: Option<(TopicPartition, Offset)>,
-    /// The latest pass has skipped a segment that it could not read.
+    /// The latest pass has skipped a segment that it could not read, or a log that could not be opened.
     pub has_skipped: bool,
     /// When the last pass ended that has skipped nothing. Before that, when the first pass began.
     pub verified_at: TimestampMs,
