@@ -75,6 +75,10 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "records do not reach the bucket, or can't be read from it ({{ $labels.code }}); highwater explain says why"}
+      - alert: HighwaterTierLosesObjects
+        expr: increase(highwater_tier_lost_objects_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has found missing or corrupt objects in the bucket ({{ $labels.result }}); its log names them"}
       - alert: HighwaterBackupFailing
         expr: sum by (code) (highwater_findings{code=~"backup_failing|tier_read_only|tier_cluster_cloned"}) > 0
         for: 15m

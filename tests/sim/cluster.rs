@@ -168,6 +168,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
     let mut config = BrokerConfig { settings, security, internal_segment_bytes, ..plain };
     if mix.contains(&Workload::Tiered) {
         config.tier = tier::settings(world.seed());
+        config.tier.scrub_interval_ms = config.settings.scrub_interval_ms;
         config.bucket = Some(Arc::new(world.bucket.clone()));
     }
     let world = world.clone();

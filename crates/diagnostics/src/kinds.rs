@@ -259,6 +259,11 @@ finding_kinds! {
         "The scrubber has not verified all records of a disk for twice `broker.scrub_interval_ms`, and for more than an \
          hour. Corruption may go unnoticed.",
         "Look for logs that it can't read, in the broker's log. Otherwise raise `broker.scrub_bytes_per_second_max`.";
+    TIER_SCRUB_OVERDUE = Notice, "tier_scrub_overdue",
+        "The scrubber has not verified all objects of a tiered partition for twice `tier.scrub_interval_ms`, and for more \
+         than an hour. A lost object may go unnoticed.",
+        "Look for failed calls to the bucket, in the leader's log. Otherwise raise `broker.scrub_bytes_per_second_max` or \
+         `tier.scrub_interval_ms`.";
     GROUPS_NOT_CHECKED = Notice, "groups_not_checked",
         "A broker has not described its consumer groups in time. Their problems are missing among the findings.",
         "Ask again. If it persists, look at the load of the broker.";

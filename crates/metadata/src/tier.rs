@@ -44,6 +44,23 @@ pub struct TierState {
     pub leader_epoch: LeaderEpoch,
     #[serde(default)]
     pub deleted: DeletedObjects,
+    /// `None`: no pass has begun since the tier got its first object, or a controller of an older version has dropped it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<TierScrub>,
+}
+
+/// The progress of the scrubber in a tier, so that the next leader continues it. A *pass* verifies the objects in the order of
+/// their offsets. No deletion depends on this state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierScrub {
+    /// When the latest pass began.
+    pub began_at: TimestampMs,
+    /// The offsets that the latest pass has yet to verify. `None` once that pass has ended.
+    pub remaining: Option<Range<Offset>>,
+    /// When the last pass ended. Before that, when the first pass began.
+    pub verified_at: TimestampMs,
+    /// The lowest offset whose object was found missing or corrupt, and could not be replaced.
+    pub lost: Option<Offset>,
 }
 
 /// The progress in deleting a tier's expired objects. Leaders look for such objects only while they have not deleted all, so a
@@ -103,6 +120,9 @@ pub struct TierCommit {
     /// The new [`TierState::deleted`]. `None`: unchanged.
     #[serde(default)]
     pub deleted: Option<DeletedObjects>,
+    /// The new [`TierState::scrub`]. `None`: unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<TierScrub>,
 }
 
 /// The change of a tier's newest object. `previous` is the key of the current one, for a compare-and-set.
@@ -130,6 +150,7 @@ impl TierState {
         bytes: 0,
         leader_epoch: LeaderEpoch::FIRST,
         deleted: DeletedObjects { end: Offset::ZERO, kept: Vec::new() },
+        scrub: None,
     };
 
     /// Returns the offset below which all records are in the bucket, or deleted.

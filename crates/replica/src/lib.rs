@@ -7,7 +7,7 @@
 //! - `replication`: followers fetch from leaders.
 //! - `throttles`: limit the rate at which old records are copied.
 //! - `tasks`: checkpoints, retention, compaction, moves of logs, and watching the disks.
-//! - `tiering`: uploads records to the bucket, downloads them, and deletes them there.
+//! - `tiering`: uploads records to the bucket, downloads them, and verifies and deletes them there.
 //! - `traces`: show where the time of slow requests went.
 //! - `replicas`: opens and starts all of this.
 

@@ -142,7 +142,7 @@ impl Replicas {
         tasks.spawn(watch_syncs::run(partitions(), millis(settings.sync_time_max_ms)));
         tasks.spawn(remember_metadata::run(partitions()));
         if let Some(tiering) = &self.tiering {
-            tasks.spawn(tiering::run(self.clone(), Arc::clone(tiering)));
+            tasks.spawn(tiering::run(self.clone(), Arc::clone(tiering), settings.scrub_bytes_per_second_max));
         }
         if let Some(tracer) = &self.tracer {
             tasks.spawn(export_traces::run(partitions(), Arc::clone(metrics), Arc::clone(tracer)));

@@ -228,7 +228,7 @@ settings! {
         /// again from another replica. A pass is spread over half of this time. 0: never.
         scrub_interval_ms: u64 = 604_800_000;
 
-        /// Maximum bytes per second that the scrubber reads from each data directory.
+        /// Maximum bytes per second that the scrubber reads from each data directory, and from the bucket.
         scrub_bytes_per_second_max: u64 = 64 << 20, allowed 1..;
 
         /// Timeout of a controlled shutdown, which waits for leadership to move away.
@@ -567,6 +567,10 @@ settings! {
 
         /// The time for which expired objects stay in the bucket, for readers that have yet to learn of the expiry.
         delete_delay_ms: u64 = 600_000;
+
+        /// Interval at which leaders download and verify all objects of their tiered partitions. A lost one is uploaded
+        /// again if the leader has its records. The store may bill this traffic. 0: never.
+        scrub_interval_ms: u64 = 604_800_000;
 
         /// The time for which the objects of a deleted topic stay in the bucket, so that it can be restored.
         deleted_topics_keep_ms: u64 = 86_400_000;

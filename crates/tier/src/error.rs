@@ -38,6 +38,11 @@ impl TierError {
         }
     }
 
+    /// Returns whether the store has responded that an object is missing, or has returned wrong bytes.
+    pub const fn is_loss(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Corrupt { .. })
+    }
+
     /// Returns the object that can't be read, unless the store has failed.
     pub const fn object(&self) -> Option<&ObjectKey> {
         match self {

@@ -1,4 +1,4 @@
-//! Checks that a tier is complete, and reads snapshots. Restores need both.
+//! Checks that a tier is complete and reads snapshots, for restores. Verifies the bytes of objects, for the scrubber.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,5 +114,30 @@ impl Footer {
             split(entry.read(bucket, key).await?.batches).map_err(|error| TierError::corrupt(key, error))?;
         batches.retain(|batch| batch.header().next_offset() > offset);
         Ok(batches)
+    }
+
+    /// Checks the CRCs of the blocks from the one that has `offset`, and that of the producer states with the last block. Bypasses
+    /// the cache. Its one request has the blocks that begin within `bytes_max`, and at least one.
+    ///
+    /// Returns the offset after these blocks, and the bytes that were read.
+    pub async fn verify_blocks(
+        &self,
+        bucket: &dyn Bucket,
+        offset: Offset,
+        bytes_max: u64,
+    ) -> Result<(Offset, u64), TierError> {
+        let key = &self.fields.key;
+        let blocks = &self.fields.blocks[self.fields.blocks.partition_point(|entry| entry.end <= offset)..];
+        let first = blocks.first().ok_or(TierError::OutOfRange { offset, start: self.start(), end: self.end() })?;
+        let from = first.section.position;
+        let blocks = &blocks[..blocks.partition_point(|entry| entry.section.position - from < bytes_max).max(1)];
+        let end = blocks[blocks.len() - 1].end;
+        let producers = Some(self.fields.producers).filter(|_| end == self.end());
+        let sections = || blocks.iter().map(|entry| entry.section).chain(producers);
+        let length: u64 = sections().map(|section| section.bytes).sum();
+        let read = bucket.get(&key.to_string(), from..from + length).await;
+        let mut bytes = read.map_err(|error| TierError::of_get(key, error))?;
+        sections().try_for_each(|section| section.check(&bytes.split_to(section.bytes as usize), key))?;
+        Ok((end, length))
     }
 }

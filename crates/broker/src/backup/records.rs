@@ -211,11 +211,13 @@ impl<'a> RecordSearch<'a> {
     }
 
     /// Returns whether the tier that ends with `footer` has another object in the place of the catalog's newest one. Epochs
-    /// can't show that, because a cluster uses them again after a rollback. Only a lost object is replaced in one history.
+    /// can't show that, because a cluster uses them again after a rollback. In one history, only a lost object and those
+    /// after it are replaced. Versions up to 0.4.0 replace only the newest object, and do not mark the replacement.
     async fn bypasses(&self, footer: &Footer, known: Option<&ObjectRef>) -> Result<bool, RequestError> {
         let Some(known) = known else { return Ok(false) };
         let tier = Tier { start: footer.tier_start(), newest: footer.object() };
         match self.context.tiering.reader.load(&tier, known.key.end.plus(-1)).await {
+            Ok(found) if found.is_replacement() => Ok(false),
             Ok(found) => Ok(found.object().key != known.key && self.read_unless_lost(known).await?.is_some()),
             Err(error @ TierError::Bucket(_)) => Err(tier_error(error)),
             // The offset has expired, or the check of the whole tier reports the fault.

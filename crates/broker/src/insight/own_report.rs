@@ -77,6 +77,8 @@ pub(super) struct ReplicaSurvey {
     sizes: BTreeMap<TopicId, TopicActivity>,
     /// The tiered partitions that this broker leads.
     tiers: Vec<(TopicPartition, TierStatus)>,
+    /// The longest time since the scrubber has completed a pass over one of these.
+    tier_scrub_age: Duration,
     pub lagging: Vec<(TopicPartition, LaggingFollower)>,
     pub transactions: Vec<(TopicPartition, OldestTransaction)>,
 }
@@ -90,6 +92,7 @@ impl ReplicaSurvey {
         if let Some(status) = partition.tier_status() {
             sizes.bucket_only_bytes += status.total_bytes().saturating_sub(status.local_bytes);
             self.tiers.push((tp, status));
+            self.tier_scrub_age = self.tier_scrub_age.max(partition.tier_scrub_age());
         }
         if let Some(held_up) = delays.led {
             sizes.led_bytes += delays.size_bytes;
@@ -125,7 +128,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let produce_took = observer.metrics.produce_took.counts();
     let cluster_time = observer.clock.cluster_timestamp();
     let clients = observer.clients.report(cluster_time);
-    let tier = tier::report(observer, &replicas.tiers);
+    let tier = tier::report(observer, &replicas.tiers, replicas.tier_scrub_age);
     let samples = observer.measurements.0.lock();
     BrokerReport {
         data_dirs: data_dirs(observer, &samples),

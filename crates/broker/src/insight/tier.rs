@@ -13,7 +13,7 @@ use crate::backup::{BackupProblem, BackupTask};
 const PARTITIONS_MAX: usize = 100;
 
 /// Selects the tiers that fail or are late from `led`, which has all that this broker leads.
-pub(super) fn report(observer: &Observer, led: &[(TopicPartition, TierStatus)]) -> TierReport {
+pub(super) fn report(observer: &Observer, led: &[(TopicPartition, TierStatus)], scrub_age: Duration) -> TierReport {
     let settings = &observer.config.tier;
     let interval = Duration::from_millis(settings.upload_interval_ms);
     let is_reported =
@@ -33,6 +33,8 @@ pub(super) fn report(observer: &Observer, led: &[(TopicPartition, TierStatus)]) 
         blocked: partitions.iter().map(|(tp, _)| *tp).filter(is_blocked).collect(),
         partitions,
         backup_failures: observer.backups.problems().into_iter().take(PARTITIONS_MAX).map(backup_failure).collect(),
+        scrub_age,
+        scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
     }
 }
 

@@ -12,6 +12,7 @@ impl BrokerScrape {
         let mut bytes = 0;
         let mut waiting_bytes = 0;
         let mut waiting_for = Duration::ZERO;
+        let mut scrub_age = Duration::ZERO;
         let tiering = self.partitions.tiering();
         if tiering.is_some() {
             let survey = self.partitions.for_each(|partition| {
@@ -19,6 +20,7 @@ impl BrokerScrape {
                 bytes += status.bytes;
                 waiting_bytes += if status.is_paused { 0 } else { status.waiting_bytes };
                 waiting_for = waiting_for.max(status.waiting_for);
+                scrub_age = scrub_age.max(partition.tier_scrub_age());
             });
             survey.await;
         }
@@ -34,6 +36,10 @@ impl BrokerScrape {
         page.add(&f::TIER_READ_FAILURES, &[], metrics.read_failures.get());
         page.add(&f::TIER_DELETED_OBJECTS, &[], metrics.deleted_objects.get());
         page.add(&f::TIER_CACHE_BYTES, &[], tiering.map_or(0, |tiering| tiering.reader.cached_bytes()));
+        page.add(&f::TIER_SCRUB_AGE, &[], scrub_age.as_secs_f64());
+        page.add(&f::TIER_SCRUB_BYTES, &[], metrics.scrubbed_bytes.get());
+        page.add(&f::TIER_LOST_OBJECTS, &["replaced"], metrics.replaced_objects.get());
+        page.add(&f::TIER_LOST_OBJECTS, &["unrepaired"], metrics.unrepaired_objects.get());
         page.add(&f::BACKUP_FAILURES, &[], self.backups.failures.get());
         page.add(&f::BACKUP_CATALOG_AGE, &[], self.backups.catalog_age().unwrap_or_default().as_secs_f64());
     }

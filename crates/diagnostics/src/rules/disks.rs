@@ -44,7 +44,7 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let mut unverified = Vec::new();
     for (broker, response) in &report.brokers {
         for dir in &response.data_dirs {
-            if dir.error.is_none() && is_scrub_overdue(dir) {
+            if dir.error.is_none() && is_scrub_overdue(dir.scrub_age, dir.scrub_interval) {
                 unverified.push(BrokerDisk { broker: *broker, dir });
             }
             let disk = BrokerDisk { broker: *broker, dir };
@@ -73,8 +73,8 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     found
 }
 
-fn is_scrub_overdue(dir: &DataDirReport) -> bool {
-    !dir.scrub_interval.is_zero() && dir.scrub_age > SCRUB_AGE_MIN.max(dir.scrub_interval.saturating_mul(2))
+pub(super) fn is_scrub_overdue(age: Duration, interval: Duration) -> bool {
+    !interval.is_zero() && age > SCRUB_AGE_MIN.max(interval.saturating_mul(2))
 }
 
 fn describe_unverified(disk: &BrokerDisk<'_>) -> Finding {

@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_types::units::{format_bytes, format_duration};
 use highwater_types::{BrokerId, PartitionId, TierProblem, TierProblemKind, TierStatus, TopicName, TopicPartition};
 
+use super::disks::is_scrub_overdue;
 use super::{before, keep_first};
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
     BACKUP_FAILING, RESTORE_STALLED, TIER_BEHIND, TIER_BLOCKS_PARTITION, TIER_BUCKET_MISSING, TIER_BUCKETS_DIFFER,
-    TIER_CLUSTER_CLONED, TIER_OBJECT_MISSING, TIER_READ_ONLY, TIER_TAKEN_OVER, TIER_UNREACHABLE,
+    TIER_CLUSTER_CLONED, TIER_OBJECT_MISSING, TIER_READ_ONLY, TIER_SCRUB_OVERDUE, TIER_TAKEN_OVER, TIER_UNREACHABLE,
 };
 use crate::report::{BackupFailure, BackupTransfer, ClusterReport};
 use crate::words::{brokers, by_number, sentence};
@@ -65,14 +66,31 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let (restores, backups): (Vec<_>, Vec<_>) = transfers.partition(|finding| finding.code == RESTORE_STALLED.code);
     found.extend(keep_first(&restores, "partition"));
     if let Some(finding) = unreachable(report, &partitions) {
-        // Late uploads and failed backups have the same cause.
+        // Late uploads, failed backups and a late scrubber have the same cause.
         found.push(finding);
         return found;
     }
     let late: Vec<Finding> = partitions.iter().filter_map(behind).collect();
     found.extend(keep_first(&late, "partition"));
     found.extend(keep_first(&backups, "backup"));
+    found.extend(unverified(report));
     found
+}
+
+fn unverified(report: &ClusterReport) -> Option<Finding> {
+    let tiers = report.brokers.iter().map(|(id, broker)| (*id, &broker.tier));
+    let overdue = tiers.filter(|(_, tier)| tier.has_bucket && is_scrub_overdue(tier.scrub_age, tier.scrub_interval));
+    let (_, oldest) = overdue.clone().max_by_key(|(_, tier)| tier.scrub_age)?;
+    let leaders: BTreeSet<BrokerId> = overdue.map(|(id, _)| id).collect();
+    let age = format_duration(oldest.scrub_age);
+    let interval = format_duration(oldest.scrub_interval);
+    Some(Finding {
+        subjects: leaders.iter().copied().map(Subject::Broker).collect(),
+        what: format!("Objects of partitions led by {} have not been verified for up to {age}.", brokers(&leaders)),
+        why: format!("`tier.scrub_interval_ms` is {interval}. A lost object may go unnoticed."),
+        advice: TIER_SCRUB_OVERDUE.advice.to_owned(),
+        ..TIER_SCRUB_OVERDUE.finding()
+    })
 }
 
 fn blocked(report: &ClusterReport, partition: &Reported<'_>) -> Option<Finding> {
@@ -96,7 +114,8 @@ fn lost_object(report: &ClusterReport, partition: &Reported<'_>) -> Option<Findi
         what: format!("`{topic}`: old records of partition {id} can't be read."),
         since: Some(before(report, problem.lasted)),
         why: format!(
-            "{} Consumers stop there, and skip nothing. If it is the newest object, uploads stop too.",
+            "{} Consumers stop there, and skip nothing. If it is the newest object, uploads stop too. If the leader's \
+             disk has some of its records, local retention stops.",
             sentence(&problem.message)
         ),
         advice: format!("{} The object's name begins with that offset.", TIER_OBJECT_MISSING.advice),

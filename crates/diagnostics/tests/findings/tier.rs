@@ -66,6 +66,18 @@ fn a_lost_object_names_its_partition() {
 }
 
 #[test]
+fn an_overdue_scrubber_names_the_leaders() {
+    let mut fixture = fixture(&[]);
+    for (id, interval, age) in [(1, 300, 600), (2, 300, 660), (3, 0, 900)] {
+        let tier = &mut fixture.broker(id).tier;
+        (tier.scrub_interval, tier.scrub_age) = (interval * MINUTE, age * MINUTE);
+    }
+    fixture.assert_says(
+        "tier_scrub_overdue: Objects of partitions led by broker 2 have not been verified for up to 11 h.",
+    );
+}
+
+#[test]
 fn a_late_upload_names_an_open_transaction() {
     fixture(&[status(None)])
         .assert_says("tier_behind: `payments`: 2.0 MiB of partition 0 is not uploaded after 40 min. These");

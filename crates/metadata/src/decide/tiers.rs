@@ -163,11 +163,13 @@ fn next_state(current: &TierState, commit: &TierCommit) -> Option<TierState> {
     let start = current.start.max(commit.start);
     let newest = newest.filter(|newest| newest.end > start);
     let bytes = if newest.is_some() { commit.bytes.unwrap_or(current.bytes) } else { 0 };
+    let scrub = commit.scrub.as_ref().or(current.scrub.as_ref()).filter(|_| newest.is_some()).cloned();
     Some(TierState {
         start,
         newest,
         bytes,
         leader_epoch: commit.leader_epoch,
         deleted: commit.deleted.as_ref().unwrap_or(&current.deleted).clone(),
+        scrub,
     })
 }

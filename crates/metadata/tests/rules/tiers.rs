@@ -24,7 +24,16 @@ impl Cluster {
         let partition = self.topic_partition();
         let leader_epoch = self.partition().leader_epoch;
         let since = self.image.tiers.topics[&partition.topic].since;
-        TierCommit { partition, leader_epoch, since, start: Offset::new(start), bytes: None, newest, deleted: None }
+        TierCommit {
+            partition,
+            leader_epoch,
+            since,
+            start: Offset::new(start),
+            bytes: None,
+            newest,
+            deleted: None,
+            scrub: None,
+        }
     }
 
     fn commit_as(&mut self, broker: u32, commits: Vec<TierCommit>) -> Vec<bool> {
@@ -58,6 +67,19 @@ fn an_object_must_build_on_the_newest_one_and_the_start_only_grows() {
     assert!(cluster.commit_tier(25, NewestObject::Unchanged));
     assert!(!cluster.commit_tier(0, uploaded(None, 10)), "a delayed retry");
     assert_eq!(cluster.tier_range(), (25, 25));
+}
+
+#[test]
+fn the_progress_of_the_scrubber_stays_until_the_tier_has_no_object() {
+    let mut cluster = Cluster::with_topic(3, &[ON]);
+    let at = TimestampMs::new(5);
+    let scrub = Some(TierScrub { began_at: at, remaining: None, verified_at: at, lost: Some(Offset::new(3)) });
+    let first = TierCommit { scrub: scrub.clone(), ..cluster.tier_commit(0, uploaded(None, 10)) };
+    assert_eq!(cluster.commit_as(1, vec![first]), [true]);
+    for (start, expected) in [(9, scrub), (10, None)] {
+        assert!(cluster.commit_tier(start, NewestObject::Unchanged));
+        assert_eq!(cluster.image.tier(cluster.topic_partition()).unwrap().scrub, expected);
+    }
 }
 
 #[test]

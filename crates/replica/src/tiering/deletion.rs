@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_metadata::{DeletedObjects, NewestObject, TierCommit};
@@ -40,6 +41,9 @@ impl TierTask {
     async fn follow_start(&self, deletion: &mut Deletion) -> Result<(), StepError> {
         let tier = self.partition.tier().filter(|(view, _)| !view.is_in_doubt).map(|(view, _)| view.state);
         let Some(tier) = tier.filter(|tier| tier.start > Offset::ZERO) else { return Ok(()) };
+        if self.has_replaced.swap(false, Ordering::Relaxed) {
+            deletion.directories.clear();
+        }
         let has_new_start = tier.deleted.end < tier.start;
         deletion.next.take_if(|(start, _)| has_new_start && *start <= tier.deleted.end);
         let (start, seen_at) = *deletion.next.get_or_insert((tier.start, Instant::now()));

@@ -6,7 +6,9 @@
 mod claims;
 mod deletion;
 mod prepare;
+mod replace;
 mod retention;
+mod scrub;
 mod search;
 mod task;
 #[cfg(test)]
@@ -46,6 +48,8 @@ pub struct Tiering {
     /// Partitions get these permits in the order in which they have asked.
     uploads: Semaphore,
     calls: Semaphore,
+    /// The scrubbers of all partitions read one after the other, so that they share one rate.
+    scrubs: Semaphore,
     /// Numbers the attempts to upload an object.
     attempts: AtomicU64,
     entropy: Arc<dyn Entropy>,
@@ -67,6 +71,11 @@ pub struct TierMetrics {
     pub read_bytes: Counter,
     pub read_failures: Counter,
     pub deleted_objects: Counter,
+    pub scrubbed_bytes: Counter,
+    /// The lost objects whose records were uploaded again.
+    pub replaced_objects: Counter,
+    /// The lost objects that the scrubber could not replace.
+    pub unrepaired_objects: Counter,
 }
 
 /// A change of a tier, for the controller.
@@ -88,6 +97,7 @@ impl Tiering {
             metrics: TierMetrics::default(),
             uploads: Semaphore::new(UPLOADS_MAX),
             calls: Semaphore::new(CALLS_MAX),
+            scrubs: Semaphore::new(1),
             attempts: AtomicU64::new(0),
             entropy,
             warnings: KeyedLogLimiter::new(WARNING_INTERVAL, 16),

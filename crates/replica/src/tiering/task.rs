@@ -1,8 +1,9 @@
-//! The task of one tiered partition at its leader. Its uploads, retention, deletions and downloads do not wait for
-//! each other.
+//! The task of one tiered partition at its leader. Its uploads, retention, deletions, downloads and scrubber do not
+//! wait for each other, except that uploads wait for the replacement of a lost object.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -12,7 +13,7 @@ use highwater_metadata::TierCommit;
 use highwater_storage::ReadError;
 use highwater_tier::{BucketError, Directory, Footer, TierError, UploadError};
 use highwater_types::{Offset, TierProblemKind, TopicName, TopicPartition};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Tiering;
@@ -36,6 +37,12 @@ pub(super) struct TierTask {
     pub term: TierTerm,
     pub topic: TopicName,
     pub directory: Directory,
+    /// Held from the plan of an object until its commit has an outcome. So each attempt builds on all committed objects.
+    pub writing: Mutex<()>,
+    /// A replacement has added objects among the old ones, which the remembered listings of the deletion lack.
+    pub has_replaced: AtomicBool,
+    /// `broker.scrub_bytes_per_second_max`.
+    pub scrub_bytes_per_second_max: u64,
 }
 
 /// The reason why a step of a [`TierTask`] has failed. The step is retried.
@@ -62,7 +69,7 @@ impl From<BucketError> for StepError {
 }
 
 /// Starts and ends the tasks of the tiered partitions that this broker leads.
-pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>) {
+pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_per_second_max: u64) {
     let mut running: BTreeMap<TopicPartition, (Arc<Partition>, TierTerm, DropGuard)> = BTreeMap::new();
     // A log that is opened again gets its role without a new image.
     let mut images = replicas.partitions.images();
@@ -87,6 +94,9 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>) {
                     term,
                     topic: topic.name.clone(),
                     directory: Directory::new(&image.cluster_id, tp),
+                    writing: Mutex::new(()),
+                    has_replaced: AtomicBool::new(false),
+                    scrub_bytes_per_second_max,
                 };
                 let end = CancellationToken::new();
                 let work = Box::pin(task.run());
@@ -108,7 +118,8 @@ impl TierTask {
                 self.pause_after(Activity::Upload, result, &mut backoff).await;
             }
         };
-        futures::future::join4(uploads, self.apply_retention(), self.delete_objects(), self.download(&requested)).await;
+        let downloads = self.download(&requested);
+        futures::future::join5(uploads, self.apply_retention(), self.delete_objects(), downloads, self.scrub()).await;
     }
 
     /// Reports the result of a step, and waits until the next one is due. `Ok(true)`: there may be more to do at once.
@@ -133,7 +144,7 @@ impl TierTask {
     }
 
     /// Logs and counts a failure. Returns its kind, if operators are to see it in the tier's status.
-    fn log_failure(&self, activity: Activity, error: &StepError) -> Option<TierProblemKind> {
+    pub fn log_failure(&self, activity: Activity, error: &StepError) -> Option<TierProblemKind> {
         let partition = self.term.partition;
         let topic = &self.topic;
         let kind = match error {
@@ -152,7 +163,7 @@ impl TierTask {
         match activity {
             Activity::Upload => self.tiering.metrics.upload_failures.inc(),
             Activity::Read => self.tiering.metrics.read_failures.inc(),
-            Activity::Retention | Activity::Deletion => {}
+            Activity::Retention | Activity::Deletion | Activity::Scrub | Activity::Repair => {}
         }
         if let Some(suppressed) = self.tiering.warnings.admit(&(activity as u8, kind.map(|kind| kind as u8))) {
             tracing::warn!(%topic, %partition, ?activity, %error, suppressed, "the work on a tier has failed; retrying");

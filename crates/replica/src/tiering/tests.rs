@@ -1,6 +1,7 @@
 //! Tests one broker's tiers with a simulated bucket. Each test plays the controller, with its real rules.
 
 mod restores;
+mod scrub;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,10 @@ use crate::{ProducerLoad, Replicas};
 
 const DOWN: BucketFaults = BucketFaults { latency: Duration::ZERO, rejected_percent: 100, lost_response_percent: 0 };
 
+fn tier_settings() -> TierSettings {
+    TierSettings { upload_interval_ms: 0, delete_delay_ms: 0, ..TierSettings::default() }
+}
+
 struct Tiered {
     replicas: TestReplicas,
     bucket: SimulatedBucket,
@@ -41,13 +46,12 @@ impl Tiered {
     }
 
     async fn with_empty_disk(bucket: SimulatedBucket, image: ClusterImage) -> Self {
-        Self::with_disk(SimDisk::new(7), bucket, image).await
+        Self::with_disk(SimDisk::new(7), bucket, image, tier_settings()).await
     }
 
-    async fn with_disk(disk: SimDisk, bucket: SimulatedBucket, image: ClusterImage) -> Self {
+    async fn with_disk(disk: SimDisk, bucket: SimulatedBucket, image: ClusterImage, tier: TierSettings) -> Self {
         let env = Env::real();
         let settings = settings(ME);
-        let tier = TierSettings { upload_interval_ms: 0, delete_delay_ms: 0, ..TierSettings::default() };
         let tiering = Some(Tiering::new(Arc::new(bucket.clone()), tier, env.entropy.clone()));
         let (replicas, last_run, mut events) =
             Replicas::open(&settings, &Default::default(), tiering, &env, &disk.mount()).await.unwrap();
@@ -142,10 +146,14 @@ impl Tiered {
     }
 
     /// Continues with a broker that has the same disk and bucket, and an empty cache.
-    async fn restart(mut self) -> Self {
+    async fn restart(self) -> Self {
+        self.restart_with(tier_settings()).await
+    }
+
+    async fn restart_with(mut self, tier: TierSettings) -> Self {
         self.skip_epochs(1).await;
         let image = self.replicas.image.clone();
-        Self::with_disk(self.replicas.shut_down(11).await, self.bucket, image).await
+        Self::with_disk(self.replicas.shut_down(11).await, self.bucket, image, tier).await
     }
 
     async fn skip_epochs(&mut self, epochs: i32) {

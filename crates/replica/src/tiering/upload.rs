@@ -8,7 +8,7 @@ use highwater_metadata::NewestObject;
 use highwater_record::{BatchHeader, EpochHistory, filler};
 use highwater_storage::ReadError;
 use highwater_tier::{
-    Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter, TierError, UploadError, list_directory,
+    Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter, TierError, UploadError,
 };
 use highwater_types::Offset;
 
@@ -23,6 +23,7 @@ impl TierTask {
     /// Takes the next step toward an uploaded log. Returns false if none is due. `last` is the last object that this task has
     /// known to be committed. It may have expired since.
     pub(super) async fn upload_next(&self, last: &mut Option<ObjectRef>) -> Result<bool, StepError> {
+        let _writing = self.writing.lock().await;
         if let Some(tier) = self.partition.tier().and_then(|(view, _)| view.objects()) {
             *last = Some(tier.newest);
         }
@@ -34,7 +35,11 @@ impl TierTask {
             Err(StepError::Tier(lost @ (TierError::Missing(_) | TierError::Corrupt { .. })))
                 if !self.tiering.settings.read_only =>
             {
-                self.replace_newest(lost).await.map(|()| true)
+                let newest = self.partition.tier().and_then(|(view, _)| view.objects()).map(|tier| tier.newest.key);
+                if lost.object() != newest.as_ref() {
+                    return Err(StepError::Outdated);
+                }
+                self.replace_lost_object(&lost).await.map(|()| true)
             }
             result => result,
         }
@@ -64,31 +69,7 @@ impl TierTask {
         Ok(true)
     }
 
-    /// Uploads the records of a lost newest object again. Fails with `lost` unless the log has all records after an
-    /// earlier, intact object. That object also proves that this broker has the right bucket.
-    async fn replace_newest(&self, lost: TierError) -> Result<(), StepError> {
-        let (view, _) = self.partition.tier().ok_or(StepError::Outdated)?;
-        let tier = view.objects().filter(|tier| lost.object() == Some(&tier.newest.key)).ok_or(StepError::Outdated)?;
-        let turn = self.tiering.uploads.acquire().await;
-        let listing = list_directory(&*self.tiering.bucket, &self.directory).await?;
-        let is_earlier =
-            |key: &ObjectKey| key.attempt() < tier.newest.key.attempt() && tier.start < key.end && key.end < tier.end();
-        let Some(earlier) = listing.objects.iter().find(|listed| is_earlier(&listed.key)) else {
-            return Err(lost.into());
-        };
-        let earlier = self.tiering.reader.footer(earlier).await?;
-        let plan = self.partition.plan_replacement(&view, &tier_object(&earlier)).ok_or_else(|| lost.clone())?;
-        let footer = self.write_object(&plan, Some(&earlier)).await?;
-        drop(turn);
-        self.commit_object(&plan, &footer, None).await?;
-        tracing::warn!(
-            topic = %self.topic, partition = %self.term.partition, error = %lost, from = %plan.from, end = %plan.end,
-            "an object was lost; its records are uploaded again"
-        );
-        Ok(())
-    }
-
-    async fn commit_object(
+    pub(super) async fn commit_object(
         &self,
         plan: &UploadPlan,
         footer: &Footer,
@@ -102,14 +83,19 @@ impl TierTask {
         Ok(())
     }
 
-    async fn write_object(&self, plan: &UploadPlan, previous: Option<&Footer>) -> Result<Footer, StepError> {
+    pub(super) async fn write_object(&self, plan: &UploadPlan, previous: Option<&Footer>) -> Result<Footer, StepError> {
         let mut epochs = previous.map_or_else(EpochHistory::new, Footer::epochs);
         let (mut batches, mut aborted) = self.read_block(plan, plan.from).await?;
+        let (leader_epoch, number) = match plan.view.objects().filter(|tier| plan.end < tier.end()) {
+            // The latest attempt in a listing ends the tier, so an incomplete replacement must not be a later one.
+            Some(tier) => tier.newest.key.attempt(),
+            None => (self.term.leader_epoch, self.tiering.attempts.fetch_add(1, Ordering::Relaxed)),
+        };
         let key = ObjectKey {
             directory: self.directory.clone(),
             end: plan.end,
-            leader_epoch: self.term.leader_epoch,
-            number: self.tiering.attempts.fetch_add(1, Ordering::Relaxed),
+            leader_epoch,
+            number,
             nonce: self.tiering.entropy.next_u64(),
         };
         let object = ObjectPlan {
@@ -121,6 +107,9 @@ impl TierTask {
             uploaded_at: self.replicas.clock.cluster_timestamp(),
         };
         let mut writer = ObjectWriter::begin(Arc::clone(&self.tiering.bucket), object, previous)?;
+        if plan.from < plan.view.state.end() {
+            writer.mark_as_replacement();
+        }
         loop {
             for header in BatchHeader::parse_all(&batches) {
                 epochs.assign(header.leader_epoch, header.base_offset).map_err(UploadError::from)?;

@@ -55,12 +55,18 @@ impl Section {
             return Ok(Bytes::new());
         }
         let range = self.position..self.position + self.bytes;
-        let bytes = bucket.get(&object.to_string(), range.clone()).await;
-        let bytes = bytes.map_err(|error| TierError::of_get(object, error))?;
-        if crc32c::crc32c(&bytes) != self.crc {
+        let bytes = bucket.get(&object.to_string(), range).await.map_err(|error| TierError::of_get(object, error))?;
+        self.check(&bytes, object)?;
+        Ok(bytes)
+    }
+
+    /// Fails unless `bytes` have the CRC of this section.
+    pub fn check(&self, bytes: &[u8], object: &ObjectKey) -> Result<(), TierError> {
+        if crc32c::crc32c(bytes) != self.crc {
+            let range = self.position..self.position + self.bytes;
             return Err(TierError::corrupt(object, format_args!("the bytes {range:?} do not have their CRC")));
         }
-        Ok(bytes)
+        Ok(())
     }
 }
 

@@ -33,6 +33,8 @@ pub(crate) struct Fields {
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     pub uploaded_at: TimestampMs,
     pub earlier: Vec<Run>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replacement: bool,
 }
 
 /// The footer of an object. Its CRC is checked, and its fields fit together.
@@ -171,6 +173,11 @@ impl Footer {
     /// Returns [`ObjectPlan::uploaded_at`](super::ObjectPlan::uploaded_at).
     pub fn uploaded_at(&self) -> TimestampMs {
         self.fields.uploaded_at
+    }
+
+    /// Returns whether the object has records that were uploaded again after a loss. Earlier catalogs name other objects for them.
+    pub fn is_replacement(&self) -> bool {
+        self.fields.is_replacement
     }
 
     /// Returns a timestamp that no record of the tier exceeds. The record that has it may have expired.

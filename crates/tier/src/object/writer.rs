@@ -89,8 +89,14 @@ impl ObjectWriter {
             epochs: Vec::new(),
             uploaded_at,
             earlier: earlier.unwrap_or_default(),
+            is_replacement: false,
         };
         Ok(Self { fields, parts })
+    }
+
+    /// Notes in the footer that the tier has had these records in other objects: see [`Footer::is_replacement`].
+    pub fn mark_as_replacement(&mut self) {
+        self.fields.is_replacement = true;
     }
 
     /// Returns the offset at which the next batch must begin.

@@ -187,6 +187,19 @@ impl TierReader {
         Ok(self.find_object(tier, first_kept).await?.map_or(tier.end(), |footer| footer.start()).max(tier.start))
     }
 
+    /// Returns the object that has `offset`, which must lie in the tier. Reads only the footers that lead to the object.
+    pub async fn object_at(&self, tier: &Tier, offset: Offset) -> Result<ObjectRef, TierError> {
+        let mut object = tier.newest.clone();
+        loop {
+            let footer = self.footer(&object).await?;
+            match footer.fields.earlier.iter().find(|run| run.last.key.end > offset) {
+                Some(run) if run.level > 0 => object = run.last.clone(),
+                Some(run) => return Ok(run.last.clone()),
+                None => return Ok(object),
+            }
+        }
+    }
+
     /// Returns the footer of an object.
     pub async fn footer(&self, object: &ObjectRef) -> Result<Arc<Footer>, TierError> {
         self.footers.get(&object.key, TAIL_BYTES.min(object.bytes), || self.load_footer(object)).await

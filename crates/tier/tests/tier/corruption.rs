@@ -40,6 +40,28 @@ fn split_footer(object: &[u8]) -> (&[u8], &[u8]) {
     before.split_at(before.len() - u32::from_be_bytes(trailer[..4].try_into().unwrap()) as usize)
 }
 
+/// Verifies all bytes of the tier, and returns the number of requests for blocks.
+async fn verify(partition: &Partition, bytes_max: u64) -> Result<usize, TierError> {
+    let reader = new_reader(partition);
+    let tier = partition.tier();
+    let mut offset = tier.start;
+    let mut requests = 0;
+    while offset < tier.end() {
+        let footer = Footer::read(&*partition.bucket, &reader.object_at(&tier, offset).await?).await?;
+        assert!((footer.start()..footer.end()).contains(&offset));
+        offset = footer.verify_blocks(&*partition.bucket, offset, bytes_max).await?.0;
+        requests += 1;
+    }
+    Ok(requests)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_verification_reaches_each_object_and_reads_several_blocks_at_once() {
+    let (_, mut partition, ..) = three_objects().await;
+    partition.upload_small_objects(70).await;
+    assert_eq!((verify(&partition, 0).await, verify(&partition, 1 << 20).await), (Ok(76), Ok(73)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_change_of_any_byte_is_noticed() {
     let (bucket, partition, key, object) = three_objects().await;
@@ -49,6 +71,9 @@ async fn a_change_of_any_byte_is_noticed() {
         bucket.with_objects(|objects| objects.insert(key.clone(), changed.into()));
         let records = partition.check_reads(&new_reader(&partition), 0).await;
         let error = records.and(partition.committed[1].read_producers(&bucket).await).unwrap_err();
+        for bytes_max in [0, 1 << 20] {
+            assert_eq!(verify(&partition, bytes_max).await.as_ref(), Err(&error), "byte {position}");
+        }
         assert!(matches!(error, TierError::Corrupt { object, .. } if object.to_string() == key), "byte {position}");
     }
 }

@@ -38,7 +38,7 @@ pub(crate) enum Preparation {
 impl TierTerm {
     pub fn commit(self, start: Offset, bytes: Option<u64>, newest: NewestObject) -> TierCommit {
         let Self { partition, leader_epoch, since } = self;
-        TierCommit { partition, leader_epoch, since, start, bytes, newest, deleted: None }
+        TierCommit { partition, leader_epoch, since, start, bytes, newest, deleted: None, scrub: None }
     }
 }
 

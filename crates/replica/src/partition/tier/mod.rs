@@ -10,11 +10,12 @@
 
 mod lead;
 mod read;
+mod scrub;
 mod status;
 mod upload;
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use highwater_metadata::{ClusterImage, TierCommit, TierObject, TierState};
 use highwater_record::EpochHistory;
@@ -56,6 +57,8 @@ pub(super) struct ReplicaTier {
     problems: Problems,
     /// When this leader found committed records that are not uploaded, since the last upload; by `Clock::now`.
     waiting_since: Option<std::time::Duration>,
+    /// See [`Partition::hold_local_retention`].
+    retention_hold: Weak<()>,
 }
 
 impl TierView {
@@ -92,7 +95,20 @@ fn continues(log: &Log, object: &TierObject) -> bool {
 impl ReplicaTier {
     fn new(view: TierView) -> Self {
         let (downloads, problems) = Default::default();
-        Self { view, epochs: None, postponed: None, downloads, problems, waiting_since: None }
+        Self {
+            view,
+            epochs: None,
+            postponed: None,
+            downloads,
+            problems,
+            waiting_since: None,
+            retention_hold: Weak::new(),
+        }
+    }
+
+    /// Returns whether the log may be the last copy of the records of a lost object.
+    fn needs_local_records(&self) -> bool {
+        self.problems.has_lost_newest() || self.retention_hold.strong_count() > 0
     }
 
     /// Returns the leader epochs of `log`, continued into the tier if they do not go back to `asked`. `None` if that
@@ -156,8 +172,7 @@ impl LockedState {
 
     /// Returns the offset below which retention may delete this replica's segments. `None`: it deletes none.
     pub(super) fn deletable_below(&self, partition: &Partition) -> Option<Offset> {
-        // The log may be the last copy of the records of a lost object.
-        if self.awaits_configs || self.tier.as_ref().is_some_and(|tier| tier.problems.has_lost_newest()) {
+        if self.awaits_configs || self.tier.as_deref().is_some_and(ReplicaTier::needs_local_records) {
             return None;
         }
         // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.

@@ -18,6 +18,10 @@ pub(crate) enum Activity {
     Retention,
     Deletion,
     Read,
+    /// The scrubber's verification. Its problem is a lost object that can't be replaced.
+    Scrub,
+    /// The scrubber's replacement of a lost object.
+    Repair,
 }
 
 struct Problem {

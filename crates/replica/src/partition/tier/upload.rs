@@ -35,6 +35,12 @@ fn upload_limits(settings: &TierSettings, config: &TopicConfig) -> (u64, u64) {
     (settings.object_bytes.min(bytes), settings.upload_interval_ms.min(ms))
 }
 
+/// Returns the end of an object that begins at `from`. It is `limit`, unless the records up to there fill several objects.
+fn object_end(settings: &TierSettings, log: &Log, from: Offset, limit: Offset) -> Offset {
+    let is_backlog = log.estimate_bytes(from, limit) / 2 > settings.object_bytes;
+    if is_backlog { log.segment_end_after(from, settings.object_bytes).min(limit) } else { limit }
+}
+
 impl Partition {
     /// Returns the next object, if it is due.
     pub(crate) fn plan_upload(&self, term: TierTerm) -> Option<UploadPlan> {
@@ -57,28 +63,27 @@ impl Partition {
         let now = self.context.clock.cluster_timestamp();
         let newest = tier.view.state.newest.as_ref();
         let is_time = newest.is_none_or(|newest| now.get().abs_diff(newest.uploaded_at.get()) >= interval_ms);
-        let is_backlog = waiting / 2 > settings.object_bytes;
         let is_due = tiering.is_flush_pending(self.tp, from) || is_time || waiting >= bytes;
         (from < stable && state.config.tier.uploads() && is_due).then(|| {
-            let end = if is_backlog { log.segment_end_after(from, settings.object_bytes).min(stable) } else { stable };
+            let end = object_end(settings, log, from, stable);
             UploadPlan { view: tier.view.clone(), start, from, end }
         })
     }
 
-    /// Returns the object that replaces the newest one of `view`, and continues the `earlier` object instead. `None` unless
-    /// the log has all records after `earlier` and the outcomes of their transactions, and agrees with `earlier`.
-    pub(crate) fn plan_replacement(&self, view: &TierView, earlier: &TierObject) -> Option<UploadPlan> {
+    /// Returns the next of the objects that replace those of `view` after `earlier`, or all of them if that is `None`. Returns
+    /// `None` unless the log has all these records and the outcomes of their transactions, and agrees with `earlier`.
+    pub(crate) fn plan_replacement(&self, view: &TierView, earlier: Option<&TierObject>) -> Option<UploadPlan> {
+        let settings = &self.tiering().ok().filter(|tiering| !tiering.settings.read_only)?.settings;
         let state = self.lock();
         let log = state.log.open()?;
         let start = view.state.start;
-        let from = earlier.end;
-        let end = view.state.end();
+        let from = earlier.map_or(start, |earlier| earlier.end);
+        let tier_end = view.state.end();
         let stable = last_stable(log, state.role.high_watermark()?);
-        (log.start_offset() <= from && end <= stable && continues(log, earlier)).then(|| UploadPlan {
-            view: view.clone(),
-            start,
-            from,
-            end,
+        let agrees = earlier.is_none_or(|earlier| continues(log, earlier));
+        (log.start_offset() <= from && tier_end <= stable && agrees).then(|| {
+            let end = object_end(settings, log, from, tier_end);
+            UploadPlan { view: view.clone(), start, from, end }
         })
     }
 

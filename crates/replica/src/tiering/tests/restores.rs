@@ -7,7 +7,7 @@ use super::*;
 
 impl Tiered {
     /// Restores `tier` as a second topic on this broker.
-    async fn restore(&mut self, source: TopicPartition, tier: TierState) -> TopicPartition {
+    pub(super) async fn restore(&mut self, source: TopicPartition, tier: TierState) -> TopicPartition {
         let restore = TopicRestore {
             name: "copy".to_owned(),
             source: source.topic,
@@ -31,17 +31,17 @@ impl Tiered {
         copy
     }
 
-    fn committed_tier(&self) -> TierState {
+    pub(super) fn committed_tier(&self) -> TierState {
         self.replicas.image.tier(self.partition().tp()).unwrap().clone()
     }
 
     /// Returns the ends of the objects with records.
-    fn object_ends(&self) -> Vec<i64> {
+    pub(super) fn object_ends(&self) -> Vec<i64> {
         let end = |key: &String| Some(key.parse::<highwater_tier::ObjectKey>().ok()?.end.get());
         self.bucket.with_objects(|objects| objects.keys().filter_map(end).collect())
     }
 
-    async fn delete_objects_before(&mut self, offset: i64) {
+    pub(super) async fn delete_objects_before(&mut self, offset: i64) {
         self.delete_before(offset).await;
         self.commit_until(|this| this.committed_tier().deleted.end.get() == offset).await;
     }

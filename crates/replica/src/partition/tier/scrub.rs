@@ -1,0 +1,53 @@
+//! What the scrubber of a tier needs from the leader's replica.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_storage::CorruptRange;
+use highwater_types::Offset;
+
+use super::{TierTerm, TierView};
+use crate::partition::Partition;
+use crate::partition::fetch::last_stable;
+
+impl Partition {
+    /// Returns the tier, and the offsets that local retention deletes next: the oldest quarter of the log, in whole segments.
+    /// Returns `None` until this broker leads in `term`, and knows that all of the tier is stable. It could replace no object
+    /// before that.
+    pub(crate) fn tier_to_scrub(&self, term: TierTerm) -> Option<(TierView, Range<Offset>)> {
+        let state = self.lock();
+        let view = &state.tier_in(term)?.view;
+        let log = state.log.open()?;
+        let stable = last_stable(log, state.role.leader()?.high_watermark());
+        let config = &state.config.tier;
+        let has_local_retention = config.local_retention_ms.or(config.local_retention_bytes).is_some();
+        let start = log.start_offset();
+        let end = if has_local_retention { log.segment_end_after(start, log.size_bytes() / 4) } else { start };
+        (!view.is_in_doubt && view.state.end() <= stable).then(|| (view.clone(), start..end))
+    }
+
+    /// Keeps local retention from deleting segments until all results of this call are dropped.
+    pub(crate) fn hold_local_retention(&self) -> Arc<()> {
+        let mut state = self.lock();
+        let Some(tier) = &mut state.tier else { return Arc::default() };
+        let hold = tier.retention_hold.upgrade().unwrap_or_default();
+        tier.retention_hold = Arc::downgrade(&hold);
+        hold
+    }
+
+    /// Returns the first known corrupt range of the log that overlaps `offsets`.
+    pub(crate) fn corruption_in(&self, offsets: Range<Offset>) -> Option<CorruptRange> {
+        let state = self.lock();
+        let mut ranges = state.log.open()?.corrupt_ranges().iter().copied();
+        ranges.find(|range| range.start < offsets.end && offsets.start < range.end)
+    }
+
+    /// Returns the time since [`highwater_metadata::TierScrub::verified_at`]. It is zero before the first pass, and for a
+    /// partition without objects.
+    pub fn tier_scrub_age(&self) -> Duration {
+        let verified_at = self.lock().tier.as_ref().and_then(|tier| Some(tier.view.state.scrub.as_ref()?.verified_at));
+        let age = verified_at.map_or(0, |at| self.context.clock.cluster_timestamp().get().saturating_sub(at.get()));
+        Duration::from_millis(age.try_into().unwrap_or(0))
+    }
+}

@@ -1,0 +1,76 @@
+//! Replaces a missing or corrupt object with records from the leader's log.
+//!
+//! Objects are never changed, and their footers name the earlier ones. So all later objects are replaced too.
+//!
+//! **Example.** The objects end at the offsets 10, 20, 30 and 40, and the second one is lost. The leader's log starts at 5.
+//! It uploads 10..40 under a new key, after the first object, and commits that as the newest one. The third and the fourth
+//! object stay until they expire, because restored topics may read them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use highwater_storage::ReadError;
+use highwater_tier::{Footer, ObjectKey, Tier, TierError, list_directory};
+
+use super::task::{StepError, TierTask};
+use super::tier_object;
+use crate::partition::PartitionError;
+
+impl TierTask {
+    /// Uploads the records from those of the `lost` object up to the tier's end again. The caller holds
+    /// [`writing`](Self::writing). Fails with `lost` if this leader lacks some of them, or may not write.
+    pub(super) async fn replace_lost_object(&self, lost: &TierError) -> Result<(), StepError> {
+        let (view, _) = self.partition.tier().ok_or(StepError::Outdated)?;
+        let tier = view.objects().ok_or(StepError::Outdated)?;
+        let local_start = self.partition.positions()?.0.start;
+        let key = lost.object().filter(|key| local_start < key.end).ok_or_else(|| lost.clone())?;
+        let mut previous = self.object_before(&tier, key, lost).await?;
+        let from = previous.as_ref().map_or(tier.start, |earlier| earlier.end());
+        // Each attempt would leave the objects before the corruption in the bucket.
+        if let Some(range) = self.partition.corruption_in(from..tier.end()) {
+            return Err(PartitionError::from(ReadError::Corrupt(range)).into());
+        }
+        loop {
+            let turn = self.tiering.uploads.acquire().await;
+            let earlier = previous.as_deref().map(tier_object);
+            let plan = self.partition.plan_replacement(&view, earlier.as_ref()).ok_or_else(|| lost.clone())?;
+            let footer = self.write_object(&plan, previous.as_deref()).await?;
+            drop(turn);
+            self.has_replaced.store(true, Ordering::Relaxed);
+            if plan.end == tier.end() {
+                self.commit_object(&plan, &footer, None).await?;
+                break;
+            }
+            previous = Some(Arc::new(footer));
+        }
+        self.tiering.metrics.replaced_objects.inc();
+        tracing::warn!(
+            topic = %self.topic, partition = %self.term.partition, error = %lost, %from, end = %tier.end(),
+            "an object was lost; its records and all later ones are uploaded again"
+        );
+        Ok(())
+    }
+
+    /// Returns the last intact footer before `key` that the partition's directory has. If there is none, fails with `lost` unless
+    /// this broker has seen the newest object, because it may have the wrong bucket.
+    async fn object_before(
+        &self,
+        tier: &Tier,
+        key: &ObjectKey,
+        lost: &TierError,
+    ) -> Result<Option<Arc<Footer>>, StepError> {
+        let _turn = self.tiering.calls.acquire().await;
+        let reader = &self.tiering.reader;
+        let listed = list_directory(&*self.tiering.bucket, &self.directory).await?.objects;
+        let is_earlier =
+            |other: &ObjectKey| other.attempt() <= key.attempt() && tier.start < other.end && other.end < key.end;
+        for earlier in listed.iter().filter(|object| is_earlier(&object.key)) {
+            match reader.footer(earlier).await {
+                Err(error) if error.is_loss() => {}
+                footer => return Ok(Some(footer?)),
+            }
+        }
+        let is_listed = listed.iter().any(|object| object.key == tier.newest.key);
+        if is_listed || reader.footer(&tier.newest).await.is_ok() { Ok(None) } else { Err(lost.clone().into()) }
+    }
+}

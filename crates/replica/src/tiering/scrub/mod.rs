@@ -1,0 +1,196 @@
+//! The scrubber of a tier downloads and verifies its objects in the background. It replaces a lost object while the leader's
+//! log has the records, and reports it otherwise. `docs/internals/tier.md` has the design.
+
+mod schedule;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_env::Backoff;
+use highwater_metadata::{NewestObject, TierCommit, TierScrub};
+use highwater_tier::{Footer, TierError};
+use highwater_types::{Offset, TierProblemKind};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::schedule::{Checked, Purpose, Schedule, period};
+use super::task::{StepError, TierTask};
+use crate::partition::Activity;
+
+/// The size of one request. Stores bill each request, and a CRC of this size takes about a millisecond.
+const READ_BYTES: u64 = 4 << 20;
+/// The size with which the read of a footer counts toward the rate.
+const FOOTER_BYTES: u64 = 64 << 10;
+/// The interval at which a running pass commits its progress.
+const SAVE_INTERVAL: Duration = Duration::from_secs(900);
+const RETRY_FIRST: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// A scrubber that has found objects in its tier.
+struct Scrubber {
+    schedule: Schedule,
+    /// The progress that this leader knows to be committed. A controller of an older version accepts it and drops it, so the
+    /// metadata can't tell.
+    saved: Option<TierScrub>,
+    saved_at: Instant,
+    /// Keeps the log while it has the last copy of records that could not be uploaded again.
+    retention_hold: Option<Arc<()>>,
+}
+
+impl TierTask {
+    pub(super) async fn scrub(&self) {
+        let interval = Duration::from_millis(self.tiering.settings.scrub_interval_ms);
+        if interval.is_zero() {
+            return;
+        }
+        let mut scrubber = None;
+        let mut pause = None;
+        loop {
+            sleep(pause.unwrap_or(period(interval))).await;
+            pause = Box::pin(self.scrub_next(&mut scrubber, interval)).await;
+        }
+    }
+
+    /// Checks one object, and returns the pause after it. Returns `None` if no check is due.
+    async fn scrub_next(&self, scrubber: &mut Option<Scrubber>, interval: Duration) -> Option<Duration> {
+        let (view, leaving) = self.partition.tier_to_scrub(self.term)?;
+        let tier = view.state.start..view.state.end();
+        if tier.is_empty() {
+            *scrubber = None;
+            self.partition.set_tier_problem(Activity::Scrub, None);
+            return None;
+        }
+        let now = || self.replicas.clock.cluster_timestamp();
+        let Scrubber { schedule, saved, saved_at, retention_hold } = scrubber.get_or_insert_with(|| Scrubber {
+            schedule: Schedule::new(interval, view.state.scrub.clone(), tier.clone(), now()),
+            saved: view.state.scrub,
+            saved_at: Instant::now(),
+            retention_hold: None,
+        });
+        let check = schedule.next(&tier, leaving, now());
+        let progress = &schedule.progress;
+        if progress.lost.is_none() {
+            *retention_hold = None;
+            self.partition.set_tier_problem(Activity::Scrub, None);
+        }
+        let milestones = |progress: &TierScrub| (progress.began_at, progress.remaining.is_some(), progress.lost);
+        let is_due = saved_at.elapsed() >= SAVE_INTERVAL.min(interval / 2);
+        if saved.as_ref().is_none_or(|saved| milestones(saved) != milestones(progress) || (is_due && saved != progress))
+        {
+            self.save_scrub(progress).await.ok()?;
+            (*saved, *saved_at) = (Some(progress.clone()), Instant::now());
+        }
+        let check = check?;
+        let (checked, error) = self.check_object(check, progress).await;
+        let is_known = check.0 == Purpose::Recheck || checked.lost == progress.lost;
+        let pause = schedule.note(check, checked, &tier, now());
+        if let Some(error) = error {
+            if self.partition.positions().is_ok_and(|(log, _)| log.start < checked.end) {
+                *retention_hold = Some(self.partition.hold_local_retention());
+            }
+            if !is_known {
+                self.tiering.metrics.unrepaired_objects.inc();
+                tracing::error!(
+                    topic = %self.topic, partition = %self.term.partition, %error,
+                    "an object is lost, and this leader can't upload it again; bring it back from the bucket's versioning"
+                );
+            }
+            if checked.lost == schedule.progress.lost {
+                let problem = (TierProblemKind::ObjectLost, error.to_string());
+                self.partition.set_tier_problem(Activity::Scrub, Some(problem));
+            }
+        }
+        Some(pause)
+    }
+
+    async fn save_scrub(&self, progress: &TierScrub) -> Result<(), StepError> {
+        let scrub = Some(progress.clone());
+        self.commit(TierCommit { scrub, ..self.term.commit(Offset::ZERO, None, NewestObject::Unchanged) }).await
+    }
+
+    /// Checks the object that has `offset`, until it is intact, replaced, expired, or known to be lost for good. Returns the
+    /// error of an object that is lost for good.
+    async fn check_object(
+        &self,
+        (purpose, mut offset): (Purpose, Offset),
+        progress: &TierScrub,
+    ) -> (Checked, Option<TierError>) {
+        let mut backoff = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
+        let mut hold = None;
+        let result = loop {
+            match self.verify_object(purpose, &mut offset).await {
+                Ok(()) => break (Checked { end: offset, lost: None }, None),
+                Err(error) if error.is_loss() => {
+                    hold.get_or_insert_with(|| self.partition.hold_local_retention());
+                    let problem = match self.repair(purpose, offset, progress).await {
+                        Ok(()) => None,
+                        Err(StepError::Tier(error)) if error.is_loss() => {
+                            let end = error.object().expect("a loss names its object").end;
+                            break (Checked { end, lost: Some(offset) }, Some(error));
+                        }
+                        Err(error) => self.log_failure(Activity::Repair, &error).map(|kind| (kind, error.to_string())),
+                    };
+                    self.partition.set_tier_problem(Activity::Repair, problem);
+                }
+                // An outage of the store only delays the pass. Uploads and reads report it.
+                Err(error) => _ = self.log_failure(Activity::Scrub, &error.into()),
+            }
+            sleep(backoff.next(&*self.tiering.entropy)).await;
+        };
+        self.partition.set_tier_problem(Activity::Repair, None);
+        result
+    }
+
+    /// Replaces the object that has `offset`, if it is lost indeed. Fails with that loss if this leader can't replace it.
+    async fn repair(&self, purpose: Purpose, mut offset: Offset, progress: &TierScrub) -> Result<(), StepError> {
+        // The tier keeps its objects meanwhile, unless they expire. A second read also rules out a fault of the transfer.
+        let _writing = self.writing.lock().await;
+        let lost = match self.verify_object(purpose, &mut offset).await {
+            Err(error) if error.is_loss() => error,
+            result => return Ok(result?),
+        };
+        // A later leader may have deleted the object. The commit proves that there is none, and brings the newest start.
+        self.save_scrub(progress).await?;
+        if self.partition.tier().is_none_or(|(view, _)| offset < view.state.start) {
+            return Ok(());
+        }
+        self.replace_lost_object(&lost).await
+    }
+
+    /// Verifies the object that has `offset`, from there on, and advances `offset` over all that is intact or has expired.
+    async fn verify_object(&self, purpose: Purpose, offset: &mut Offset) -> Result<(), TierError> {
+        let tier = self.partition.tier().and_then(|(view, _)| view.objects());
+        let Some(tier) = tier.filter(|tier| (tier.start..tier.end()).contains(offset)) else {
+            // The schedule continues at the tier's start.
+            *offset = offset.next();
+            return Ok(());
+        };
+        let bucket = &*self.tiering.bucket;
+        let from = *offset;
+        // The cache of footers would hide the loss of the object.
+        let read_footer = async {
+            Ok((Footer::read(bucket, &self.tiering.reader.object_at(&tier, from).await?).await?, FOOTER_BYTES))
+        };
+        let (footer, _) = self.at_scrub_rate(read_footer).await?;
+        if purpose == Purpose::LastLocalCopy {
+            *offset = footer.end();
+        }
+        while *offset < footer.end() {
+            let (end, bytes) = self.at_scrub_rate(footer.verify_blocks(bucket, *offset, READ_BYTES)).await?;
+            self.tiering.metrics.scrubbed_bytes.add(bytes);
+            *offset = end;
+        }
+        Ok(())
+    }
+
+    /// Runs a read that returns its size in bytes, within the rate that the scrubbers of this broker share.
+    async fn at_scrub_rate<T>(
+        &self,
+        read: impl Future<Output = Result<(T, u64), TierError>>,
+    ) -> Result<(T, u64), TierError> {
+        let _turn = self.tiering.scrubs.acquire().await;
+        let began = Instant::now();
+        let (result, bytes) = read.await?;
+        sleep_until(began + Duration::from_secs_f64(bytes as f64 / self.scrub_bytes_per_second_max as f64)).await;
+        Ok((result, bytes))
+    }
+}

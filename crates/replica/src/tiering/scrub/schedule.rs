@@ -1,0 +1,194 @@
+//! Decides which object the scrubber of a tier checks next, and how long it pauses. It has no I/O and no clock.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use highwater_metadata::TierScrub;
+use highwater_types::{Offset, TimestampMs};
+
+/// The interval at which an idle scrubber looks for work.
+const PERIOD: Duration = Duration::from_secs(60);
+/// A lost object is looked for again after so many periods.
+const RECHECK_PERIODS: u32 = 5;
+
+/// The reason for which the object that has an offset is checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Its records leave the leader's disk soon. Only its footer is read.
+    LastLocalCopy,
+    /// It was lost, and an operator may have brought it back.
+    Recheck,
+    Pass,
+}
+
+/// The result of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Checked {
+    /// The offset at which the next check continues.
+    pub end: Offset,
+    /// The offset at which an object is lost, if it could not be replaced.
+    pub lost: Option<Offset>,
+}
+
+/// The state of one leader's scrubber.
+pub(super) struct Schedule {
+    pub progress: TierScrub,
+    interval: Duration,
+    /// The offset up to which this leader has checked for [`Purpose::LastLocalCopy`].
+    present_below: Offset,
+    /// When this leader has last found the object at [`TierScrub::lost`] to be lost.
+    lost_at: Option<TimestampMs>,
+    /// The length and the beginning of the pass's last pause, if that lasts longer than a period.
+    long_pause: Option<(Duration, TimestampMs)>,
+}
+
+/// Returns the time after which an idle scrubber looks for work. `interval` is `tier.scrub_interval_ms`.
+pub(super) fn period(interval: Duration) -> Duration {
+    PERIOD.min(interval / 4)
+}
+
+/// A time in the future counts too, so that a wrong clock does not stop the scrubber.
+fn has_passed(time: Duration, since: TimestampMs, now: TimestampMs) -> bool {
+    Duration::from_millis(now.get().abs_diff(since.get())) >= time
+}
+
+impl Schedule {
+    /// Continues with the `committed` progress, or begins the first pass over `tier`.
+    pub fn new(interval: Duration, committed: Option<TierScrub>, tier: Range<Offset>, now: TimestampMs) -> Self {
+        let first = TierScrub { began_at: now, remaining: Some(tier), verified_at: now, lost: None };
+        Self {
+            progress: committed.unwrap_or(first),
+            interval,
+            present_below: Offset::ZERO,
+            lost_at: None,
+            long_pause: None,
+        }
+    }
+
+    /// Returns the check that is due. `leaving` has the offsets that local retention deletes next.
+    pub fn next(
+        &mut self,
+        tier: &Range<Offset>,
+        leaving: Range<Offset>,
+        now: TimestampMs,
+    ) -> Option<(Purpose, Offset)> {
+        let first_in_tier = |offsets: &Range<Offset>| {
+            Some(offsets.start.max(tier.start)).filter(|first| *first < offsets.end.min(tier.end))
+        };
+        if self.progress.lost.is_some_and(|lost| !tier.contains(&lost)) {
+            self.continue_at_lost(tier);
+        }
+        let progress = &mut self.progress;
+        if progress.remaining.take_if(|remaining| first_in_tier(remaining).is_none()).is_some() {
+            progress.verified_at = now;
+        }
+        if progress.remaining.is_none() && has_passed(self.interval, progress.began_at, now) {
+            (progress.began_at, progress.remaining) = (now, Some(tier.clone()));
+        }
+        let recheck_interval = RECHECK_PERIODS * period(self.interval);
+        let is_recheck_due = self.lost_at.is_none_or(|at| has_passed(recheck_interval, at, now));
+        let is_pass_due = self.long_pause.is_none_or(|(pause, since)| has_passed(pause, since, now));
+        let due = [
+            (Purpose::LastLocalCopy, first_in_tier(&(leaving.start.max(self.present_below)..leaving.end))),
+            (Purpose::Recheck, progress.lost.filter(|_| is_recheck_due)),
+            (Purpose::Pass, progress.remaining.as_ref().and_then(first_in_tier).filter(|_| is_pass_due)),
+        ];
+        due.into_iter().find_map(|(purpose, offset)| Some((purpose, offset?)))
+    }
+
+    /// Takes the result of the check from `from` on. Returns the time until the next call of [`next`](Self::next).
+    /// A pass pauses so that it takes half of the interval.
+    pub fn note(
+        &mut self,
+        (purpose, from): (Purpose, Offset),
+        checked: Checked,
+        tier: &Range<Offset>,
+        now: TimestampMs,
+    ) -> Duration {
+        let mut pause = Duration::ZERO;
+        match purpose {
+            Purpose::LastLocalCopy => self.present_below = checked.end,
+            Purpose::Recheck if checked.lost.is_none() => self.continue_at_lost(tier),
+            Purpose::Recheck => self.progress.lost = None,
+            Purpose::Pass => {
+                if let Some(remaining) = &mut self.progress.remaining {
+                    remaining.start = checked.end;
+                }
+                let share = (checked.end.get() - from.get()) as f64 / (tier.end.get() - tier.start.get()) as f64;
+                pause = (self.interval / 2).mul_f64(share.clamp(0.0, 1.0));
+                self.long_pause = Some((pause, now)).filter(|_| pause > period(self.interval));
+            }
+        }
+        if let Some(lost) = checked.lost.filter(|lost| self.progress.lost.is_none_or(|known| *lost <= known)) {
+            (self.progress.lost, self.lost_at) = (Some(lost), Some(now));
+        }
+        pause.min(period(self.interval))
+    }
+
+    /// Forgets the lost object, which is back or has expired. Only the first one is remembered, so all later objects are
+    /// verified again.
+    fn continue_at_lost(&mut self, tier: &Range<Offset>) {
+        if let Some(lost) = self.progress.lost.take() {
+            let from = self.progress.remaining.as_ref().map_or(lost, |remaining| remaining.start.min(lost));
+            self.progress.remaining = Some(from..tier.end);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(80);
+
+    /// Runs a scrubber over a tier of objects with 10 offsets, from `second` until it is idle. Returns the second and the
+    /// offset of each check.
+    fn run(schedule: &mut Schedule, tier: Range<i64>, lost: &[i64], mut second: i64) -> Vec<(i64, i64)> {
+        let tier = Offset::new(tier.start)..Offset::new(tier.end);
+        let at = |second: i64| TimestampMs::new(1000 * second);
+        let mut checks = Vec::new();
+        while let Some((purpose, from)) = schedule.next(&tier, Offset::ZERO..Offset::ZERO, at(second)) {
+            checks.push((second, from.get()));
+            let checked = Checked { end: from.plus(10), lost: lost.contains(&from.get()).then_some(from) };
+            second += schedule.note((purpose, from), checked, &tier, at(second)).as_secs() as i64;
+        }
+        checks
+    }
+
+    fn four_objects() -> Schedule {
+        Schedule::new(INTERVAL, None, Offset::ZERO..Offset::new(40), TimestampMs::new(0))
+    }
+
+    #[test]
+    fn a_pass_takes_half_of_the_interval_and_leaves_out_what_has_expired() {
+        let mut schedule = four_objects();
+        assert_eq!(run(&mut schedule, 0..40, &[], 0), [(0, 0), (10, 10), (20, 20), (30, 30)]);
+        assert_eq!(schedule.progress.verified_at.get(), 40_000);
+        assert_eq!(run(&mut schedule, 0..50, &[], 79), []);
+        assert_eq!(run(&mut schedule, 30..50, &[], 80), [(80, 30), (100, 40)]);
+    }
+
+    #[test]
+    fn a_long_pause_of_the_pass_does_not_delay_the_check_of_records_that_leave_the_disk() {
+        let mut schedule = four_objects();
+        let tier = Offset::ZERO..Offset::new(40);
+        let end = Offset::new(30);
+        let at = TimestampMs::new;
+        let pause = schedule.note((Purpose::Pass, tier.start), Checked { end, lost: None }, &tier, at(0));
+        assert_eq!((pause, schedule.next(&tier, end..end, at(29_999))), (period(INTERVAL), None));
+        assert_eq!(schedule.next(&tier, end..tier.end, at(29_999)), Some((Purpose::LastLocalCopy, end)));
+        assert_eq!(schedule.next(&tier, end..end, at(30_000)), Some((Purpose::Pass, end)));
+    }
+
+    #[test]
+    fn the_next_lost_object_is_found_once_the_first_one_is_back_or_has_expired() {
+        for (tier, lost) in [(0..40, &[30][..]), (20..40, &[10, 30])] {
+            let mut schedule = four_objects();
+            assert_eq!(run(&mut schedule, 0..40, &[10, 30], 0).len(), 4, "the pass goes on");
+            assert_eq!(schedule.progress.lost, Some(Offset::new(10)));
+            let mut next_leader = Schedule { lost_at: None, ..schedule };
+            run(&mut next_leader, tier, lost, 40);
+            assert_eq!(next_leader.progress.lost, Some(Offset::new(30)));
+        }
+    }
+}
