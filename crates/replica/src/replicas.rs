@@ -118,7 +118,8 @@ impl Replicas {
                 let dir = Arc::clone(dir);
                 let clock = clock.clone();
                 let metrics = Arc::clone(metrics);
-                tasks.spawn(Scrubber { partitions: partitions(), dir, clock, metrics, schedule }.run());
+                let scrubber = Scrubber { partitions: partitions(), dir, clock, metrics, schedule };
+                tasks.tracker.spawn(scrubber.run(tasks.stopping.clone()));
             }
         }
         tasks.spawn(flush_new_logs::run(partitions()));
@@ -141,7 +142,7 @@ impl Replicas {
         tasks.spawn(watch_syncs::run(partitions(), millis(settings.sync_time_max_ms)));
         tasks.spawn(remember_metadata::run(partitions()));
         if let Some(tiering) = &self.tiering {
-            tasks.spawn(tiering::run(self.clone(), Arc::clone(tiering)));
+            tasks.spawn(tiering::run(self.clone(), Arc::clone(tiering), settings.scrub_bytes_per_second_max));
         }
         if let Some(tracer) = &self.tracer {
             tasks.spawn(export_traces::run(partitions(), Arc::clone(metrics), Arc::clone(tracer)));
