@@ -339,6 +339,63 @@ fn a_partition_does_not_use_the_code_that_calls_it() {
     });
 }
 
+#[test]
+fn the_modules_of_a_broker_have_no_import_cycle() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src");
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for_each_source(&src, &mut |path, text| {
+        let file = path.strip_prefix(&src).expect("a file below src").to_str().expect("a UTF-8 path");
+        let module = words(file).next().expect("a file name");
+        let others = top_level_names(file, text).into_iter().filter(|name| name != module);
+        imports.entry(module.to_owned()).or_default().extend(others);
+    });
+    for (module, names) in &imports {
+        let is_module = |name| imports.contains_key(name);
+        assert!(names.iter().all(is_module), "{module} must name a module after each `crate::`, and names {names:?}");
+    }
+    assert_eq!(find_cycle(imports), None, "each of these modules imports the next; move what they share");
+}
+
+/// Returns the word after each path to the crate's root, outside of comments and tests. `file` is relative to `src`.
+fn top_level_names(file: &str, text: &str) -> Vec<String> {
+    let depth = file.trim_end_matches("/mod.rs").split('/').count();
+    let code = without_test_items(text).replace(&"super::".repeat(depth), "crate::");
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let paths = lines.flat_map(|line| line.split("crate::").skip(1));
+    paths.filter_map(|path| words(path).next()).map(str::to_owned).collect()
+}
+
+/// Returns the modules of one cycle, in the order of their imports.
+fn find_cycle(mut imports: BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
+    while let Some(leaf) = imports.iter().find(|(_, names)| names.is_empty()).map(|(module, _)| module.clone()) {
+        imports.remove(&leaf);
+        for names in imports.values_mut() {
+            names.remove(&leaf);
+        }
+    }
+    // Each remaining module imports another one, so every path leads into a cycle.
+    let mut path = Vec::new();
+    let mut next = imports.keys().next()?;
+    while !path.contains(next) {
+        path.push(next.clone());
+        next = imports[next].first().expect("the leaves were removed");
+    }
+    Some(path.into_iter().skip_while(|module| module != next).collect())
+}
+
+#[test]
+fn the_search_for_cycles_follows_crate_and_super_paths() {
+    let text = "use super::a;\nuse super::super::b;\n/// [`crate::c`]\n#[cfg(test)]\nuse crate::d;\nuse crate::e::F;\n";
+    assert_eq!(top_level_names("x/y.rs", text), ["b", "e"]);
+    assert_eq!(top_level_names("x/mod.rs", "use super::a;"), ["a"]);
+    let cycle = |edges: [(&str, &str); 4]| {
+        let imports = edges.map(|(from, to)| (from.to_owned(), to.split_whitespace().map(str::to_owned).collect()));
+        find_cycle(imports.into()).map(|modules| modules.join(" "))
+    };
+    assert_eq!(cycle([("a", "b c"), ("b", "d"), ("c", "d"), ("d", "")]), None);
+    assert_eq!(cycle([("a", "c"), ("b", ""), ("c", "b d"), ("d", "c")]).as_deref(), Some("c d"));
+}
+
 /// Both protocols call the requests of a broker, so these have types of their own.
 #[test]
 fn the_requests_of_a_broker_have_no_protobuf_in_them() {

@@ -1,6 +1,8 @@
 //! Access to the broker for the protocols, which are in other crates: `highwater-grpc`, `highwater-kafka-server` and
 //! `highwater-console`.
 
+mod cluster_configs;
+
 use std::sync::Arc;
 
 use highwater_env::Env;

@@ -20,7 +20,7 @@ use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicPartition};
 
 pub(crate) use self::limiter::AuditLimiter;
 use self::limiter::{LineLimit, Subject};
-use crate::access::Caller;
+use crate::caller::Caller;
 
 /// The most characters of a name that the log line of a denial shows. Whoever is denied can choose long names.
 const REJECTED_NAME_MAX: usize = 300;

@@ -1,6 +1,7 @@
-//! Errors that keep a broker from starting, or that end it.
+//! Errors that keep a broker from starting, or that end it, and the error for a response of the wrong type.
 
 use highwater_replica::DataDirsError;
+use highwater_types::{ErrorCode, RequestError};
 use tokio::sync::watch;
 
 use crate::controller_link::LinkFatal;
@@ -64,4 +65,12 @@ impl FatalSignal {
         let raised = fatal.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
         raised.expect("this signal holds the sender")
     }
+}
+
+/// Returns the error for a response from a coordinator or a controller that does not fit the request.
+pub(crate) fn unexpected_response(response: &impl std::fmt::Debug) -> RequestError {
+    RequestError::new(
+        ErrorCode::Internal,
+        format!("the response of a coordinator or controller does not fit the request: {response:?}"),
+    )
 }

@@ -26,7 +26,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::access::Caller;
 use crate::records::RecordRequests;
 pub use fetch_set::FetchSet;
-pub(crate) use fetch_set::KEPT_PARTITIONS_MAX;
 
 /// The least that is reserved for a response from files, because its first batch may be larger than the request allows.
 const FILE_RESPONSE_BYTES_MIN: usize = 1 << 20;

@@ -19,6 +19,7 @@ mod api;
 mod audit;
 pub mod authentication;
 pub mod backup;
+mod caller;
 mod client_errors;
 pub mod clients;
 mod config;
@@ -35,8 +36,10 @@ mod records;
 pub mod requests;
 mod scrape;
 pub mod share;
+mod share_rpc;
 mod tasks;
 mod transaction;
+mod window;
 
 pub use api::BrokerApi;
 pub use audit::AdminChange;

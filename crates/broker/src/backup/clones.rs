@@ -14,8 +14,8 @@ use highwater_types::{ErrorCode, RequestError};
 
 use super::write_catalogs::CHECK_INTERVAL;
 use super::{BackupContext, BackupRequests};
-use crate::AdminChange;
 use crate::access::Caller;
+use crate::audit::AdminChange;
 
 /// The attempts to register a catalog. Another broker registers one only for a flush, or when the writer changes.
 const ATTEMPTS: usize = 3;

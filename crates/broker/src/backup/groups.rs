@@ -16,7 +16,8 @@ use tonic::transport::Channel;
 use super::calls::call;
 use crate::controller_link::ClusterLink;
 use crate::coordinator::{CallError, Coordinators};
-use crate::requests::{coordinator_of, unexpected_response};
+use crate::error::unexpected_response;
+use crate::requests::coordinator_of;
 
 /// Returns the groups in a partition of `__consumer_offsets`.
 pub(super) async fn export(link: &ClusterLink, tp: TopicPartition) -> Result<Vec<CatalogGroup>, RequestError> {

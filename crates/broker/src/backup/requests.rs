@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 use super::catalogs::FoundCatalog;
 use super::{BackupContext, backup_name, bucket_error, groups};
-use crate::AdminChange;
 use crate::access::Caller;
+use crate::audit::AdminChange;
 use crate::coordinator::Coordinators;
 use crate::requests::AdminRequests;
 

@@ -35,7 +35,7 @@ use tokio::time::Instant;
 use self::reads::Reads;
 use self::rejections::Rejections;
 use crate::access::Caller;
-use crate::insight::Window;
+use crate::window::Window;
 
 /// The number of clients without a connection that are remembered, and the time for which they are.
 const CLOSED_MAX: usize = 1024;

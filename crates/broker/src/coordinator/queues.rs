@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{Coordinators, call_error};
-use crate::requests::unexpected_response;
-use crate::share::{SharePartitionId, describe_at_leader};
+use crate::error::unexpected_response;
+use crate::share_rpc::{SharePartitionId, describe_at_leader};
 
 /// The time within which a coordinator or a leader must respond to a description.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -26,10 +26,6 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use super::FetchedPartition;
 use crate::records::RecordRequests;
 
-/// The largest number of partitions in the sets that all connections and streams keep between requests. Each takes about
-/// 250 bytes. Fetch sessions have a limit of their own.
-pub(crate) const KEPT_PARTITIONS_MAX: usize = 400_000;
-
 /// See the module. It holds no records, and keeps no replica open.
 pub struct FetchSet {
     waiter: Arc<FetchWaiter>,
@@ -43,7 +39,7 @@ pub struct FetchSet {
     nearby: Option<NearbyBrokers>,
     /// The current request has found too few bytes, and counts new records until they reach `min_bytes`.
     pub(super) is_counting: bool,
-    /// The set's share of [`KEPT_PARTITIONS_MAX`].
+    /// The set's share of [`KEPT_PARTITIONS_MAX`](crate::records::KEPT_PARTITIONS_MAX).
     share: Option<OwnedSemaphorePermit>,
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::window::Window;
+use crate::window::Window;
 
 /// The latest sizes of many gaps, each with a key.
 #[derive(Debug)]

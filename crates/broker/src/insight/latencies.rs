@@ -5,7 +5,7 @@ use std::time::Duration;
 use highwater_diagnostics::Median;
 use highwater_metrics::HistogramCounts;
 
-use super::window::Window;
+use crate::window::Window;
 
 /// The time over which the 99th percentile is taken.
 const LONG_SPAN: Duration = Duration::from_secs(60);

@@ -17,7 +17,6 @@ mod queues;
 mod tests;
 mod tier;
 mod traffic;
-mod window;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,10 +40,10 @@ use crate::config::BrokerConfig;
 use crate::coordinator::UncreatedTopics;
 use crate::metrics::BrokerMetrics;
 use crate::quotas::QuotaMeter;
+use crate::window::Window;
 
 pub(crate) use groups::sample_lags;
 pub(crate) use own_report::OwnReporter;
-pub(crate) use window::Window;
 
 /// The time between two samples.
 pub(crate) const SAMPLE_PERIOD: Duration = Duration::from_secs(5);

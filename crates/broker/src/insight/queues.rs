@@ -12,9 +12,10 @@ use highwater_diagnostics::{DeletedRecords, LongLock, LongestDelay, QueueBehind,
 use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{BrokerId, GroupId, MemberId, TopicPartition};
 
+use super::Observer;
 use super::gaps::Gaps;
-use super::{Observer, Window};
 use crate::coordinator::{Coordinators, QueueProgress};
+use crate::window::Window;
 
 /// Events are recent for this many times `broker.progress_time_max_ms`.
 const RECENT_FACTOR: u32 = 5;

@@ -8,7 +8,6 @@
 mod access;
 mod admin;
 mod cluster;
-mod cluster_configs;
 mod cordon;
 mod deadlines;
 mod group_configs;
@@ -52,6 +51,7 @@ pub use crate::access::Caller;
 use crate::clients::Clients;
 pub use crate::controller_link::{Quorum, QuorumMember};
 use crate::coordinator::{CallError, Coordinators, call_error};
+use crate::error::unexpected_response;
 
 /// Requests about groups and transactions that this broker coordinates.
 pub struct CoordinatorRequests {
@@ -130,12 +130,4 @@ impl CoordinatorRequests {
         }
         error
     }
-}
-
-/// Returns the error for a response from a coordinator or a controller that does not fit the request.
-pub(crate) fn unexpected_response(response: &impl std::fmt::Debug) -> RequestError {
-    RequestError::new(
-        ErrorCode::Internal,
-        format!("the response of a coordinator or controller does not fit the request: {response:?}"),
-    )
 }

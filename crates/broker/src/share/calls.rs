@@ -10,11 +10,9 @@ use highwater_coordination::share::{Save, StoredWindow, WindowChange};
 use highwater_diagnostics::JsonReport;
 use highwater_metadata::ClusterImage;
 use highwater_proto::internal::share_partitions_client::SharePartitionsClient;
-use highwater_proto::{MESSAGE_SIZE_MAX, internal as wire, request_error, topic_id_bytes};
-use highwater_transport::Peers;
-use highwater_types::share::QueueStatus;
+use highwater_proto::{internal as wire, request_error, topic_id_bytes};
 use highwater_types::{
-    ErrorCode, GROUPS_TOPIC, GroupId, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
+    ErrorCode, GROUPS_TOPIC, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
 };
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -27,18 +25,10 @@ use crate::access::Caller;
 use crate::coordinator::Coordinators;
 use crate::produce::{Acks, ProduceRequest, ProduceTo};
 use crate::requests::names;
+use crate::share_rpc::{SharePartitionId, client, id_to_wire};
 
 /// The time after which a call is sent again, although its receiver still leads.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Identifies the state of one group in one partition.
-pub(crate) type SharePartitionId = (GroupId, TopicPartition);
-
-fn id_to_wire(group: &GroupId, tp: TopicPartition) -> wire::SharePartitionId {
-    let topic_id = topic_id_bytes(tp.topic);
-    let partition = tp.partition.get();
-    wire::SharePartitionId { group_id: group.to_string(), topic_id, partition }
-}
 
 fn partition_from_wire(topic_id: &[u8], partition: u32) -> Result<TopicPartition, RequestError> {
     let topic = TopicId::from_slice(topic_id).ok_or_else(|| RequestError::invalid("a topic id is 16 bytes long"))?;
@@ -48,10 +38,6 @@ fn partition_from_wire(topic_id: &[u8], partition: u32) -> Result<TopicPartition
 fn id_from_wire(id: Option<wire::SharePartitionId>) -> Result<SharePartitionId, RequestError> {
     let id = id.unwrap_or_default();
     Ok((names::any_group_id(&id.group_id)?, partition_from_wire(&id.topic_id, id.partition)?))
-}
-
-fn client(peers: &Peers, endpoint: &HostPort) -> SharePartitionsClient<Channel> {
-    SharePartitionsClient::new(peers.channel(endpoint)).max_decoding_message_size(MESSAGE_SIZE_MAX)
 }
 
 impl LedSharePartition {
@@ -135,33 +121,6 @@ impl LedSharePartition {
         let call = |mut client: SharePartitionsClient<_>| async move { client.append_dead_letters(request).await };
         self.call_leader(target, call).await.map(|_| ())
     }
-}
-
-/// A leader's description of one share-partition.
-pub(crate) struct DescribedAtLeader {
-    pub log_start: Offset,
-    pub high_watermark: Offset,
-    /// The owner token and the status. `None`: the leader has not loaded the state.
-    pub loaded: Option<(u64, QueueStatus)>,
-}
-
-/// Asks a leader about share-partitions. The result is in their order, and has `None` for those that it does not lead.
-/// It is empty if the call fails.
-pub(crate) async fn describe_at_leader(
-    peers: &Peers,
-    leader: &HostPort,
-    ids: &[SharePartitionId],
-) -> Vec<Option<DescribedAtLeader>> {
-    let ids = ids.iter().map(|(group, tp)| id_to_wire(group, *tp)).collect();
-    let response = client(peers, leader).describe_share_partitions(wire::DescribeSharePartitionsRequest { ids }).await;
-    let from_wire = |described: wire::DescribedSharePartition| {
-        Some(DescribedAtLeader {
-            log_start: Offset::new(described.log_start_offset),
-            high_watermark: Offset::new(described.high_watermark?),
-            loaded: QueueStatus::from_json(&described.status).ok().map(|status| (described.token, status)),
-        })
-    };
-    response.into_iter().flat_map(|response| response.into_inner().partitions).map(from_wire).collect()
 }
 
 /// Responds to the calls of other brokers. Only nodes may reach this.

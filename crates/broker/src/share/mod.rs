@@ -38,7 +38,6 @@ use highwater_types::{ErrorCode, GroupId, MemberId, Offset, PartitionId, Request
 use parking_lot::Mutex;
 
 pub use self::calls::NodeCalls;
-pub(crate) use self::calls::{SharePartitionId, describe_at_leader};
 use self::led::LedSharePartition;
 pub use self::request::{
     AcknowledgeResults, AcquiredRecords, PartitionAcknowledgements, ShareFetch, ShareFetchFrom, ShareFetchReply,

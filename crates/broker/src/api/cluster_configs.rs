@@ -8,8 +8,9 @@ use highwater_security::{ClientIdentity, Operation};
 use highwater_types::cluster_config::{self, LOG_LEVEL_KEY};
 use highwater_types::{DescribedConfig, RequestError, TimestampMs};
 
-use super::{Caller, CreateTopic, PartitionQuota, unexpected_response};
-use crate::BrokerApi;
+use super::BrokerApi;
+use crate::error::unexpected_response;
+use crate::requests::{Caller, CreateTopic, PartitionQuota};
 
 /// The time after which a log level reverts, unless the request states one, and the longest that it can state.
 const LOG_LEVEL_TIME: Duration = Duration::from_secs(15 * 60);

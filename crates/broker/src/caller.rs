@@ -1,0 +1,45 @@
+//! The sender of a request. Access control decides what it may do, and the audit log names it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use highwater_metadata::DEFAULT_LISTENER;
+use highwater_security::{ClientIdentity, Principal};
+
+/// The client, or the other broker, that sends a request.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// The user that has authenticated, or [`Principal::anonymous`].
+    pub principal: Principal,
+    /// The name of the listener by which the caller connected. It is told the addresses of brokers under this name.
+    pub listener: Arc<str>,
+    /// `None`: the caller is in this process.
+    pub address: Option<IpAddr>,
+    /// The client id that the client states. Empty: none. Nothing is decided by it.
+    pub client_id: Arc<str>,
+    /// The caller is a node of the cluster, which may do everything.
+    pub is_node: bool,
+    /// Another broker forwards a request of its client. This broker then responds for itself and forwards nothing.
+    pub is_forwarding_broker: bool,
+}
+
+impl Caller {
+    /// A caller in this process.
+    pub fn local() -> Self {
+        Self {
+            principal: Principal::anonymous(),
+            listener: DEFAULT_LISTENER.into(),
+            address: None,
+            client_id: Arc::default(),
+            is_node: true,
+            is_forwarding_broker: false,
+        }
+    }
+
+    /// Returns the client for which this caller, a node, sends a request. The client's permissions count, not the
+    /// node's.
+    pub fn acting_for(self, client: ClientIdentity) -> Self {
+        let ClientIdentity { principal, address } = client;
+        Self { principal, address, is_node: false, is_forwarding_broker: false, ..self }
+    }
+}
