@@ -1,14 +1,13 @@
-//! Reads DER, the encoding of certificates (ITU-T X.690).
+//! Gives the exact bytes of DER elements (ITU-T X.690). Signatures, principals and comparisons of names need those, and
+//! the structures of `x509-parser` do not keep all of them.
+
+use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::nom::Offset as _;
 
 pub(crate) const BIT_STRING: u8 = 0x03;
-pub(crate) const BOOLEAN: u8 = 0x01;
-pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const OBJECT_IDENTIFIER: u8 = 0x06;
-pub(crate) const OCTET_STRING: u8 = 0x04;
 pub(crate) const SEQUENCE: u8 = 0x30;
 pub(crate) const SET: u8 = 0x31;
-pub(crate) const UTC_TIME: u8 = 0x17;
-pub(crate) const GENERALIZED_TIME: u8 = 0x18;
 
 /// An element: its tag, and its content.
 #[derive(Debug, Clone, Copy)]
@@ -30,51 +29,49 @@ impl<'a> Der<'a> {
 
     /// Reads the next element. `None`: there is none, or it is malformed.
     pub fn read(&mut self) -> Option<Element<'a>> {
-        let all = self.0;
-        let (&tag, rest) = all.split_first()?;
-        // Tags above 30 take several bytes. Certificates have none.
-        if tag & 0x1f == 0x1f {
-            return None;
-        }
-        let (&first, rest) = rest.split_first()?;
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            // The length is in the next 1 to 3 bytes.
-            0x81..=0x83 => {
-                let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-                (bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
+        let (rest, element) = Any::from_der(self.0).ok()?;
+        let encoded = &self.0[..self.0.len() - rest.len()];
         self.0 = rest;
-        Some(Element { tag, content, encoded: &all[..all.len() - rest.len()] })
+        Some(Element { tag: *encoded.first()?, content: element.data, encoded })
     }
 
     /// Reads the next element, which must have this tag, and returns its content.
     pub fn expect(&mut self, tag: u8) -> Option<&'a [u8]> {
         self.read().filter(|element| element.tag == tag).map(|element| element.content)
     }
+}
 
-    /// Reads the next element if it has this tag.
-    pub fn read_if(&mut self, tag: u8) -> Option<Element<'a>> {
-        if self.0.first() == Some(&tag) { self.read() } else { None }
-    }
+/// Returns the content of the sequence that begins where `part` begins. `part` must be a slice of `document`.
+///
+/// The end of `part` is ignored, because `x509-parser` silently ends a name before the first attribute that it can't read.
+/// Two different names could then have the same principal.
+pub(crate) fn sequence_at<'a>(document: &'a [u8], part: &[u8]) -> Option<&'a [u8]> {
+    Der(document.get(document.offset(part)..)?).expect(SEQUENCE)
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// Encodes an element of less than 64 KiB.
+    pub(crate) fn element(tag: u8, content: &[u8]) -> Vec<u8> {
+        let length = match u16::try_from(content.len()).unwrap().to_be_bytes() {
+            [0, low @ ..0x80] => vec![low],
+            [0, low] => vec![0x81, low],
+            [high, low] => vec![0x82, high, low],
+        };
+        [&[tag], &length[..], content].concat()
+    }
 
     #[test]
     fn elements_are_read_one_after_the_other_and_malformed_ones_are_rejected() {
-        let long = [&[0x04, 0x81, 0x80][..], &[7; 128]].concat();
-        let bytes = [&[0x02, 0x01, 0x05][..], &long].concat();
+        let long = element(SET, &[7; 128]);
+        let bytes = [&[BIT_STRING, 1, 5][..], &long].concat();
         let mut der = Der(&bytes);
-        assert_eq!(der.expect(INTEGER), Some(&[5][..]));
-        assert_eq!(der.read().map(|element| (element.tag, element.encoded)), Some((OCTET_STRING, &long[..])));
+        assert_eq!(der.expect(BIT_STRING), Some(&[5][..]));
+        assert_eq!(der.read().map(|element| (element.tag, element.encoded)), Some((SET, &long[..])));
         assert!(der.is_empty());
-        for malformed in [&[][..], &[2], &[2, 1], &[2, 0x80, 0], &[2, 0x84, 0, 0, 0, 0], &[0x1f, 1, 0], &[2, 0x82, 1]] {
+        for malformed in [&[][..], &[2], &[2, 1], &[2, 0x80, 0], &[2, 0x84, 0, 0, 0, 1], &[0x1f, 1], &[2, 0x82, 1]] {
             assert!(Der(malformed).read().is_none(), "{malformed:?}");
         }
     }

@@ -147,6 +147,7 @@ fn object_identifier(bytes: &[u8]) -> Option<Vec<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::der::tests::element;
 
     const CN: &[u8] = &[0x55, 4, 3];
     const C: &[u8] = &[0x55, 4, 6];
@@ -157,14 +158,6 @@ mod tests {
     const EMAIL: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
     const UNIVERSAL_STRING: u8 = 28;
     const BIT_STRING: u8 = 3;
-
-    fn element(tag: u8, content: &[u8]) -> Vec<u8> {
-        let mut length = vec![content.len() as u8];
-        if content.len() > 127 {
-            length.insert(0, 0x81);
-        }
-        [&[tag], &length[..], content].concat()
-    }
 
     fn attribute(kind: &[u8], tag: u8, value: &[u8]) -> Vec<u8> {
         element(SEQUENCE, &[element(OBJECT_IDENTIFIER, kind), element(tag, value)].concat())

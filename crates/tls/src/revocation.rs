@@ -3,24 +3,22 @@
 //! rustls consults only the first list that covers a certificate. So of the lists of one CA and scope, only the newest
 //! is kept, wherever it stands in the file.
 
-use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::VerifierBuilderError;
 use time::OffsetDateTime;
+use x509_parser::asn1_rs::FromDer as _;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
+use x509_parser::revocation_list::CertificateRevocationList;
 
-use crate::certificate::{Certificate, parse_time};
-use crate::der::{BOOLEAN, Der, GENERALIZED_TIME, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, UTC_TIME};
+use crate::certificate::Certificate;
+use crate::der::sequence_at;
 use crate::distinguished_name;
 use crate::files::{Contents, TlsFileError};
 use crate::signature::is_signed_by;
-
-/// The tag of a list's extensions: `[0] EXPLICIT`.
-const EXTENSIONS: u8 = 0xa0;
-const CRL_NUMBER: [u8; 3] = [0x55, 0x1d, 20];
-const ISSUING_DISTRIBUTION_POINT: [u8; 3] = [0x55, 0x1d, 28];
 
 /// The lists that count, the newest first.
 #[derive(Default)]
@@ -69,61 +67,38 @@ impl RevocationLists {
     }
 }
 
-/// The fields of a list that tell which other lists it supersedes.
+/// A parsed revocation list.
 pub(crate) struct List<'a> {
     der: &'a [u8],
+    /// The issuer's distinguished name: the content of its DER sequence.
     issuer: &'a [u8],
-    /// The issuing distribution point, by which a CA splits its list. `None`: the list covers all certificates.
-    scope: Option<&'a [u8]>,
-    this_update: OffsetDateTime,
-    /// The CRL number as its length and its big-endian bytes, which order as the number does.
-    number: Option<(usize, &'a [u8])>,
-    /// The list has version 2 and extensions, as rustls requires.
-    has_extensions: bool,
-    /// The content of the sequence of revoked certificates.
-    entries: &'a [u8],
+    fields: CertificateRevocationList<'a>,
 }
 
 impl<'a> List<'a> {
     /// Returns `None` if the list is malformed. The signature is not checked.
     pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut fields = Der(Der(Der(der).expect(SEQUENCE)?).expect(SEQUENCE)?);
-        let _version = fields.read_if(INTEGER);
-        let _signature_algorithm = fields.expect(SEQUENCE)?;
-        let issuer = fields.expect(SEQUENCE)?;
-        let this_update = parse_time(fields.read()?)?;
-        let _next_update = fields.read_if(UTC_TIME).or_else(|| fields.read_if(GENERALIZED_TIME));
-        let entries = fields.read_if(SEQUENCE).map_or(&[][..], |entries| entries.content);
-        let mut list = Self { der, issuer, scope: None, this_update, number: None, has_extensions: false, entries };
-        let Some(field) = std::iter::from_fn(|| fields.read()).find(|field| field.tag == EXTENSIONS) else {
-            return Some(list);
-        };
-        list.has_extensions = true;
-        let mut extensions = Der(Der(field.content).expect(SEQUENCE)?);
-        while !extensions.is_empty() {
-            let mut extension = Der(extensions.expect(SEQUENCE)?);
-            let id = extension.expect(OBJECT_IDENTIFIER)?;
-            let _critical = extension.read_if(BOOLEAN);
-            let value = extension.expect(OCTET_STRING)?;
-            if id == CRL_NUMBER {
-                let number = Der(value).expect(INTEGER)?;
-                list.number = Some((number.len(), number));
-            } else if id == ISSUING_DISTRIBUTION_POINT {
-                list.scope = Some(value);
-            }
-        }
-        Some(list)
+        let (_, fields) = CertificateRevocationList::from_der(der).ok()?;
+        Some(Self { der, issuer: sequence_at(der, fields.issuer().as_raw())?, fields })
     }
 
     /// Returns whether the list has this certificate.
     pub fn revokes(&self, certificate: &Certificate<'_>) -> bool {
-        let mut entries = Der(self.entries);
-        let mut serials = std::iter::from_fn(|| Der(entries.expect(SEQUENCE)?).expect(INTEGER));
-        self.issuer == certificate.issuer && serials.any(|serial| serial == certificate.serial)
+        let mut entries = self.fields.iter_revoked_certificates();
+        self.issuer == certificate.issuer && entries.any(|entry| entry.raw_serial() == certificate.serial)
     }
 
-    fn version(&self) -> (OffsetDateTime, Option<(usize, &'a [u8])>) {
-        (self.this_update, self.number)
+    /// Returns the issuing distribution point, by which a CA splits its list. `None`: the list covers all certificates.
+    fn scope(&self) -> Option<&[u8]> {
+        Some(self.fields.tbs_cert_list.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT)?.value)
+    }
+
+    fn number(&self) -> Option<&BigUint> {
+        self.fields.crl_number()
+    }
+
+    fn version(&self) -> (OffsetDateTime, Option<&BigUint>) {
+        (self.fields.last_update().to_datetime(), self.number())
     }
 
     fn issuer_name(&self) -> String {
@@ -151,11 +126,12 @@ fn newest_lists(
             ));
         }
     }
-    lists.sort_by_key(|list| Reverse(list.version()));
+    lists.sort_by(|a, b| b.version().cmp(&a.version()));
     let mut newest: Vec<List<'_>> = Vec::new();
     for list in lists {
-        match newest.iter().find(|newer| (newer.issuer, newer.scope) == (list.issuer, list.scope)) {
-            None if list.has_extensions => newest.push(list),
+        match newest.iter().find(|newer| (newer.issuer, newer.scope()) == (list.issuer, list.scope())) {
+            // rustls requires version 2 and extensions.
+            None if !list.fields.extensions().is_empty() => newest.push(list),
             None => {
                 return Err(format!(
                     "the list of {} has no CRL number, which RFC 5280 requires; for `openssl ca -gencrl`, set \
@@ -164,7 +140,7 @@ fn newest_lists(
                 ));
             }
             Some(newer)
-                if list.der != newer.der && (list.version() == newer.version() || list.number > newer.number) =>
+                if list.der != newer.der && (list.version() == newer.version() || list.number() > newer.number()) =>
             {
                 return Err(format!(
                     "the dates and CRL numbers of the lists of {} do not tell which is the newest; keep only that one",
