@@ -247,6 +247,7 @@ fn crates_depend_only_in_the_stated_direction() {
     }
 }
 
+/// This test searches the source text, because Clippy can disallow single items, but not a whole module such as `std::fs`.
 #[test]
 fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
     let dependencies = dependencies();
@@ -263,40 +264,13 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
     }
 }
 
+/// Clippy keeps all other randomness out of the simulated code: see `clippy.toml`. It does not report a unit struct that
+/// an expression names by its full path, as in `rand_core::OsRng.next_u64()`.
 #[test]
-fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
-    for krate in [
-        "tier",
-        "transport",
-        "controller",
-        "replica",
-        "broker",
-        "grpc",
-        "client",
-        "schema",
-        "record-tools",
-        "console",
-        "gateway",
-        "kafka-server",
-        "kafka-client",
-    ] {
-        let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
-        for_each_source(&src, &mut |path, text| {
-            let code = without_test_items(text);
-            for word in ["SystemTime", "tokio::net", "std::net::Tcp", "rand::rng", "OsRng"] {
-                assert!(!code.contains(word), "{} names {word}", path.display());
-            }
-            assert!(!may_read_std_clock(&code), "{} uses more of std::time than Duration", path.display());
-        });
-    }
-}
-
-/// Returns whether code imports or names anything of `std::time` but `Duration`. Without that, an `Instant` is tokio's,
-/// which a simulation controls.
-fn may_read_std_clock(code: &str) -> bool {
-    let is_nested = |rest: &str| words(rest.split(';').next().unwrap_or(rest)).any(|word| word == "time");
-    code.split("std::time").skip(1).any(|rest| !rest.starts_with("::Duration"))
-        || code.split("std::{").skip(1).any(is_nested)
+fn no_crate_uses_the_random_generator_of_the_operating_system() {
+    for_each_source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates"), &mut |path, text| {
+        assert!(!without_test_items(text).contains("OsRng"), "{} must use `Env::entropy`", path.display());
+    });
 }
 
 /// Returns the code without the items that have `#[cfg(test)]`. In code that rustfmt has formatted, an item ends at the
@@ -316,13 +290,9 @@ fn without_test_items(text: &str) -> String {
 }
 
 #[test]
-fn the_scan_for_clocks_sees_all_code_outside_of_test_items() {
-    let finds = |text: &str| may_read_std_clock(&without_test_items(text));
-    assert!(finds("#[cfg(test)]\nmod tests;\nuse std::time::Instant;\n"));
-    assert!(finds("use tokio::time::sleep;\nuse std::time::{Duration, Instant};\n"));
-    assert!(finds("use std::{fmt, time::Instant};\n"));
-    assert!(!finds("use std::time::Duration;\nuse tokio::time::Instant;\n"));
-    assert!(!finds("#[cfg(test)]\nmod tests {\n    use super::*;\n    use std::time::Instant;\n}\n"));
+fn a_scan_sees_all_code_outside_of_test_items() {
+    assert_eq!(without_test_items("#[cfg(test)]\nmod tests;\nuse a;\n"), "use a;\n");
+    assert_eq!(without_test_items("#[cfg(test)]\nmod tests {\n    use a;\n    use b;\n}\nuse c;\n"), "use c;\n");
 }
 
 /// Replication and the tasks call the partitions. If a partition used their code, the modules would depend on each other

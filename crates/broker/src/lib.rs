@@ -13,6 +13,7 @@
 //! - [`clients`]: the traffic and the errors of each client.
 //! - `insight` and `scrape`: reports that explain the state of the cluster, and metrics.
 //! - `parts`: creates and connects all of this.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod access;
 mod api;

@@ -29,6 +29,7 @@
 //! versions can add settings and variants.
 //!
 //! Network, clock and randomness come from `highwater_env`, so that clients also run in a simulation.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
 mod admin;

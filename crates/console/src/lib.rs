@@ -13,6 +13,7 @@
 //!   console's own.
 //! - Viewers do not slow producers down: the numbers of connections, requests and updates are bounded, and so are the
 //!   records that are read for a page.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod assets;
 mod changes;

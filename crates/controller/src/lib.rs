@@ -9,6 +9,7 @@
 //!
 //! **Invariant**: the state machine only replays records. A change that was decided on an older version of the
 //! metadata has no effect.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod active;
 mod bootstrap;

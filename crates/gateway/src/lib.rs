@@ -4,6 +4,7 @@
 //! The gateway is a client of the cluster that happens to run inside a broker. It finds leaders by metadata like any
 //! other client, and has no log and no decisions of its own. Everything in it is bounded: open calls and streams,
 //! records that wait in producers, and records that were read ahead for a slow reader.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
 mod error;

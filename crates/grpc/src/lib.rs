@@ -1,5 +1,6 @@
 //! The gRPC services of a broker. A handler decodes the request, calls the broker once, and encodes the result. The
 //! rules are in `highwater-broker`, and hold for every protocol.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod access_wire;
 mod admin;

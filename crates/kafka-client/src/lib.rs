@@ -9,6 +9,7 @@
 //!
 //! All sockets come from the network of a [`highwater_env::Env`], so the client also runs in a simulation. For TLS, give
 //! it an environment whose network is `highwater_tls::TlsNet::client`.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
 mod apis;

@@ -8,6 +8,7 @@
 //! - `connection` keeps the requests and responses of one connection in order.
 //! - `error` maps the broker's error codes to those of the protocol. `known_errors` then replaces the errors that the
 //!   clients of an API can't handle.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
 mod apis;

@@ -6,6 +6,7 @@
 //! - [`plan_reset`] finds the offsets at which a group would continue, and [`apply_reset`] commits them.
 //!   [`plan_queue_reset`] and [`apply_queue_reset`] do the same for a queue.
 //! - [`DeadLetter`] says which record a queue has given up on, and [`Redrive`] delivers such records again.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod dead_letter;
 mod decoded_record;

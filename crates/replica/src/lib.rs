@@ -10,6 +10,7 @@
 //! - `tiering`: uploads records to the bucket, downloads them, and deletes them there.
 //! - `traces`: show where the time of slow requests went.
 //! - `replicas`: opens and starts all of this.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod clock;
 mod metrics;

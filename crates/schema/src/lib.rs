@@ -9,6 +9,7 @@
 //!   allocations, the nesting and the output each have a limit.
 //! - A registry that is down or slow delays one record, and not each of them.
 //! - The cache of schemas has a limit.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod avro;
 mod format;

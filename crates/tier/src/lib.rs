@@ -10,6 +10,7 @@
 //! - The objects of a tier follow each other without a gap or an overlap.
 //! - No byte is returned before its CRC is checked. A corrupt or missing object is an error, and is never skipped.
 //! - An object is deleted only because it ends at or before the tier's start, and never because no footer names it.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod bucket;
 mod catalogs;

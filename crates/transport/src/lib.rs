@@ -7,6 +7,7 @@
 //! - `per_address_limiter`: shares expensive work fairly between the addresses of clients.
 //! - `http`: the client for HTTP/1.1.
 //! - `peers`: gRPC channels to other nodes.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod budget;
 mod connections;
