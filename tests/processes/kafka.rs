@@ -23,7 +23,10 @@ use v1::records_client::RecordsClient;
 
 use crate::common::{Fixture, SOON, TOPIC, broker};
 
-/// A Kafka client that is connected to one broker.
+/// A Kafka client that is connected to one broker, and sends exactly the frames that a test asks for.
+///
+/// `highwater_kafka_client::Connection` can't replace it. That client lacks most administrative APIs, always begins with
+/// ApiVersions, and can't produce with `acks=0`.
 pub(crate) struct Kafka {
     io: BoxedIo,
     correlation_id: i32,
