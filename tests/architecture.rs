@@ -247,6 +247,7 @@ fn crates_depend_only_in_the_stated_direction() {
     }
 }
 
+/// This test searches the source text, because Clippy can disallow single items, but not a whole module such as `std::fs`.
 #[test]
 fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
     let dependencies = dependencies();
@@ -263,40 +264,13 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
     }
 }
 
+/// Clippy keeps all other randomness out of the simulated code: see `clippy.toml`. It does not report a unit struct that
+/// an expression names by its full path, as in `rand_core::OsRng.next_u64()`.
 #[test]
-fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
-    for krate in [
-        "tier",
-        "transport",
-        "controller",
-        "replica",
-        "broker",
-        "grpc",
-        "client",
-        "schema",
-        "record-tools",
-        "console",
-        "gateway",
-        "kafka-server",
-        "kafka-client",
-    ] {
-        let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
-        for_each_source(&src, &mut |path, text| {
-            let code = without_test_items(text);
-            for word in ["SystemTime", "tokio::net", "std::net::Tcp", "rand::rng", "OsRng"] {
-                assert!(!code.contains(word), "{} names {word}", path.display());
-            }
-            assert!(!may_read_std_clock(&code), "{} uses more of std::time than Duration", path.display());
-        });
-    }
-}
-
-/// Returns whether code imports or names anything of `std::time` but `Duration`. Without that, an `Instant` is tokio's,
-/// which a simulation controls.
-fn may_read_std_clock(code: &str) -> bool {
-    let is_nested = |rest: &str| words(rest.split(';').next().unwrap_or(rest)).any(|word| word == "time");
-    code.split("std::time").skip(1).any(|rest| !rest.starts_with("::Duration"))
-        || code.split("std::{").skip(1).any(is_nested)
+fn no_crate_uses_the_random_generator_of_the_operating_system() {
+    for_each_source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates"), &mut |path, text| {
+        assert!(!without_test_items(text).contains("OsRng"), "{} must use `Env::entropy`", path.display());
+    });
 }
 
 /// Returns the code without the items that have `#[cfg(test)]`. In code that rustfmt has formatted, an item ends at the
@@ -316,13 +290,9 @@ fn without_test_items(text: &str) -> String {
 }
 
 #[test]
-fn the_scan_for_clocks_sees_all_code_outside_of_test_items() {
-    let finds = |text: &str| may_read_std_clock(&without_test_items(text));
-    assert!(finds("#[cfg(test)]\nmod tests;\nuse std::time::Instant;\n"));
-    assert!(finds("use tokio::time::sleep;\nuse std::time::{Duration, Instant};\n"));
-    assert!(finds("use std::{fmt, time::Instant};\n"));
-    assert!(!finds("use std::time::Duration;\nuse tokio::time::Instant;\n"));
-    assert!(!finds("#[cfg(test)]\nmod tests {\n    use super::*;\n    use std::time::Instant;\n}\n"));
+fn a_scan_sees_all_code_outside_of_test_items() {
+    assert_eq!(without_test_items("#[cfg(test)]\nmod tests;\nuse a;\n"), "use a;\n");
+    assert_eq!(without_test_items("#[cfg(test)]\nmod tests {\n    use a;\n    use b;\n}\nuse c;\n"), "use c;\n");
 }
 
 /// Replication and the tasks call the partitions. If a partition used their code, the modules would depend on each other
@@ -337,6 +307,63 @@ fn a_partition_does_not_use_the_code_that_calls_it() {
             assert!(!code.contains(&name), "{} uses {name}", path.display());
         }
     });
+}
+
+#[test]
+fn the_modules_of_a_broker_have_no_import_cycle() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src");
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for_each_source(&src, &mut |path, text| {
+        let file = path.strip_prefix(&src).expect("a file below src").to_str().expect("a UTF-8 path");
+        let module = words(file).next().expect("a file name");
+        let others = top_level_names(file, text).into_iter().filter(|name| name != module);
+        imports.entry(module.to_owned()).or_default().extend(others);
+    });
+    for (module, names) in &imports {
+        let is_module = |name| imports.contains_key(name);
+        assert!(names.iter().all(is_module), "{module} must name a module after each `crate::`, and names {names:?}");
+    }
+    assert_eq!(find_cycle(imports), None, "each of these modules imports the next; move what they share");
+}
+
+/// Returns the word after each path to the crate's root, outside of comments and tests. `file` is relative to `src`.
+fn top_level_names(file: &str, text: &str) -> Vec<String> {
+    let depth = file.trim_end_matches("/mod.rs").split('/').count();
+    let code = without_test_items(text).replace(&"super::".repeat(depth), "crate::");
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let paths = lines.flat_map(|line| line.split("crate::").skip(1));
+    paths.filter_map(|path| words(path).next()).map(str::to_owned).collect()
+}
+
+/// Returns the modules of one cycle, in the order of their imports.
+fn find_cycle(mut imports: BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
+    while let Some(leaf) = imports.iter().find(|(_, names)| names.is_empty()).map(|(module, _)| module.clone()) {
+        imports.remove(&leaf);
+        for names in imports.values_mut() {
+            names.remove(&leaf);
+        }
+    }
+    // Each remaining module imports another one, so every path leads into a cycle.
+    let mut path = Vec::new();
+    let mut next = imports.keys().next()?;
+    while !path.contains(next) {
+        path.push(next.clone());
+        next = imports[next].first().expect("the leaves were removed");
+    }
+    Some(path.into_iter().skip_while(|module| module != next).collect())
+}
+
+#[test]
+fn the_search_for_cycles_follows_crate_and_super_paths() {
+    let text = "use super::a;\nuse super::super::b;\n/// [`crate::c`]\n#[cfg(test)]\nuse crate::d;\nuse crate::e::F;\n";
+    assert_eq!(top_level_names("x/y.rs", text), ["b", "e"]);
+    assert_eq!(top_level_names("x/mod.rs", "use super::a;"), ["a"]);
+    let cycle = |edges: [(&str, &str); 4]| {
+        let imports = edges.map(|(from, to)| (from.to_owned(), to.split_whitespace().map(str::to_owned).collect()));
+        find_cycle(imports.into()).map(|modules| modules.join(" "))
+    };
+    assert_eq!(cycle([("a", "b c"), ("b", "d"), ("c", "d"), ("d", "")]), None);
+    assert_eq!(cycle([("a", "c"), ("b", ""), ("c", "b d"), ("d", "c")]).as_deref(), Some("c d"));
 }
 
 /// Both protocols call the requests of a broker, so these have types of their own.

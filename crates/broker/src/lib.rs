@@ -13,12 +13,14 @@
 //! - [`clients`]: the traffic and the errors of each client.
 //! - `insight` and `scrape`: reports that explain the state of the cluster, and metrics.
 //! - `parts`: creates and connects all of this.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod access;
 mod api;
 mod audit;
 pub mod authentication;
 pub mod backup;
+mod caller;
 mod client_errors;
 pub mod clients;
 mod config;
@@ -35,8 +37,10 @@ mod records;
 pub mod requests;
 mod scrape;
 pub mod share;
+mod share_rpc;
 mod tasks;
 mod transaction;
+mod window;
 
 pub use api::BrokerApi;
 pub use audit::AdminChange;
