@@ -167,7 +167,7 @@ macos:
 # Package the client and the crates that it needs, and build each from its archive
 [group("before a release")]
 package:
-    cargo package --locked --package=highwater-{types,security,record,proto,env,client}
+    cargo package --locked --package=highwater-{types,security,views,record,proto,env,client}
 
 # Create a debug build of the previous release, or of another commit
 [group("before a release")]

@@ -12,19 +12,20 @@ use serde_json::Value;
 const MAY_USE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("security", &["types"]),
+    ("views", &["types"]),
     ("settings", &["types", "security"]),
     ("metrics", &[]),
     ("workspace-hack", &[]),
     ("record", &["types"]),
     ("replication-core", &["types", "record"]),
     ("metadata", &["types", "security", "record"]),
-    ("diagnostics", &["types", "metadata"]),
+    ("diagnostics", &["types", "views", "metadata"]),
     ("coordination", &["types", "security", "record"]),
     ("env", &["types"]),
     ("tls", &["types", "env"]),
     ("storage", &["types", "metrics", "record"]),
     ("tier", &["types", "record", "env"]),
-    ("proto", &["types", "security", "record"]),
+    ("proto", &["types", "views", "security", "record"]),
     ("transport", &["types", "settings", "metrics", "metadata", "env"]),
     ("controller", &["types", "settings", "metrics", "metadata", "proto", "env", "storage", "transport"]),
     (
@@ -69,6 +70,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "grpc",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "record",
@@ -101,7 +103,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("kafka-client", &["types", "security", "env"]),
-    ("client", &["types", "security", "record", "proto", "env"]),
+    ("client", &["types", "views", "security", "record", "proto", "env"]),
     ("gateway", &["types", "security", "settings", "record", "proto", "env", "client"]),
     ("schema", &["types", "env", "tls", "transport"]),
     ("record-tools", &["types", "client", "schema"]),
@@ -190,6 +192,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 const PURE: &[&str] = &[
     "types",
+    "views",
     "settings",
     "metrics",
     "security",

@@ -263,7 +263,7 @@ impl BrokerScrape {
             }
         }
         for ((severity, code), count) in counts {
-            page.add(&f::FINDINGS, &[code, severity_name(severity)], count);
+            page.add(&f::FINDINGS, &[code, severity.name()], count);
         }
     }
 
@@ -281,13 +281,5 @@ impl BrokerScrape {
         by_state.iter().for_each(|(state, count)| page.add(&f::TRANSACTIONS, &[state], count));
         page.add(&f::TRANSACTIONS_ENDED, &["commit"], metrics.commits.get());
         page.add(&f::TRANSACTIONS_ENDED, &["abort"], metrics.aborts.get());
-    }
-}
-
-const fn severity_name(severity: Severity) -> &'static str {
-    match severity {
-        Severity::Outage => "outage",
-        Severity::Risk => "risk",
-        Severity::Notice => "notice",
     }
 }

@@ -3,19 +3,9 @@
 use std::fmt;
 
 use highwater_types::{BrokerId, ControllerId, GroupId, PartitionId, TimestampMs, TopicName};
+pub use highwater_views::Severity;
 
 use crate::words::since;
-
-/// The harm that a problem does. Findings are listed in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Severity {
-    /// Clients are rejected, or records can't be read.
-    Outage,
-    /// Clients work now, but one more fault, or more time, can change that.
-    Risk,
-    /// The cluster works. An operator, or the owner of a single client, may still want to know it.
-    Notice,
-}
 
 /// A part of the cluster that can have findings, facts and an explanation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,7 +32,8 @@ impl fmt::Display for Subject {
     }
 }
 
-/// A problem, with its cause, its effect on clients, and what to do.
+/// A problem, with its cause, its effect on clients, and what to do. Its subjects are typed, so that findings can be
+/// selected by them. Clients get a [`highwater_views::Finding`], which names them as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// The kind of the finding, as in `writes_rejected`. Metrics and scripts use this name, so it never changes.
@@ -75,5 +66,13 @@ impl Finding {
             text.push_str(command);
         }
         text
+    }
+}
+
+impl From<Finding> for highwater_views::Finding {
+    fn from(finding: Finding) -> Self {
+        let Finding { code, severity, subjects, what, since, why, advice, commands } = finding;
+        let subjects = subjects.iter().map(ToString::to_string).collect();
+        Self { code: code.to_owned(), severity, subjects, what, since, why, advice, commands }
     }
 }

@@ -4,9 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use highwater_broker::requests::{Caller, InsightRequests, coordinator_of};
-use highwater_diagnostics::{
-    BrokerReport, ClientSummary, ClusterReport, Finding, GroupEvent, GroupReport, GroupState, Severity, Subject,
-};
+use highwater_diagnostics::{BrokerReport, ClientSummary, ClusterReport, GroupEvent, GroupReport, GroupState, Subject};
 use highwater_metadata::{BrokerState, DEFAULT_LISTENER, Event, TopicState};
 use highwater_proto::status_from_error;
 use highwater_proto::v1::explain_request::Subject as Asked;
@@ -17,6 +15,7 @@ use highwater_proto::v1::{
 };
 use highwater_types::words::find_similar;
 use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TimestampMs, TopicName};
+use highwater_views::Explanation;
 use tonic::{Request, Response, Status};
 
 use super::admin_check::status_in;
@@ -33,7 +32,7 @@ pub(crate) struct InsightService(pub Arc<InsightRequests>);
 impl Insight for InsightService {
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
         let explained = self.explain_subject(&caller_of(&request), request.into_inner().subject).await;
-        explained.map(Response::new).map_err(status_from_error)
+        explained.map(|explanation| Response::new(explanation.into())).map_err(status_from_error)
     }
 
     async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsResponse>, Status> {
@@ -56,15 +55,15 @@ impl Insight for InsightService {
 }
 
 impl InsightService {
-    async fn explain_subject(&self, caller: &Caller, asked: Option<Asked>) -> Result<ExplainResponse, RequestError> {
+    async fn explain_subject(&self, caller: &Caller, asked: Option<Asked>) -> Result<Explanation, RequestError> {
         let report = self.0.report(caller).await?;
         let subject = find_subject(&report, asked)?;
         let findings = highwater_diagnostics::find(&report);
         let findings = highwater_diagnostics::about(&findings, &subject, &report);
-        Ok(ExplainResponse {
+        Ok(Explanation {
             summary: highwater_diagnostics::summary(&findings, &subject, &report),
             facts: highwater_diagnostics::facts(&report, &subject),
-            findings: highwater_diagnostics::condense(findings).into_iter().map(finding).collect(),
+            findings: highwater_diagnostics::condense(findings).into_iter().map(Into::into).collect(),
         })
     }
 
@@ -168,24 +167,6 @@ fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
             let known = group_ids(report).map(GroupId::as_str);
             RequestError::new(ErrorCode::GroupIdNotFound, missing("group", id, known))
         }
-    }
-}
-
-fn finding(finding: Finding) -> v1::Finding {
-    let severity = match finding.severity {
-        Severity::Outage => v1::Severity::Outage,
-        Severity::Risk => v1::Severity::Risk,
-        Severity::Notice => v1::Severity::Notice,
-    };
-    v1::Finding {
-        code: finding.code.to_owned(),
-        severity: severity.into(),
-        subjects: finding.subjects.iter().map(ToString::to_string).collect(),
-        what: finding.what,
-        since_ms: finding.since.map(TimestampMs::get),
-        why: finding.why,
-        advice: finding.advice,
-        commands: finding.commands,
     }
 }
 

@@ -1,5 +1,5 @@
 //! The gRPC API: code generated from `/proto`, and conversions between its messages and the types of
-//! [`highwater_types`] and [`highwater_security`].
+//! [`highwater_types`], [`highwater_security`] and [`highwater_views`].
 //!
 //! Clients use [`v1`]. Brokers and controllers call each other by [`internal`]. Error codes are mapped to gRPC
 //! statuses here and nowhere else.
@@ -14,6 +14,7 @@ mod move_reason;
 pub mod queue;
 mod tier_status;
 pub mod vectored;
+mod views;
 
 // The modules are nested as the proto packages are, because the generated code refers to itself by such paths.
 #[allow(clippy::all, clippy::unwrap_used, missing_docs)]

@@ -18,7 +18,6 @@ use serde::Serialize;
 use super::cluster::ClusterOut;
 use super::consume::now;
 use super::events::EventOut;
-use super::explain::ExplanationOut;
 use super::group::GroupListRow;
 use super::top::ActivityOut;
 use super::topic::TopicOut;
@@ -133,7 +132,7 @@ impl Collected {
     async fn ask_cluster(&mut self, client: &Client) {
         let admin = client.admin();
         self.add_json("cluster.json", "nodes, their state and their disks", ClusterOut::fetch(client).await);
-        let findings = ExplanationOut::fetch(&admin, Subject::Cluster).await;
+        let findings = admin.explain(Subject::Cluster).await.map_err(Failure::from);
         self.add_json("findings.json", "what is wrong, and what to do", findings);
         self.add_json("events.json", "what has happened", fetch_events(&admin).await);
         let activity = admin.activity().await.map(ActivityOut::from).map_err(Failure::from);

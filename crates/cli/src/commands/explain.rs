@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Admin, AdminError, Client, ErrorCode, Explanation, Finding, Severity, Subject};
+use highwater_client::{AdminError, Client, ErrorCode, Explanation, Finding, Severity, Subject};
 use highwater_types::utc;
-use serde::Serialize;
 
 use super::consume::now;
 use crate::args::{ConnectArgs, block_on};
@@ -39,151 +38,74 @@ pub struct Explain {
     connect: ConnectArgs,
 }
 
-/// An explanation as it is printed.
-#[derive(Debug, Serialize)]
-pub struct ExplanationOut {
-    summary: String,
-    findings: Vec<FindingOut>,
-    facts: Vec<String>,
+/// Explains `subject`, and also finds the brokers that this machine can't connect to.
+pub async fn explain_and_probe(client: &Client, subject: Subject) -> Result<Explanation, AdminError> {
+    let mut explanation = client.admin().explain(subject.clone()).await?;
+    addresses::add_unreachable(&mut explanation, client, &subject).await;
+    Ok(explanation)
 }
 
-/// A finding as it is printed.
-#[derive(Debug, Serialize)]
-pub struct FindingOut {
-    code: String,
-    severity: &'static str,
-    subjects: Vec<String>,
-    what: String,
-    since: Option<String>,
-    #[serde(skip)]
-    since_ms: Option<i64>,
-    why: String,
-    advice: String,
-    commands: Vec<String>,
+/// Returns whether clients notice the finding, or may notice it soon.
+fn is_serious(finding: &Finding) -> bool {
+    finding.severity != Severity::Notice
 }
 
-impl From<Explanation> for ExplanationOut {
-    fn from(explanation: Explanation) -> Self {
-        let Explanation { summary, findings, facts } = explanation;
-        Self { summary, findings: findings.into_iter().map(FindingOut::from).collect(), facts }
+/// Returns whether the cause may be the network of this machine, and not the cluster.
+fn is_local(finding: &Finding) -> bool {
+    finding.code == "address_unreachable"
+}
+
+fn is_about_group(finding: &Finding) -> bool {
+    finding.subjects.first().is_some_and(|subject| subject.starts_with("group "))
+}
+
+/// Returns whether the cluster serves its clients, and nothing threatens to change that. A consumer group that is
+/// stuck is the problem of its application. An upgrade of the cluster need not wait for it.
+pub fn is_healthy(explanation: &Explanation) -> bool {
+    !explanation.findings.iter().any(|finding| is_serious(finding) && !is_about_group(finding) && !is_local(finding))
+}
+
+/// Leaves a command out of the advice: the one that the user has just run.
+fn remove_command(explanation: &mut Explanation, command: &str) {
+    for finding in &mut explanation.findings {
+        finding.commands.retain(|advised| advised != command);
     }
 }
 
-impl From<Finding> for FindingOut {
-    fn from(finding: Finding) -> Self {
-        let since_ms = finding.since.map(|at| at.get());
-        let severity = match finding.severity {
-            Severity::Outage => "outage",
-            Severity::Risk => "risk",
-            Severity::Notice => "notice",
-        };
-        Self {
-            code: finding.code,
-            severity,
-            subjects: finding.subjects,
-            what: finding.what,
-            since: since_ms.map(utc::format),
-            since_ms,
-            why: finding.why,
-            advice: finding.advice,
-            commands: finding.commands,
+/// Returns one line with the severity and with what is wrong. Serious findings are marked.
+pub fn headline(finding: &Finding) -> String {
+    let line = format!("{}: {}", finding.severity.name().to_uppercase(), finding.what);
+    if is_serious(finding) { mark_wrong(&line) } else { line }
+}
+
+fn finding_text(finding: &Finding, now_ms: i64) -> String {
+    let mut lines = vec![headline(finding)];
+    if let Some(since) = finding.since {
+        let age = Duration::from_millis(u64::try_from(now_ms.saturating_sub(since.get())).unwrap_or(0));
+        lines.push(format!("  Since: {} ({} ago)", utc::format(since.get()), format_duration(age)));
+    }
+    for (name, text) in [("Why", &finding.why), ("What to do", &finding.advice)] {
+        if !text.is_empty() {
+            lines.push(format!("  {name}: {text}"));
         }
     }
+    // Each command has a line of its own, so that it can be copied.
+    lines.extend(finding.commands.iter().map(|command| format!("    {command}")));
+    lines.join("\n")
 }
 
-impl FindingOut {
-    /// Returns whether the cause may be the network of this machine, and not the cluster.
-    fn is_local(&self) -> bool {
-        self.code == "address_unreachable"
-    }
-
-    fn is_about_group(&self) -> bool {
-        self.subjects.first().is_some_and(|subject| subject.starts_with("group "))
-    }
-
-    /// Returns whether clients notice the finding, or may notice it soon.
-    pub fn is_serious(&self) -> bool {
-        self.severity != "notice"
-    }
-
-    /// Returns whether both are about the same thing. What they say about it can differ, such as a number.
-    pub fn is_same(&self, other: &Self) -> bool {
-        (&self.code, &self.subjects) == (&other.code, &other.subjects)
-    }
-
-    /// Returns what is wrong, in one sentence.
-    pub fn what(&self) -> &str {
-        &self.what
-    }
-
-    /// Returns one line with the severity and with what is wrong. Serious findings are marked.
-    pub fn headline(&self) -> String {
-        let line = format!("{}: {}", self.severity.to_uppercase(), self.what);
-        if self.is_serious() { mark_wrong(&line) } else { line }
-    }
-
-    fn to_text(&self, now_ms: i64) -> String {
-        let mut lines = vec![self.headline()];
-        if let (Some(at), Some(since)) = (self.since_ms, &self.since) {
-            let age = Duration::from_millis(u64::try_from(now_ms.saturating_sub(at)).unwrap_or(0));
-            lines.push(format!("  Since: {since} ({} ago)", format_duration(age)));
-        }
-        for (name, text) in [("Why", &self.why), ("What to do", &self.advice)] {
-            if !text.is_empty() {
-                lines.push(format!("  {name}: {text}"));
-            }
-        }
-        // Each command has a line of its own, so that it can be copied.
-        lines.extend(self.commands.iter().map(|command| format!("    {command}")));
-        lines.join("\n")
-    }
+/// Returns the findings, each with its reason and with what to do.
+pub fn findings_text(findings: &[Finding], now_ms: i64) -> String {
+    findings.iter().map(|finding| finding_text(finding, now_ms)).collect::<Vec<_>>().join("\n\n")
 }
 
-impl ExplanationOut {
-    pub async fn fetch(admin: &Admin, subject: Subject) -> Outcome<Self> {
-        Ok(admin.explain(subject).await?.into())
-    }
-
-    /// Like [`fetch`](Self::fetch), and also finds the brokers that this machine can't connect to.
-    pub async fn fetch_and_probe(client: &Client, subject: Subject) -> Result<Self, AdminError> {
-        let mut explanation = client.admin().explain(subject.clone()).await?;
-        addresses::add_unreachable(&mut explanation, client, &subject).await;
-        Ok(explanation.into())
-    }
-
-    /// Leaves a command out of the advice: the one that the user has just run.
-    fn remove_command(&mut self, command: &str) {
-        for finding in &mut self.findings {
-            finding.commands.retain(|advised| advised != command);
-        }
-    }
-
-    pub fn summary(&self) -> &str {
-        &self.summary
-    }
-
-    pub fn findings(&self) -> &[FindingOut] {
-        &self.findings
-    }
-
-    /// Returns whether the cluster serves its clients, and nothing threatens to change that. A consumer group that is
-    /// stuck is the problem of its application. An upgrade of the cluster need not wait for it.
-    pub fn is_healthy(&self) -> bool {
-        !self.findings.iter().any(|finding| finding.is_serious() && !finding.is_about_group() && !finding.is_local())
-    }
-
-    /// Returns the findings, each with its reason and with what to do.
-    pub fn findings_text(&self, now_ms: i64) -> String {
-        self.findings.iter().map(|finding| finding.to_text(now_ms)).collect::<Vec<_>>().join("\n\n")
-    }
-
-    pub fn to_text(&self, now_ms: i64) -> String {
-        // The summary of a subject with findings is what the first of them says.
-        let is_repeated = self.findings.first().is_some_and(|first| first.what == self.summary);
-        let summary = if is_repeated { "" } else { &self.summary };
-        let parts = [summary.to_owned(), self.findings_text(now_ms), self.facts.join("\n")];
-        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
-    }
+fn explanation_text(explanation: &Explanation, now_ms: i64) -> String {
+    let Explanation { summary, findings, facts } = explanation;
+    // The summary of a subject with findings is what the first of them says.
+    let is_repeated = findings.first().is_some_and(|first| first.what == *summary);
+    let summary = if is_repeated { "" } else { summary };
+    let parts = [summary.to_owned(), findings_text(findings, now_ms), facts.join("\n")];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
 }
 
 /// Finds out what the words of the command line name. One word is a topic, so that a topic `group` can be named too.
@@ -226,9 +148,8 @@ impl Explain {
             _ => failure,
         })?;
         addresses::add_unreachable(&mut explained, &client, &subject).await;
-        let mut explained = ExplanationOut::from(explained);
-        explained.remove_command(&format!("highwater explain {}", self.subject.join(" ")));
-        self.output.print(&explained, |explained| explained.to_text(now().get()))
+        remove_command(&mut explained, &format!("highwater explain {}", self.subject.join(" ")));
+        self.output.print(&explained, |explained| explanation_text(explained, now().get()))
     }
 }
 
@@ -252,15 +173,15 @@ pub mod tests {
         }
     }
 
-    pub fn explanation(summary: &str, findings: Vec<Finding>) -> ExplanationOut {
-        Explanation { summary: summary.to_owned(), findings, facts: vec!["Broker 1 leads it.".to_owned()] }.into()
+    pub fn explanation(summary: &str, findings: Vec<Finding>) -> Explanation {
+        Explanation { summary: summary.to_owned(), findings, facts: vec!["Broker 1 leads it.".to_owned()] }
     }
 
     #[test]
     fn a_finding_says_what_since_when_why_and_what_to_do() {
         console::set_colors_enabled(false);
         let rejected = finding("writes_rejected", Severity::Outage, "Writes are rejected.");
-        let text = explanation("Writes are rejected.", vec![rejected]).to_text(196_000);
+        let text = explanation_text(&explanation("Writes are rejected.", vec![rejected]), 196_000);
         let expected = "\
 OUTAGE: Writes are rejected.
   Since: 1970-01-01T00:00:16.000Z (3 min ago)
@@ -270,7 +191,7 @@ OUTAGE: Writes are rejected.
 
 Broker 1 leads it.";
         assert_eq!(text, expected);
-        assert_eq!(explanation("All is well.", Vec::new()).to_text(0), "All is well.\n\nBroker 1 leads it.");
+        assert_eq!(explanation_text(&explanation("All is well.", Vec::new()), 0), "All is well.\n\nBroker 1 leads it.");
     }
 
     #[test]
@@ -278,18 +199,18 @@ Broker 1 leads it.";
         let commands = ["highwater explain broker 3", "highwater top"].map(str::to_owned).to_vec();
         let down = Finding { commands, ..finding("broker_down", Severity::Risk, "Broker 3 is down.") };
         let mut explained = explanation("", vec![down]);
-        explained.remove_command("highwater explain broker 3");
+        remove_command(&mut explained, "highwater explain broker 3");
         assert_eq!(explained.findings[0].commands, ["highwater top"]);
     }
 
     #[test]
     fn only_outages_and_risks_make_a_cluster_unhealthy() {
-        for (severity, is_healthy) in [(Severity::Outage, false), (Severity::Risk, false), (Severity::Notice, true)] {
-            assert_eq!(explanation("", vec![finding("c", severity, "")]).is_healthy(), is_healthy, "{severity:?}");
+        for (severity, expected) in [(Severity::Outage, false), (Severity::Risk, false), (Severity::Notice, true)] {
+            assert_eq!(is_healthy(&explanation("", vec![finding("c", severity, "")])), expected, "{severity:?}");
         }
-        assert!(explanation("", Vec::new()).is_healthy());
+        assert!(is_healthy(&explanation("", Vec::new())));
         let stuck = Finding { subjects: vec!["group billing".to_owned()], ..finding("c", Severity::Risk, "") };
-        assert!(explanation("", vec![stuck]).is_healthy(), "the application has to be repaired, and not the cluster");
+        assert!(is_healthy(&explanation("", vec![stuck])), "the application has to be repaired, and not the cluster");
     }
 
     #[test]

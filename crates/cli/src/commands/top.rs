@@ -16,7 +16,6 @@ use highwater_client::{Admin, Subject};
 use highwater_server::EndSignal;
 
 use self::view::{ClusterView, ScreenSize};
-use super::explain::ExplanationOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::Outcome;
 use crate::live_screen::LiveScreen;
@@ -92,7 +91,7 @@ impl Top {
 }
 
 async fn fetch(admin: &Admin) -> Outcome<ClusterView> {
-    let explanation = ExplanationOut::fetch(admin, Subject::Cluster).await?;
+    let explanation = admin.explain(Subject::Cluster).await?;
     let activity = admin.activity().await?;
     Ok(ClusterView::new(&explanation, activity.into()))
 }

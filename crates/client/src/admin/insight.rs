@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::{BrokerId, TimestampMs};
+use highwater_views::Explanation;
 use v1::explain_request::Subject as WireSubject;
 use v1::insight_client::InsightClient;
 
@@ -37,50 +38,6 @@ impl Display for Subject {
             Self::Broker(id) => write!(f, "broker {id}"),
         }
     }
-}
-
-/// The problems of a subject, and facts about it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explanation {
-    /// A sentence that says that all is well, or names the worst problem.
-    pub summary: String,
-    /// All problems, the worst first.
-    pub findings: Vec<Finding>,
-    /// Facts about the subject, also if nothing is wrong. Each is one sentence.
-    pub facts: Vec<String>,
-}
-
-/// The harm that a problem does. The worst is the smallest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Severity {
-    /// Clients are rejected, or records can't be read.
-    Outage,
-    /// Clients work now, but one more fault, or more time, can change that.
-    Risk,
-    /// The cluster works. An operator, or the owner of a single client, may still want to know it.
-    Notice,
-}
-
-/// A problem, with its cause, its effect on clients, and what to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// The kind of the finding, as in `writes_rejected`. It never changes, so programs can use it.
-    pub code: String,
-    /// The harm that the problem does.
-    pub severity: Severity,
-    /// The parts of the cluster that have the problem, as in `topic payments` or `broker 2`. The most important is the
-    /// first.
-    pub subjects: Vec<String>,
-    /// The problem in one sentence.
-    pub what: String,
-    /// The time at which the problem began. `None` if it is not known.
-    pub since: Option<TimestampMs>,
-    /// The cause, and what it means for clients.
-    pub why: String,
-    /// The next steps of an operator.
-    pub advice: String,
-    /// Shell commands for these steps, the most useful first.
-    pub commands: Vec<String>,
 }
 
 /// Selects events. The default selects all that the cluster has kept.
@@ -267,34 +224,6 @@ fn subject_to_wire(subject: Subject) -> Option<WireSubject> {
         Subject::Topic(name) => Some(WireSubject::Topic(name)),
         Subject::Group(id) => Some(WireSubject::Group(id)),
         Subject::Broker(id) => Some(WireSubject::Broker(id.get())),
-    }
-}
-
-impl From<v1::ExplainResponse> for Explanation {
-    fn from(wire: v1::ExplainResponse) -> Self {
-        let findings = wire.findings.into_iter().map(Finding::from).collect();
-        Self { summary: wire.summary, findings, facts: wire.facts }
-    }
-}
-
-impl From<v1::Finding> for Finding {
-    fn from(wire: v1::Finding) -> Self {
-        let severity = match wire.severity() {
-            v1::Severity::Outage => Severity::Outage,
-            // A severity that only a later version knows may be a bad one.
-            v1::Severity::Risk | v1::Severity::Unspecified => Severity::Risk,
-            v1::Severity::Notice => Severity::Notice,
-        };
-        Self {
-            code: wire.code,
-            severity,
-            subjects: wire.subjects,
-            what: wire.what,
-            since: wire.since_ms.map(TimestampMs::new),
-            why: wire.why,
-            advice: wire.advice,
-            commands: wire.commands,
-        }
     }
 }
 

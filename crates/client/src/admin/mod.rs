@@ -25,8 +25,7 @@ pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDi
 pub use cluster_configs::{AffectedTopic, ClusterAlteration, ClusterConfigEntry};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
 pub use insight::{
-    Activity, BrokerActivity, ClientActivity, ClusterEvent, EventFilter, Explanation, Finding, GroupActivity, Severity,
-    Subject, TopicActivity,
+    Activity, BrokerActivity, ClientActivity, ClusterEvent, EventFilter, GroupActivity, Subject, TopicActivity,
 };
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};

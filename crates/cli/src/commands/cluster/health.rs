@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Client, Subject};
+use highwater_client::{Client, Explanation, Finding, Subject};
 use highwater_types::utc;
 use tokio::time::Instant;
 
 use crate::args::{ConnectArgs, report_connection_loss, run_until_signal};
 use crate::commands::consume::now;
-use crate::commands::explain::{ExplanationOut, FindingOut};
+use crate::commands::explain::{explain_and_probe, findings_text, headline, is_healthy};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
@@ -45,23 +45,23 @@ impl Health {
             report_connection_loss(&client);
             return run_until_signal(self.follow(&client)).await;
         }
-        report(&ExplanationOut::fetch_and_probe(&client, Subject::Cluster).await?)
+        report(&explain_and_probe(&client, Subject::Cluster).await?)
     }
 
     /// Asks the cluster at each interval. With --wait, ends once the cluster is healthy or the time is over.
     async fn follow(&self, client: &Client) -> Outcome {
         let began = Instant::now();
         let is_late = || began.elapsed() >= self.connect.timeout;
-        let mut last: Option<ExplanationOut> = None;
+        let mut last: Option<Explanation> = None;
         loop {
-            match ExplanationOut::fetch_and_probe(client, Subject::Cluster).await {
+            match explain_and_probe(client, Subject::Cluster).await {
                 Ok(explanation) => {
                     if self.watch {
                         for line in changes(last.as_ref(), &explanation) {
                             print_line(format!("{}  {line}", utc::format(now().get())))?;
                         }
                     }
-                    if self.wait && explanation.is_healthy() {
+                    if self.wait && is_healthy(&explanation) {
                         return if self.watch { Ok(()) } else { report(&explanation) };
                     }
                     last = Some(explanation);
@@ -80,32 +80,35 @@ impl Health {
 }
 
 /// Prints what is wrong. Fails if the cluster is not healthy.
-fn report(explanation: &ExplanationOut) -> Outcome {
-    if explanation.is_healthy() {
+fn report(explanation: &Explanation) -> Outcome {
+    if is_healthy(explanation) {
         return print_line(healthy_text(explanation));
     }
-    print_line(explanation.findings_text(now().get()))?;
+    print_line(findings_text(&explanation.findings, now().get()))?;
     Err(Failure::failed("the cluster is not healthy"))
 }
 
 /// Returns one line about a healthy cluster.
-fn healthy_text(explanation: &ExplanationOut) -> String {
-    match explanation.findings().len() {
-        0 => explanation.summary().to_owned(),
+fn healthy_text(explanation: &Explanation) -> String {
+    match explanation.findings.len() {
+        0 => explanation.summary.clone(),
         others => format!("the cluster is healthy; `highwater explain` shows {others} more finding(s)"),
     }
 }
 
 /// Describes what has changed since `before`, with a line for each finding that is new or over. `before` is `None` at
 /// the first call, which describes the whole state.
-fn changes(before: Option<&ExplanationOut>, now: &ExplanationOut) -> Vec<String> {
-    let known = before.map(ExplanationOut::findings).unwrap_or_default();
-    let is_in = |findings: &[FindingOut], finding: &FindingOut| findings.iter().any(|other| other.is_same(finding));
-    let over = known.iter().filter(|finding| !is_in(now.findings(), finding));
-    let new = now.findings().iter().filter(|finding| !is_in(known, finding));
-    let mut lines: Vec<String> = over.map(|finding| format!("over: {}", finding.what())).collect();
-    lines.extend(new.map(FindingOut::headline));
-    if now.is_healthy() && before.is_none_or(|before| !before.is_healthy()) {
+fn changes(before: Option<&Explanation>, now: &Explanation) -> Vec<String> {
+    let known = before.map(|before| before.findings.as_slice()).unwrap_or_default();
+    // The text of a finding can change while it lasts, such as a number in it.
+    let is_in = |findings: &[Finding], finding: &Finding| {
+        findings.iter().any(|other| other.code == finding.code && other.subjects == finding.subjects)
+    };
+    let over = known.iter().filter(|finding| !is_in(&now.findings, finding));
+    let new = now.findings.iter().filter(|finding| !is_in(known, finding));
+    let mut lines: Vec<String> = over.map(|finding| format!("over: {}", finding.what)).collect();
+    lines.extend(new.map(headline));
+    if is_healthy(now) && before.is_none_or(|before| !is_healthy(before)) {
         lines.push(healthy_text(now));
     }
     lines

@@ -18,7 +18,7 @@ pub async fn add_unreachable(explanation: &mut Explanation, client: &Client, sub
     let brokers = metadata.brokers().filter(|broker| !broker.fenced && matters(broker.id, subject, &metadata));
     let failures = brokers.map(|broker| async move { Some((broker, find_failure(client, broker).await?)) });
     for (broker, error) in join_all(failures).await.into_iter().flatten() {
-        insert(explanation, highwater_diagnostics::unreachable_address(broker.id, &broker.address, &error));
+        insert(explanation, highwater_diagnostics::unreachable_address(broker.id, &broker.address, &error).into());
     }
 }
 
@@ -57,14 +57,10 @@ async fn connect(broker: &BrokerMetadata) -> Result<(), String> {
 
 /// Inserts a finding of severity `Risk` after the outages and the other risks. If it is the first finding, it also
 /// becomes the summary.
-fn insert(explanation: &mut Explanation, found: highwater_diagnostics::Finding) {
+fn insert(explanation: &mut Explanation, found: Finding) {
     let position = explanation.findings.iter().take_while(|finding| finding.severity != Severity::Notice).count();
     if position == 0 {
         explanation.summary.clone_from(&found.what);
     }
-    let highwater_diagnostics::Finding { code, subjects, what, since, why, advice, commands, .. } = found;
-    let subjects = subjects.iter().map(ToString::to_string).collect();
-    let finding =
-        Finding { code: code.to_owned(), severity: Severity::Risk, subjects, what, since, why, advice, commands };
-    explanation.findings.insert(position, finding);
+    explanation.findings.insert(position, found);
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use highwater_client::Explanation;
 use serde::Serialize;
 
 use super::SortKey;
 use super::activity::{ActivityOut, BrokerActivityOut, GroupActivityOut, TopicActivityOut};
 use crate::commands::client::ClientOut;
-use crate::commands::explain::ExplanationOut;
+use crate::commands::explain::is_healthy;
 use crate::output::{
     format_bytes, format_duration, format_rate, format_table, format_thousands, join_or_dash, mark_wrong,
     mark_wrong_lines,
@@ -42,8 +43,8 @@ struct ViewTable {
 }
 
 impl ClusterView {
-    pub fn new(explanation: &ExplanationOut, activity: ActivityOut) -> Self {
-        Self { summary: explanation.summary().to_owned(), is_healthy: explanation.is_healthy(), activity }
+    pub fn new(explanation: &Explanation, activity: ActivityOut) -> Self {
+        Self { summary: explanation.summary.clone(), is_healthy: is_healthy(explanation), activity }
     }
 
     #[must_use]

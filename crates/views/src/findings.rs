@@ -1,0 +1,68 @@
+//! The problems of a cluster, as `highwater explain` shows them.
+
+use highwater_types::TimestampMs;
+use serde::{Serialize, Serializer};
+
+use crate::json;
+
+/// The problems of a subject, and facts about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Explanation {
+    /// A sentence that says that all is well, or names the worst problem.
+    pub summary: String,
+    /// All problems, the worst first.
+    pub findings: Vec<Finding>,
+    /// Facts about the subject, also if nothing is wrong. Each is one sentence.
+    pub facts: Vec<String>,
+}
+
+/// The harm that a problem does. The worst is the smallest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Severity {
+    /// Clients are rejected, or records can't be read.
+    Outage,
+    /// Clients work now, but one more fault, or more time, can change that.
+    Risk,
+    /// The cluster works. An operator, or the owner of a single client, may still want to know it.
+    Notice,
+}
+
+impl Severity {
+    /// Returns the name that JSON and the labels of metrics have: `outage`, `risk` or `notice`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Outage => "outage",
+            Self::Risk => "risk",
+            Self::Notice => "notice",
+        }
+    }
+}
+
+impl Serialize for Severity {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+/// A problem, with its cause, its effect on clients, and what to do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// The kind of the finding, as in `writes_rejected`. It never changes, so programs can use it.
+    pub code: String,
+    /// The harm that the problem does.
+    pub severity: Severity,
+    /// The parts of the cluster that have the problem, as in `topic payments` or `broker 2`. The most important is the
+    /// first.
+    pub subjects: Vec<String>,
+    /// The problem in one sentence.
+    pub what: String,
+    /// The time at which the problem began. `None` if it is not known.
+    #[serde(serialize_with = "json::optional_time")]
+    pub since: Option<TimestampMs>,
+    /// The cause, and what it means for clients.
+    pub why: String,
+    /// The next steps of an operator.
+    pub advice: String,
+    /// Shell commands for these steps, the most useful first.
+    pub commands: Vec<String>,
+}
