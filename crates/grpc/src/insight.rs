@@ -10,12 +10,12 @@ use highwater_proto::status_from_error;
 use highwater_proto::v1::explain_request::Subject as Asked;
 use highwater_proto::v1::insight_server::Insight;
 use highwater_proto::v1::{
-    self, BrokerActivity, ClusterEvent, DescribeActivityRequest, DescribeActivityResponse, ExplainRequest,
-    ExplainResponse, GroupActivity, ListEventsRequest, ListEventsResponse,
+    self, BrokerActivity, DescribeActivityRequest, DescribeActivityResponse, ExplainRequest, ExplainResponse,
+    GroupActivity, ListEventsRequest, ListEventsResponse,
 };
 use highwater_types::words::find_similar;
 use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TimestampMs, TopicName};
-use highwater_views::Explanation;
+use highwater_views::{ClusterEvent, Explanation};
 use tonic::{Request, Response, Status};
 
 use super::admin_check::status_in;
@@ -37,7 +37,8 @@ impl Insight for InsightService {
 
     async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsResponse>, Status> {
         let listed = self.events(&caller_of(&request), request.into_inner()).await;
-        listed.map(|events| Response::new(ListEventsResponse { events })).map_err(status_from_error)
+        let events = listed.map_err(status_from_error)?.into_iter().map(Into::into).collect();
+        Ok(Response::new(ListEventsResponse { events }))
     }
 
     async fn describe_activity(
@@ -96,7 +97,7 @@ impl InsightService {
                     .take(GROUP_EVENTS_MAX)
                     .map(group_event),
             );
-            events.sort_by_key(|event| Reverse(event.at_ms));
+            events.sort_by_key(|event| Reverse(event.at));
         }
         events.truncate(events_max);
         Ok(events)
@@ -104,11 +105,11 @@ impl InsightService {
 }
 
 fn cluster_event(event: &Event) -> ClusterEvent {
-    ClusterEvent { at_ms: event.at.get(), kind: event.kind_name().to_owned(), text: event.text() }
+    ClusterEvent { at: event.at, kind: event.kind_name().to_owned(), text: event.text() }
 }
 
 fn group_event(event: GroupEvent<'_>) -> ClusterEvent {
-    ClusterEvent { at_ms: event.at.get(), kind: event.kind.to_owned(), text: event.text }
+    ClusterEvent { at: event.at, kind: event.kind.to_owned(), text: event.text }
 }
 
 /// Returns the subject that the request asks about. If it does not exist, the error suggests a similar name.

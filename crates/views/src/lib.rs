@@ -10,7 +10,9 @@
 //! the coordinators.
 #![warn(missing_docs)]
 
+mod events;
 mod findings;
 pub mod json;
 
+pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, Severity};

@@ -10,14 +10,13 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use highwater_client::{Admin, Client, EventFilter, Subject};
+use highwater_client::{Admin, Client, ClusterEvent, EventFilter, Subject};
 use highwater_server::read_token;
 use highwater_types::{HostPort, utc};
 use serde::Serialize;
 
 use super::cluster::ClusterOut;
 use super::consume::now;
-use super::events::EventOut;
 use super::group::GroupListRow;
 use super::top::ActivityOut;
 use super::topic::TopicOut;
@@ -179,9 +178,9 @@ impl Collected {
     }
 }
 
-async fn fetch_events(admin: &Admin) -> Outcome<Vec<EventOut>> {
+async fn fetch_events(admin: &Admin) -> Outcome<Vec<ClusterEvent>> {
     let events = admin.events(EventFilter::default()).await?;
-    Ok(events.into_iter().rev().map(EventOut::from).collect())
+    Ok(events.into_iter().rev().collect())
 }
 
 async fn fetch_topics(admin: &Admin) -> Outcome<Vec<TopicOut>> {

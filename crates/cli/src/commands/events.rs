@@ -7,7 +7,6 @@ use clap::Args;
 use highwater_client::{BrokerId, ClusterEvent, EventFilter, TimestampMs};
 use highwater_env::CLOCK_SKEW_MAX;
 use highwater_types::{units, utc};
-use serde::Serialize;
 
 use super::consume::now;
 use crate::args::{ConnectArgs, block_on, report_connection_loss, run_until_signal};
@@ -44,20 +43,6 @@ pub struct Events {
     output: OutputArgs,
     #[command(flatten)]
     connect: ConnectArgs,
-}
-
-/// An event as it is printed.
-#[derive(Debug, Serialize)]
-pub struct EventOut {
-    at: String,
-    kind: String,
-    text: String,
-}
-
-impl From<ClusterEvent> for EventOut {
-    fn from(event: ClusterEvent) -> Self {
-        Self { at: utc::format(event.at.get()), kind: event.kind, text: event.text }
-    }
 }
 
 /// Parses a time ago such as `1h`, or a time. Rejects a plain number, because it has no unit.
@@ -122,9 +107,9 @@ impl Events {
     }
 
     fn print(&self, events: Vec<ClusterEvent>) -> Outcome {
-        for event in events.into_iter().map(EventOut::from) {
+        for event in events {
             match self.output.output {
-                OutputFormat::Table => print_line(format!("{}  {}", event.at, event.text))?,
+                OutputFormat::Table => print_line(format!("{}  {}", utc::format(event.at.get()), event.text))?,
                 OutputFormat::Json => print_line(serde_json::to_string(&event).map_err(Failure::failed)?)?,
             }
         }

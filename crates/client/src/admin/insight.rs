@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::{BrokerId, TimestampMs};
-use highwater_views::Explanation;
+use highwater_views::{ClusterEvent, Explanation};
 use v1::explain_request::Subject as WireSubject;
 use v1::insight_client::InsightClient;
 
@@ -57,17 +57,6 @@ setters!(EventFilter {
     topic: Option<String>,
     broker: Option<BrokerId>,
 });
-
-/// A change of the cluster, such as the death of a broker or the election of a leader.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterEvent {
-    /// The time by the clock of the active controller.
-    pub at: TimestampMs,
-    /// The kind of the event, as in `leader_changed`. Programs can use it.
-    pub kind: String,
-    /// A description of the event, with its cause and its length where they are known.
-    pub text: String,
-}
 
 /// The sizes and rates of all brokers, topics, groups and clients.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -224,12 +213,6 @@ fn subject_to_wire(subject: Subject) -> Option<WireSubject> {
         Subject::Topic(name) => Some(WireSubject::Topic(name)),
         Subject::Group(id) => Some(WireSubject::Group(id)),
         Subject::Broker(id) => Some(WireSubject::Broker(id.get())),
-    }
-}
-
-impl From<v1::ClusterEvent> for ClusterEvent {
-    fn from(wire: v1::ClusterEvent) -> Self {
-        Self { at: TimestampMs::new(wire.at_ms), kind: wire.kind, text: wire.text }
     }
 }
 

@@ -24,9 +24,7 @@ pub use backups::RestoredCluster;
 pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDirCheck};
 pub use cluster_configs::{AffectedTopic, ClusterAlteration, ClusterConfigEntry};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
-pub use insight::{
-    Activity, BrokerActivity, ClientActivity, ClusterEvent, EventFilter, GroupActivity, Subject, TopicActivity,
-};
+pub use insight::{Activity, BrokerActivity, ClientActivity, EventFilter, GroupActivity, Subject, TopicActivity};
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
 pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};

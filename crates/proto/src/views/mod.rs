@@ -1,5 +1,6 @@
 //! Converts the administrative views to and from protobuf.
 
+mod events;
 mod findings;
 #[cfg(test)]
 mod tests;

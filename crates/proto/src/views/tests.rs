@@ -51,3 +51,10 @@ fn an_explanation_keeps_its_json() {
 fn a_severity_of_a_later_release_counts_as_a_risk() {
     assert_eq!(Finding::from(v1::Finding { severity: 99, ..Default::default() }).severity, Severity::Risk);
 }
+
+#[test]
+fn an_event_keeps_its_json() {
+    let message = v1::ClusterEvent { at_ms: 16_007, kind: "leader_changed".into(), text: "Text.".into() };
+    let expected = r#"{"at":"1970-01-01T00:00:16.007Z","kind":"leader_changed","text":"Text."}"#;
+    assert_eq!(json_of::<ClusterEvent, _>(message), expected);
+}
