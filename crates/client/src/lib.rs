@@ -51,13 +51,12 @@ mod rejection_log;
 mod setters;
 
 pub use admin::{
-    Activity, Admin, AffectedTopic, BrokerActivity, BrokerCheck, BrokerStatus, ClientActivity, ClusterAlteration,
-    ClusterCheck, ClusterConfigEntry, ClusterDescription, ControllerCheck, ControllerDescription, DataDirCheck,
-    DataDirContents, EventFilter, GroupActivity, GroupAlteration, GroupConfigEntry, GroupDescription, GroupListing,
-    GroupProtocol, HangingTransaction, MemberDescription, MovePlan, MovingPartition, NewTopic, PartitionDescription,
-    PartitionLag, ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress,
-    RestoredCluster, Subject, TopicActivity, TopicAlteration, TopicConfigEntry, TransactionDescription,
-    UserDescription,
+    Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
+    ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, GroupAlteration,
+    GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan,
+    MovingPartition, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition,
+    QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress, RestoredCluster, Subject, TopicAlteration,
+    TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -84,7 +83,10 @@ pub use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
     PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
 };
-pub use highwater_views::{ClusterEvent, Explanation, Finding, Severity};
+pub use highwater_views::{
+    Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, Explanation, Finding, GroupActivity,
+    Severity, TopicActivity,
+};
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;
 pub use producer::{

@@ -3,10 +3,11 @@
 use highwater_broker::controller_link::voter;
 use highwater_broker::requests::Caller;
 use highwater_diagnostics::{ClusterReport, ControllerReport, DataDirReport, Severity, find};
-use highwater_metadata::{BrokerState, BrokerStatus, ClusterImage};
+use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_proto::v1::{self, CheckClusterResponse, DescribeClusterResponse};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{ErrorCode, RequestError, TimestampMs};
+use highwater_views::BrokerStatus;
 
 use super::admin::AdminService;
 use super::metadata::broker_info;
@@ -77,12 +78,12 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
     let age = |since: TimestampMs| u64::try_from(report.now.get() - since.get()).unwrap_or(0);
     let status = status_in(report, broker);
     // The metadata does not show since when a broker has not responded.
-    let is_known = status == broker_status_to_wire(broker.status());
+    let is_known = status == status_by_metadata(broker);
     let own = report.brokers.get(&broker.id);
     let describe = |dir: &DataDirReport| log_dir(dir, image.is_cordoned(broker.id, &dir.path));
     v1::BrokerCheck {
         broker_id: broker.id.get(),
-        status: status.into(),
+        status: v1::BrokerStatus::from(status).into(),
         status_ms: broker.changed_at.filter(|_| is_known).map(age),
         dirs: own.iter().flat_map(|own| &own.data_dirs).map(describe).collect(),
         drained: broker.drained,
@@ -91,21 +92,22 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
 
 /// Returns the status of a broker. One that does not respond counts as unreachable, although the metadata may still list
 /// it as unfenced. That is so for a moment after its failure, and for as long as there is no quorum.
-pub(super) fn status_in(report: &ClusterReport, broker: &BrokerState) -> v1::BrokerStatus {
-    match broker.status() {
-        BrokerStatus::Stopped => v1::BrokerStatus::Stopped,
-        known if report.brokers.contains_key(&broker.id) => broker_status_to_wire(known),
-        _ => v1::BrokerStatus::Unreachable,
+pub(super) fn status_in(report: &ClusterReport, broker: &BrokerState) -> BrokerStatus {
+    match status_by_metadata(broker) {
+        BrokerStatus::Stopped => BrokerStatus::Stopped,
+        known if report.brokers.contains_key(&broker.id) => known,
+        _ => BrokerStatus::Unreachable,
     }
 }
 
-const fn broker_status_to_wire(status: BrokerStatus) -> v1::BrokerStatus {
-    match status {
-        BrokerStatus::Online => v1::BrokerStatus::Online,
-        BrokerStatus::Starting => v1::BrokerStatus::Starting,
-        BrokerStatus::ShuttingDown => v1::BrokerStatus::ShuttingDown,
-        BrokerStatus::Stopped => v1::BrokerStatus::Stopped,
-        BrokerStatus::Unreachable => v1::BrokerStatus::Unreachable,
+fn status_by_metadata(broker: &BrokerState) -> BrokerStatus {
+    use highwater_metadata::BrokerStatus as Known;
+    match broker.status() {
+        Known::Online => BrokerStatus::Online,
+        Known::Starting => BrokerStatus::Starting,
+        Known::ShuttingDown => BrokerStatus::ShuttingDown,
+        Known::Stopped => BrokerStatus::Stopped,
+        Known::Unreachable => BrokerStatus::Unreachable,
     }
 }
 

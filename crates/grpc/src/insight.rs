@@ -10,12 +10,14 @@ use highwater_proto::status_from_error;
 use highwater_proto::v1::explain_request::Subject as Asked;
 use highwater_proto::v1::insight_server::Insight;
 use highwater_proto::v1::{
-    self, BrokerActivity, DescribeActivityRequest, DescribeActivityResponse, ExplainRequest, ExplainResponse,
-    GroupActivity, ListEventsRequest, ListEventsResponse,
+    DescribeActivityRequest, DescribeActivityResponse, ExplainRequest, ExplainResponse, ListEventsRequest,
+    ListEventsResponse,
 };
 use highwater_types::words::find_similar;
-use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TimestampMs, TopicName};
-use highwater_views::{ClusterEvent, Explanation};
+use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TopicName};
+use highwater_views::{
+    Activity, BrokerActivity, ClientActivity, ClusterEvent, Explanation, GroupActivity, TopicActivity,
+};
 use tonic::{Request, Response, Status};
 
 use super::admin_check::status_in;
@@ -46,12 +48,13 @@ impl Insight for InsightService {
         request: Request<DescribeActivityRequest>,
     ) -> Result<Response<DescribeActivityResponse>, Status> {
         let report = self.0.report(&caller_of(&request)).await.map_err(status_from_error)?;
-        Ok(Response::new(DescribeActivityResponse {
+        let activity = Activity {
             brokers: report.image.brokers.values().map(|broker| broker_activity(&report, broker)).collect(),
             topics: report.image.topics.values().map(|topic| topic_activity(&report, topic)).collect(),
             groups: report.groups.iter().map(|group| group_activity(&report, group)).collect(),
             clients: highwater_diagnostics::clients(&report).into_iter().map(client_activity).collect(),
-        }))
+        };
+        Ok(Response::new(activity.into()))
     }
 }
 
@@ -177,23 +180,23 @@ fn broker_activity(report: &ClusterReport, broker: &BrokerState) -> BrokerActivi
     let own = report.brokers.get(&broker.id).unwrap_or(&nothing);
     let traffic = own.traffic.last();
     BrokerActivity {
-        broker_id: broker.id.get(),
-        status: status_in(report, broker).into(),
+        broker: broker.id,
+        status: status_in(report, broker),
         leads: count(report.image.led_by(broker.id)),
         replicas: count(report.image.partitions_of(broker.id).count()),
         bytes_in_per_second: traffic.map_or(0.0, |traffic| traffic.bytes_in_per_second),
         bytes_out_per_second: traffic.map_or(0.0, |traffic| traffic.bytes_out_per_second),
-        produce_p99_us: own.produce_p99.map(micros),
-        fsync_p99_us: own.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max().map(micros),
+        produce_p99: own.produce_p99,
+        fsync_p99: own.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max(),
         connections: own.connections,
         free_bytes: own.data_dirs.iter().map(|dir| dir.free_bytes).sum(),
         total_bytes: own.data_dirs.iter().map(|dir| dir.total_bytes).sum(),
     }
 }
 
-fn topic_activity(report: &ClusterReport, topic: &TopicState) -> v1::TopicActivity {
+fn topic_activity(report: &ClusterReport, topic: &TopicState) -> TopicActivity {
     let activity = report.topic_activity(topic.id);
-    v1::TopicActivity {
+    TopicActivity {
         topic: topic.name.to_string(),
         partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
         size_bytes: activity.size_bytes(),
@@ -212,19 +215,19 @@ fn group_activity(report: &ClusterReport, group: &GroupReport) -> GroupActivity 
     };
     let topics = group.topics().into_iter().filter_map(|id| report.image.topic(id));
     GroupActivity {
-        group_id: group.group.to_string(),
+        group: group.group.to_string(),
         state: state.to_owned(),
         members: group.members,
         lag: group.lag(),
-        lag_ms: group.lag_time(report.now).map(|time| micros(time) / 1000),
+        lag_time: group.lag_time(report.now),
         catch_up_rate: if group.keeps_up(report) { Some(0.0) } else { group.catch_up_rate },
-        last_commit_ms: group.last_commit.map(TimestampMs::get),
+        last_commit: group.last_commit,
         topics: topics.map(|topic| topic.name.to_string()).collect(),
     }
 }
 
-fn client_activity(client: ClientSummary) -> v1::ClientActivity {
-    v1::ClientActivity {
+fn client_activity(client: ClientSummary) -> ClientActivity {
+    ClientActivity {
         batch_bytes: client.batch_bytes(),
         client_id: client.name.client_id,
         software: client.software,
@@ -235,10 +238,6 @@ fn client_activity(client: ClientSummary) -> v1::ClientActivity {
         records_in_per_second: client.rates.records_in,
         bytes_out_per_second: client.rates.bytes_out,
         errors: client.errors,
-        last_error: client.last_error.map(|(_, reason)| reason).unwrap_or_default(),
+        last_error: client.last_error.map(|(_, reason)| reason),
     }
-}
-
-fn micros(time: std::time::Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

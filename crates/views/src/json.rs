@@ -1,5 +1,7 @@
 //! The forms of times and durations in the JSON of views, for `#[serde(serialize_with)]`. `None` is written as `null`.
 
+use std::time::Duration;
+
 use highwater_types::{TimestampMs, utc};
 use serde::{Serialize as _, Serializer};
 
@@ -11,4 +13,17 @@ pub fn time<S: Serializer>(at: &TimestampMs, serializer: S) -> Result<S::Ok, S::
 /// Writes a time as [`time`] does.
 pub fn optional_time<S: Serializer>(at: &Option<TimestampMs>, serializer: S) -> Result<S::Ok, S::Error> {
     at.map(|at| utc::format(at.get())).serialize(serializer)
+}
+
+/// Writes a duration as whole seconds, rounded down.
+pub fn optional_seconds<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    duration.map(|duration| duration.as_secs()).serialize(serializer)
+}
+
+/// Writes a duration as milliseconds with a fraction, as in `1.5`.
+pub fn optional_fractional_milliseconds<S: Serializer>(
+    duration: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    duration.map(|duration| duration.as_secs_f64() * 1000.0).serialize(serializer)
 }

@@ -10,9 +10,13 @@
 //! the coordinators.
 #![warn(missing_docs)]
 
+mod activity;
+mod brokers;
 mod events;
 mod findings;
 pub mod json;
 
+pub use activity::{Activity, BrokerActivity, ClientActivity, GroupActivity, TopicActivity};
+pub use brokers::BrokerStatus;
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, Severity};

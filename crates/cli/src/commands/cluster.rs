@@ -17,7 +17,7 @@ mod stalls;
 mod up;
 
 pub use balance::RemoveBroker;
-pub use describe::{ClusterOut, broker_state};
+pub use describe::ClusterOut;
 pub use execute::ConcurrencyArgs;
 pub use stalls::OBSTACLE_TIMEOUT;
 pub use up::{print_cluster, this_binary};

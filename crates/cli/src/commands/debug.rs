@@ -18,7 +18,6 @@ use serde::Serialize;
 use super::cluster::ClusterOut;
 use super::consume::now;
 use super::group::GroupListRow;
-use super::top::ActivityOut;
 use super::topic::TopicOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::{Failure, Outcome};
@@ -134,7 +133,7 @@ impl Collected {
         let findings = admin.explain(Subject::Cluster).await.map_err(Failure::from);
         self.add_json("findings.json", "what is wrong, and what to do", findings);
         self.add_json("events.json", "what has happened", fetch_events(&admin).await);
-        let activity = admin.activity().await.map(ActivityOut::from).map_err(Failure::from);
+        let activity = admin.activity().await.map_err(Failure::from);
         self.add_json("activity.json", "sizes and rates", activity);
         self.add_json("topics.json", "topics, replicas and configs", fetch_topics(&admin).await);
         self.add_json("groups.json", "groups and their lag", GroupListRow::fetch_all(&admin).await);

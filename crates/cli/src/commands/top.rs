@@ -3,8 +3,6 @@
 mod activity;
 mod view;
 
-pub use activity::ActivityOut;
-
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
@@ -93,7 +91,7 @@ impl Top {
 async fn fetch(admin: &Admin) -> Outcome<ClusterView> {
     let explanation = admin.explain(Subject::Cluster).await?;
     let activity = admin.activity().await?;
-    Ok(ClusterView::new(&explanation, activity.into()))
+    Ok(ClusterView::new(&explanation, activity))
 }
 
 /// Draws the view until Ctrl-C or q. Then the terminal is as it was before.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId};
+use highwater_views::BrokerStatus;
 
 use crate::AdminError;
 use crate::admin::{Admin, ClusterDescription, admin_client};
@@ -32,22 +33,6 @@ pub struct ControllerCheck {
     /// The time for which it has not responded to the other controllers. `None` if it responds, or if that is not
     /// known.
     pub unreachable_for: Option<Duration>,
-}
-
-/// The state of a broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum BrokerStatus {
-    /// The broker can lead partitions.
-    Online,
-    /// The broker is registered, and still fenced.
-    Starting,
-    /// The broker's leadership moves to other brokers.
-    ShuttingDown,
-    /// The broker shut down cleanly.
-    Stopped,
-    /// The broker is unfenced, and does not respond.
-    Unreachable,
 }
 
 /// A broker and its disks.
@@ -106,7 +91,7 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
         };
         let broker = |broker: v1::BrokerCheck| BrokerCheck {
             id: BrokerId::new(broker.broker_id),
-            status: broker_status_from_wire(broker.status()),
+            status: broker.status().into(),
             status_for: broker.status_ms.map(Duration::from_millis),
             is_drained: broker.drained,
             data_dirs: broker.dirs.into_iter().map(DataDirCheck::from).collect(),
@@ -117,16 +102,6 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
             controllers: wire.controllers.into_iter().map(controller).collect(),
             brokers: wire.brokers.into_iter().map(broker).collect(),
         }
-    }
-}
-
-pub(super) const fn broker_status_from_wire(wire: v1::BrokerStatus) -> BrokerStatus {
-    match wire {
-        v1::BrokerStatus::Online => BrokerStatus::Online,
-        v1::BrokerStatus::Starting => BrokerStatus::Starting,
-        v1::BrokerStatus::ShuttingDown => BrokerStatus::ShuttingDown,
-        v1::BrokerStatus::Stopped => BrokerStatus::Stopped,
-        v1::BrokerStatus::Unreachable | v1::BrokerStatus::Unspecified => BrokerStatus::Unreachable,
     }
 }
 

@@ -21,10 +21,10 @@ mod types;
 
 pub use access::{QuotaDescription, UserDescription};
 pub use backups::RestoredCluster;
-pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDirCheck};
+pub use check::{BrokerCheck, ClusterCheck, ControllerCheck, DataDirCheck};
 pub use cluster_configs::{AffectedTopic, ClusterAlteration, ClusterConfigEntry};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
-pub use insight::{Activity, BrokerActivity, ClientActivity, EventFilter, GroupActivity, Subject, TopicActivity};
+pub use insight::{EventFilter, Subject};
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
 pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};

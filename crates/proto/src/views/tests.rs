@@ -58,3 +58,89 @@ fn an_event_keeps_its_json() {
     let expected = r#"{"at":"1970-01-01T00:00:16.007Z","kind":"leader_changed","text":"Text."}"#;
     assert_eq!(json_of::<ClusterEvent, _>(message), expected);
 }
+
+#[test]
+fn the_activity_of_a_cluster_keeps_its_json() {
+    let broker = v1::BrokerActivity {
+        broker_id: 1,
+        status: v1::BrokerStatus::Online.into(),
+        leads: 2,
+        replicas: 3,
+        bytes_in_per_second: 4.0,
+        bytes_out_per_second: 5.5,
+        produce_p99_us: Some(1500),
+        fsync_p99_us: Some(250_000),
+        connections: 6,
+        free_bytes: 7,
+        total_bytes: 8,
+    };
+    let topic = v1::TopicActivity {
+        topic: "t".into(),
+        partitions: 1,
+        size_bytes: 2,
+        bytes_in_per_second: 3.0,
+        records_in_per_second: 4.0,
+        bytes_out_per_second: 5.0,
+        records_out_per_second: 6.5,
+    };
+    let group = v1::GroupActivity {
+        group_id: "g".into(),
+        state: "Stable".into(),
+        members: 1,
+        lag: Some(2),
+        lag_ms: Some(3999),
+        catch_up_rate: Some(-4.5),
+        last_commit_ms: Some(16_007),
+        topics: vec!["t".into()],
+    };
+    let client = v1::ClientActivity {
+        client_id: "c".into(),
+        software: "s 1.0".into(),
+        principal: "User:u".into(),
+        address: "10.0.0.1".into(),
+        connections: 1,
+        bytes_in_per_second: 2.0,
+        records_in_per_second: 3.0,
+        bytes_out_per_second: 4.5,
+        batch_bytes: Some(5),
+        errors: 6,
+        last_error: "e".into(),
+    };
+    let message = v1::DescribeActivityResponse {
+        brokers: vec![broker],
+        topics: vec![topic],
+        groups: vec![group],
+        clients: vec![client],
+    };
+    let expected = concat!(
+        r#"{"brokers":[{"broker":1,"state":"online","leads":2,"replicas":3,"bytes_in_per_second":4.0,"#,
+        r#""bytes_out_per_second":5.5,"produce_p99_ms":1.5,"fsync_p99_ms":250.0,"connections":6,"free_bytes":7,"#,
+        r#""total_bytes":8}],"#,
+        r#""topics":[{"topic":"t","partitions":1,"size_bytes":2,"bytes_in_per_second":3.0,"#,
+        r#""records_in_per_second":4.0,"bytes_out_per_second":5.0,"records_out_per_second":6.5}],"#,
+        r#""groups":[{"group":"g","state":"Stable","members":1,"lag":2,"lag_seconds":3,"catch_up_rate":-4.5,"#,
+        r#""last_commit":"1970-01-01T00:00:16.007Z","topics":["t"]}],"#,
+        r#""clients":[{"client_id":"c","software":"s 1.0","principal":"User:u","address":"10.0.0.1","connections":1,"#,
+        r#""bytes_in_per_second":2.0,"records_in_per_second":3.0,"bytes_out_per_second":4.5,"batch_bytes":5,"#,
+        r#""errors":6,"last_error":"e"}]}"#,
+    );
+    assert_eq!(json_of::<Activity, _>(message), expected);
+}
+
+#[test]
+fn activity_that_is_not_known_is_null_in_json() {
+    let broker = v1::BrokerActivity { status: v1::BrokerStatus::Unreachable.into(), ..Default::default() };
+    assert!(json_of::<BrokerActivity, _>(broker).contains(r#""produce_p99_ms":null,"fsync_p99_ms":null,"#));
+    let group = json_of::<GroupActivity, _>(v1::GroupActivity::default());
+    assert!(group.contains(r#""lag":null,"lag_seconds":null,"catch_up_rate":null,"last_commit":null,"#));
+    let client = json_of::<ClientActivity, _>(v1::ClientActivity::default());
+    assert!(client.ends_with(r#""batch_bytes":null,"errors":0,"last_error":null}"#));
+}
+
+#[test]
+fn the_states_of_a_broker_keep_their_json() {
+    use v1::BrokerStatus::{Online, ShuttingDown, Starting, Stopped, Unreachable, Unspecified};
+    let names = [Online, Starting, ShuttingDown, Stopped, Unreachable].map(json_of::<BrokerStatus, _>);
+    assert_eq!(names.join(","), r#""online","starting","shutting down","stopped cleanly","unreachable""#);
+    assert_eq!(BrokerStatus::from(Unspecified), BrokerStatus::Unreachable);
+}

@@ -83,15 +83,10 @@ impl From<DataDirCheck> for DataDirOut {
 }
 
 /// Returns the words for the state of a broker.
-pub const fn broker_state(status: BrokerStatus, is_drained: bool) -> &'static str {
+const fn broker_state(status: BrokerStatus, is_drained: bool) -> &'static str {
     match status {
         BrokerStatus::Online if is_drained => "drained, online",
-        BrokerStatus::Online => "online",
-        BrokerStatus::Starting => "starting",
-        BrokerStatus::ShuttingDown => "shutting down",
-        BrokerStatus::Stopped => "stopped cleanly",
-        BrokerStatus::Unreachable => "unreachable",
-        _ => "unknown",
+        status => status.name(),
     }
 }
 

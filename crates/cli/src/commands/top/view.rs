@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use highwater_client::Explanation;
+use highwater_client::{Activity, BrokerActivity, BrokerStatus, Explanation, GroupActivity, TopicActivity};
 use serde::Serialize;
 
 use super::SortKey;
-use super::activity::{ActivityOut, BrokerActivityOut, GroupActivityOut, TopicActivityOut};
-use crate::commands::client::ClientOut;
+use super::activity::sort;
+use crate::commands::client::{CLIENT_HEADS, client_row};
 use crate::commands::explain::is_healthy;
 use crate::output::{
     format_bytes, format_duration, format_rate, format_table, format_thousands, join_or_dash, mark_wrong,
@@ -25,7 +25,7 @@ pub struct ClusterView {
     summary: String,
     is_healthy: bool,
     #[serde(flatten)]
-    activity: ActivityOut,
+    activity: Activity,
 }
 
 /// The size of a terminal, in characters.
@@ -43,13 +43,13 @@ struct ViewTable {
 }
 
 impl ClusterView {
-    pub fn new(explanation: &Explanation, activity: ActivityOut) -> Self {
+    pub fn new(explanation: &Explanation, activity: Activity) -> Self {
         Self { summary: explanation.summary.clone(), is_healthy: is_healthy(explanation), activity }
     }
 
     #[must_use]
     pub fn sorted(mut self, key: SortKey) -> Self {
-        self.activity.sort(key);
+        sort(&mut self.activity, key);
         self
     }
 
@@ -87,16 +87,18 @@ impl ClusterView {
 
     /// Returns the tables that have rows.
     fn tables(&self) -> Vec<ViewTable> {
-        let rows = self.activity.clients.iter().map(ClientOut::row).collect();
-        let clients = ViewTable { heads: ClientOut::HEADS, rows, wrong: Vec::new() };
+        let rows = self.activity.clients.iter().map(client_row).collect();
+        let clients = ViewTable { heads: CLIENT_HEADS, rows, wrong: Vec::new() };
         let mut tables = vec![self.brokers(), self.topics(), self.groups(), clients];
         tables.retain(|table| !table.rows.is_empty());
         tables
     }
 
     fn brokers(&self) -> ViewTable {
-        let latency = |ms: Option<f64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"));
-        let row = |activity: &BrokerActivityOut| {
+        let latency = |time: Option<Duration>| {
+            time.map_or_else(|| "-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1000.0))
+        };
+        let row = |activity: &BrokerActivity| {
             let free_disk = match activity.total_bytes {
                 // The broker did not respond.
                 0 => "-".to_owned(),
@@ -104,13 +106,13 @@ impl ClusterView {
             };
             vec![
                 activity.broker.to_string(),
-                activity.state.to_owned(),
+                activity.status.name().to_owned(),
                 format_rate(activity.bytes_in_per_second),
                 format_rate(activity.bytes_out_per_second),
                 activity.leads.to_string(),
                 activity.replicas.to_string(),
-                latency(activity.produce_p99_ms),
-                latency(activity.fsync_p99_ms),
+                latency(activity.produce_p99),
+                latency(activity.fsync_p99),
                 activity.connections.to_string(),
                 free_disk,
             ]
@@ -129,12 +131,12 @@ impl ClusterView {
                 "#free disk",
             ],
             rows: self.activity.brokers.iter().map(row).collect(),
-            wrong: self.activity.brokers.iter().map(|broker| !broker.is_online).collect(),
+            wrong: self.activity.brokers.iter().map(|broker| broker.status != BrokerStatus::Online).collect(),
         }
     }
 
     fn topics(&self) -> ViewTable {
-        let row = |activity: &TopicActivityOut| {
+        let row = |activity: &TopicActivity| {
             let records = |per_second: f64| format!("{}/s", format_thousands(per_second.max(0.0).round() as u64));
             vec![
                 activity.topic.clone(),
@@ -154,13 +156,14 @@ impl ClusterView {
     }
 
     fn groups(&self) -> ViewTable {
-        let row = |activity: &GroupActivityOut| {
+        let whole_seconds = |age: Duration| format_duration(Duration::from_secs(age.as_secs()));
+        let row = |activity: &GroupActivity| {
             vec![
                 activity.group.clone(),
                 activity.state.clone(),
                 activity.members.to_string(),
                 activity.lag.map_or_else(|| "-".to_owned(), format_thousands),
-                activity.lag_seconds.map_or_else(|| "-".to_owned(), |age| format_duration(Duration::from_secs(age))),
+                activity.lag_time.map_or_else(|| "-".to_owned(), whole_seconds),
                 trend(activity.lag, activity.catch_up_rate),
                 join_or_dash(&activity.topics),
             ]
@@ -219,7 +222,7 @@ fn share_rows(lengths: &[usize], mut rows: usize) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
-    use highwater_client::{Activity, BrokerActivity, BrokerId, BrokerStatus, GroupActivity, Severity, TopicActivity};
+    use highwater_client::{BrokerId, Severity};
 
     use super::*;
     use crate::commands::explain::tests::{explanation, finding};
@@ -275,7 +278,7 @@ mod tests {
             clients: Vec::new(),
         };
         let findings = vec![finding("broker_gone", Severity::Risk, "Broker 2 is gone.")];
-        ClusterView::new(&explanation("Broker 2 is gone.", findings), activity.into())
+        ClusterView::new(&explanation("Broker 2 is gone.", findings), activity)
     }
 
     /// Returns the first words of the lines below the head with this first word.
