@@ -52,11 +52,11 @@ mod setters;
 
 pub use admin::{
     Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
-    ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, GroupAlteration,
-    GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan,
-    MovingPartition, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition,
-    QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress, RestoredCluster, Subject, TopicAlteration,
-    TopicConfigEntry, TransactionDescription, UserDescription,
+    ControllerCheck, ControllerDescription, DataDirContents, EventFilter, GroupAlteration, GroupConfigEntry,
+    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, MovingPartition,
+    NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription,
+    ReplicaLocation, ReplicaMove, ReplicaProgress, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry,
+    TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -84,8 +84,8 @@ pub use highwater_types::{
     PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 pub use highwater_views::{
-    Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, Explanation, Finding, GroupActivity,
-    Severity, TopicActivity,
+    Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, DataDirCheck, Explanation, Finding,
+    GroupActivity, Severity, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

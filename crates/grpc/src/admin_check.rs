@@ -6,8 +6,8 @@ use highwater_diagnostics::{ClusterReport, ControllerReport, DataDirReport, Seve
 use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_proto::v1::{self, CheckClusterResponse, DescribeClusterResponse};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
-use highwater_types::{ErrorCode, RequestError, TimestampMs};
-use highwater_views::BrokerStatus;
+use highwater_types::{RequestError, TimestampMs};
+use highwater_views::{BrokerStatus, DataDirCheck};
 
 use super::admin::AdminService;
 use super::metadata::broker_info;
@@ -80,7 +80,7 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
     // The metadata does not show since when a broker has not responded.
     let is_known = status == status_by_metadata(broker);
     let own = report.brokers.get(&broker.id);
-    let describe = |dir: &DataDirReport| log_dir(dir, image.is_cordoned(broker.id, &dir.path));
+    let describe = |dir: &DataDirReport| check_data_dir(dir, image.is_cordoned(broker.id, &dir.path)).into();
     v1::BrokerCheck {
         broker_id: broker.id.get(),
         status: v1::BrokerStatus::from(status).into(),
@@ -111,16 +111,14 @@ fn status_by_metadata(broker: &BrokerState) -> BrokerStatus {
     }
 }
 
-fn log_dir(report: &DataDirReport, is_cordoned: bool) -> v1::LogDir {
-    v1::LogDir {
+fn check_data_dir(report: &DataDirReport, is_cordoned: bool) -> DataDirCheck {
+    DataDirCheck {
         path: report.path.clone(),
+        free_bytes: report.free_bytes,
         total_bytes: report.total_bytes,
-        usable_bytes: report.free_bytes,
-        error: report.error.as_ref().map(|why| v1::Error::new(ErrorCode::StorageOffline, why)),
-        replicas: Vec::new(),
         is_full: report.is_full,
         is_cordoned,
-        log_count: 0,
+        error: report.error.clone(),
     }
 }
 

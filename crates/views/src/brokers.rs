@@ -1,4 +1,4 @@
-//! The state of a broker.
+//! The state of a broker and of its data dirs.
 
 use serde::{Serialize, Serializer};
 
@@ -33,5 +33,29 @@ impl BrokerStatus {
 impl Serialize for BrokerStatus {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.name())
+    }
+}
+
+/// A data dir of a broker, and the disk that it is on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct DataDirCheck {
+    /// The path on the broker's machine.
+    pub path: String,
+    /// The free space of the disk, in bytes.
+    pub free_bytes: u64,
+    /// The size of the disk, in bytes.
+    pub total_bytes: u64,
+    /// True if so little space is left that the broker rejects writes.
+    pub is_full: bool,
+    /// True if an operator has cordoned the data dir, so that it gets no new logs.
+    pub is_cordoned: bool,
+    /// Why the data dir is offline. `None` if it is in use.
+    pub error: Option<String>,
+}
+
+impl DataDirCheck {
+    /// Returns whether new logs can go to the data dir: it is neither offline, full nor cordoned.
+    pub fn takes_logs(&self) -> bool {
+        self.error.is_none() && !self.is_full && !self.is_cordoned
     }
 }

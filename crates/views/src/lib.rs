@@ -17,6 +17,6 @@ mod findings;
 pub mod json;
 
 pub use activity::{Activity, BrokerActivity, ClientActivity, GroupActivity, TopicActivity};
-pub use brokers::BrokerStatus;
+pub use brokers::{BrokerStatus, DataDirCheck};
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, Severity};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId};
-use highwater_views::BrokerStatus;
+use highwater_views::{BrokerStatus, DataDirCheck};
 
 use crate::AdminError;
 use crate::admin::{Admin, ClusterDescription, admin_client};
@@ -50,30 +50,6 @@ pub struct BrokerCheck {
     pub data_dirs: Vec<DataDirCheck>,
 }
 
-/// A data dir of a broker, and the disk that it is on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DataDirCheck {
-    /// The path on the broker's machine.
-    pub path: String,
-    /// The free space of the disk, in bytes.
-    pub free_bytes: u64,
-    /// The size of the disk, in bytes.
-    pub total_bytes: u64,
-    /// True if so little space is left that the broker rejects writes.
-    pub is_full: bool,
-    /// True if an operator has cordoned the data dir: see [`Admin::set_data_dir_cordoned`].
-    pub is_cordoned: bool,
-    /// Why the data dir is offline. `None` if it is in use.
-    pub error: Option<String>,
-}
-
-impl DataDirCheck {
-    /// Returns whether new logs can go to the data dir: it is neither offline, full nor cordoned.
-    pub fn takes_logs(&self) -> bool {
-        self.error.is_none() && !self.is_full && !self.is_cordoned
-    }
-}
-
 impl Admin {
     /// Asks every controller and every broker for its state. Takes about a second if some of them do not respond.
     pub async fn check_cluster(&self) -> Result<ClusterCheck, AdminError> {
@@ -101,19 +77,6 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
             problems: wire.problems,
             controllers: wire.controllers.into_iter().map(controller).collect(),
             brokers: wire.brokers.into_iter().map(broker).collect(),
-        }
-    }
-}
-
-impl From<v1::LogDir> for DataDirCheck {
-    fn from(wire: v1::LogDir) -> Self {
-        Self {
-            path: wire.path,
-            free_bytes: wire.usable_bytes,
-            total_bytes: wire.total_bytes,
-            is_full: wire.is_full,
-            is_cordoned: wire.is_cordoned,
-            error: wire.error.map(|error| error.message),
         }
     }
 }

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, PartitionId, TopicId, TopicPartition};
+use highwater_views::DataDirCheck;
 
-use super::{Admin, DataDirCheck, admin_client};
+use super::{Admin, admin_client};
 use crate::AdminError;
 
 /// The data dir in which a broker keeps a replica.

@@ -21,7 +21,7 @@ mod types;
 
 pub use access::{QuotaDescription, UserDescription};
 pub use backups::RestoredCluster;
-pub use check::{BrokerCheck, ClusterCheck, ControllerCheck, DataDirCheck};
+pub use check::{BrokerCheck, ClusterCheck, ControllerCheck};
 pub use cluster_configs::{AffectedTopic, ClusterAlteration, ClusterConfigEntry};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
 pub use insight::{EventFilter, Subject};

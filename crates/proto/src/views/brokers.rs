@@ -1,6 +1,7 @@
-//! Converts the state of a broker.
+//! Converts the state of a broker and of its data dirs.
 
-use highwater_views::BrokerStatus;
+use highwater_types::ErrorCode;
+use highwater_views::{BrokerStatus, DataDirCheck};
 
 use crate::v1;
 
@@ -24,6 +25,35 @@ impl From<v1::BrokerStatus> for BrokerStatus {
             v1::BrokerStatus::ShuttingDown => Self::ShuttingDown,
             v1::BrokerStatus::Stopped => Self::Stopped,
             v1::BrokerStatus::Unreachable | v1::BrokerStatus::Unspecified => Self::Unreachable,
+        }
+    }
+}
+
+/// Describes a data dir without its logs.
+impl From<DataDirCheck> for v1::LogDir {
+    fn from(dir: DataDirCheck) -> Self {
+        Self {
+            path: dir.path,
+            usable_bytes: dir.free_bytes,
+            total_bytes: dir.total_bytes,
+            is_full: dir.is_full,
+            is_cordoned: dir.is_cordoned,
+            error: dir.error.map(|why| v1::Error::new(ErrorCode::StorageOffline, why)),
+            replicas: Vec::new(),
+            log_count: 0,
+        }
+    }
+}
+
+impl From<v1::LogDir> for DataDirCheck {
+    fn from(wire: v1::LogDir) -> Self {
+        Self {
+            path: wire.path,
+            free_bytes: wire.usable_bytes,
+            total_bytes: wire.total_bytes,
+            is_full: wire.is_full,
+            is_cordoned: wire.is_cordoned,
+            error: wire.error.map(|error| error.message),
         }
     }
 }

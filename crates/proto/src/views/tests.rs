@@ -3,6 +3,7 @@
 
 use std::fmt::Debug;
 
+use highwater_types::ErrorCode;
 use highwater_views::*;
 use serde::Serialize;
 
@@ -143,4 +144,14 @@ fn the_states_of_a_broker_keep_their_json() {
     let names = [Online, Starting, ShuttingDown, Stopped, Unreachable].map(json_of::<BrokerStatus, _>);
     assert_eq!(names.join(","), r#""online","starting","shutting down","stopped cleanly","unreachable""#);
     assert_eq!(BrokerStatus::from(Unspecified), BrokerStatus::Unreachable);
+}
+
+#[test]
+fn a_data_dir_keeps_its_json() {
+    let full = v1::LogDir { path: "/d".into(), usable_bytes: 1, total_bytes: 2, is_full: true, ..Default::default() };
+    let expected = r#"{"path":"/d","free_bytes":1,"total_bytes":2,"is_full":true,"is_cordoned":false,"error":null}"#;
+    assert_eq!(json_of::<DataDirCheck, _>(full), expected);
+    let error = Some(v1::Error::new(ErrorCode::StorageOffline, "I/O error"));
+    let offline = v1::LogDir { is_cordoned: true, error, ..Default::default() };
+    assert!(json_of::<DataDirCheck, _>(offline).ends_with(r#""is_cordoned":true,"error":"I/O error"}"#));
 }

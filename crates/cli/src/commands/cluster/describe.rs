@@ -62,24 +62,7 @@ struct BrokerOut {
     state_seconds: Option<u64>,
     leads: usize,
     replicas: usize,
-    data_dirs: Vec<DataDirOut>,
-}
-
-#[derive(Debug, Serialize)]
-struct DataDirOut {
-    path: String,
-    free_bytes: u64,
-    total_bytes: u64,
-    is_full: bool,
-    is_cordoned: bool,
-    error: Option<String>,
-}
-
-impl From<DataDirCheck> for DataDirOut {
-    fn from(dir: DataDirCheck) -> Self {
-        let DataDirCheck { path, free_bytes, total_bytes, is_full, is_cordoned, error } = dir;
-        Self { path, free_bytes, total_bytes, is_full, is_cordoned, error }
-    }
+    data_dirs: Vec<DataDirCheck>,
 }
 
 /// Returns the words for the state of a broker.
@@ -146,7 +129,7 @@ impl ClusterOut {
                 state_seconds: check.as_ref().and_then(|check| check.status_for).map(|time| time.as_secs()),
                 leads,
                 replicas,
-                data_dirs: check.into_iter().flat_map(|check| check.data_dirs).map(DataDirOut::from).collect(),
+                data_dirs: check.into_iter().flat_map(|check| check.data_dirs).collect(),
             }
         });
         Self {
@@ -208,8 +191,8 @@ impl ClusterOut {
 }
 
 /// Formats the free space of each data dir, as in `3.1 GiB of 50.0 GiB`.
-fn disks_text(dirs: &[DataDirOut]) -> String {
-    let one = |dir: &DataDirOut| {
+fn disks_text(dirs: &[DataDirCheck]) -> String {
+    let one = |dir: &DataDirCheck| {
         let space = format!("{} of {}", format_bytes(dir.free_bytes), format_bytes(dir.total_bytes));
         match (&dir.error, dir.is_full) {
             (Some(_), _) => format!("{} is offline", dir.path),
@@ -233,7 +216,7 @@ impl Describe {
 mod tests {
     use super::*;
 
-    fn broker(id: u32, state: &'static str, state_seconds: Option<u64>, data_dirs: Vec<DataDirOut>) -> BrokerOut {
+    fn broker(id: u32, state: &'static str, state_seconds: Option<u64>, data_dirs: Vec<DataDirCheck>) -> BrokerOut {
         let address = format!("h:{id}");
         BrokerOut { id, address, rack: None, state, state_seconds, leads: 0, replicas: 2, data_dirs }
     }
@@ -241,7 +224,7 @@ mod tests {
     #[test]
     fn the_first_line_names_the_problems_and_each_node_shows_its_state_and_since_when() {
         console::set_colors_enabled(false);
-        let dir = |is_full| DataDirOut {
+        let dir = |is_full| DataDirCheck {
             path: "/d".to_owned(),
             free_bytes: 1 << 30,
             total_bytes: 50 << 30,
