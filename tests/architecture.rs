@@ -50,6 +50,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "broker",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "metrics",

@@ -53,10 +53,10 @@ mod setters;
 pub use admin::{
     Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
     ControllerCheck, ControllerDescription, DataDirContents, EventFilter, GroupAlteration, GroupConfigEntry,
-    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, MovingPartition,
-    NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription,
-    ReplicaLocation, ReplicaMove, ReplicaProgress, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry,
-    TransactionDescription, UserDescription,
+    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, NewTopic,
+    PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation,
+    ReplicaMove, ReplicaProgress, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription,
+    UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -85,7 +85,7 @@ pub use highwater_types::{
 };
 pub use highwater_views::{
     Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, DataDirCheck, Explanation, Finding,
-    GroupActivity, Severity, TopicActivity,
+    GroupActivity, MovingPartition, Severity, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

@@ -208,9 +208,7 @@ impl Admin for AdminService {
         request: Request<ListReassignmentsRequest>,
     ) -> RpcResult<ListReassignmentsResponse> {
         let moving = self.requests.reassignments(&caller_of(&request)).await;
-        respond(moving, |moving| ListReassignmentsResponse {
-            partitions: moving.into_iter().map(reassignment_wire::reassignment).collect(),
-        })
+        respond(moving, |moving| ListReassignmentsResponse { partitions: moving.into_iter().map(Into::into).collect() })
     }
 
     async fn plan_reassignments(

@@ -1,6 +1,6 @@
 //! Converts requests about moves of replicas, and their results.
 
-use highwater_broker::requests::{MovingPartition, ReassignmentResults, ReplicaTargets};
+use highwater_broker::requests::{ReassignmentResults, ReplicaTargets};
 use highwater_metadata::{ClusterImage, PlanBasis, PlannedMove, ReassignmentPlan};
 use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, RequestError, TopicPartition};
@@ -35,21 +35,6 @@ pub(super) fn results(results: ReassignmentResults) -> v1::ReassignPartitionsRes
         error: result.err().map(v1::Error::from),
     };
     v1::ReassignPartitionsResponse { partitions: results.into_iter().map(result).collect() }
-}
-
-pub(super) fn reassignment(it: MovingPartition) -> v1::Reassignment {
-    v1::Reassignment {
-        topic_id: topic_id_bytes(it.partition.topic),
-        topic: it.topic.to_string(),
-        partition: it.partition.partition.get(),
-        replicas: numbers(&it.replicas),
-        adding: numbers(&it.adding),
-        removing: numbers(&it.removing),
-        isr: numbers(&it.isr),
-        blocked_by: numbers(&it.blocked_by),
-        is_leader_unusable: it.is_leader_unusable,
-        reason: v1::MoveReason::from(it.reason).into(),
-    }
 }
 
 /// Encodes a plan. Leaves out topics that are not in `image`, because they were deleted in the meantime.

@@ -15,8 +15,10 @@ mod brokers;
 mod events;
 mod findings;
 pub mod json;
+mod moves;
 
 pub use activity::{Activity, BrokerActivity, ClientActivity, GroupActivity, TopicActivity};
 pub use brokers::{BrokerStatus, DataDirCheck};
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, Severity};
+pub use moves::MovingPartition;

@@ -31,6 +31,7 @@ use highwater_replica::Partitions;
 use highwater_replica::partition::Verifier;
 pub use highwater_storage::ProducerDescription;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
+pub use highwater_views::MovingPartition;
 
 pub use self::access::{DescribedCredential, DescribedUser};
 pub use self::admin::{
@@ -45,7 +46,7 @@ pub use self::groups::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffset
 pub use self::insight::{InsightRequests, SelfReport};
 pub use self::open_produce::{CompletedProduceRequest, OpenProduceRequest, OpenProduceRequests};
 pub use self::partition_quota::PartitionQuota;
-pub use self::reassignment::{MovingPartition, ReassignmentResults, ReplicaTargets};
+pub use self::reassignment::{ReassignmentResults, ReplicaTargets};
 pub use self::transactions::{AddPartitions, EndTransaction, InitTransactionalProducer, ListedTransactions};
 use crate::access::AccessControl;
 pub use crate::access::Caller;

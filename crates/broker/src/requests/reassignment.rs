@@ -8,7 +8,8 @@ use highwater_metadata::{
     PlanBasis, ReassignmentPlan, TopicState, plan_balance, plan_removal,
 };
 use highwater_security::Operation;
-use highwater_types::{BrokerId, ErrorCode, MoveReason, RequestError, TopicName, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, RequestError, TopicPartition};
+use highwater_views::MovingPartition;
 
 use super::{AdminRequests, BrokerLogDirs, Caller, LogDir, unexpected_response};
 use crate::audit::partition_name;
@@ -23,36 +24,22 @@ pub type ReplicaTargets = Vec<(TopicPartition, Option<Vec<BrokerId>>)>;
 /// The result for each partition, in the order of the request.
 pub type ReassignmentResults = Vec<(TopicPartition, Result<(), RequestError>)>;
 
-/// A partition whose replicas are being moved.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MovingPartition {
-    pub partition: TopicPartition,
-    pub topic: TopicName,
-    /// The replicas during the move. Those in `removing` are the last.
-    pub replicas: Vec<BrokerId>,
-    pub adding: Vec<BrokerId>,
-    pub removing: Vec<BrokerId>,
-    pub isr: Vec<BrokerId>,
-    /// See [`ClusterImage::move_blockers`].
-    pub blocked_by: Vec<BrokerId>,
-    /// The leader has reported that its log is corrupt, or that its disk is full or has failed.
-    pub is_leader_unusable: bool,
-    pub reason: MoveReason,
-}
-
-impl MovingPartition {
-    fn new(image: &ClusterImage, topic: &TopicState, partition: TopicPartition, state: &PartitionState) -> Self {
-        Self {
-            partition,
-            topic: topic.name.clone(),
-            replicas: state.replicas.clone(),
-            adding: state.adding.clone(),
-            removing: state.removing.clone(),
-            isr: state.isr.clone(),
-            blocked_by: image.move_blockers(topic, state),
-            is_leader_unusable: state.leader.is_some_and(|leader| state.is_unusable(leader)),
-            reason: state.move_reason,
-        }
+fn describe_move(
+    image: &ClusterImage,
+    topic: &TopicState,
+    partition: TopicPartition,
+    state: &PartitionState,
+) -> MovingPartition {
+    MovingPartition {
+        topic: topic.name.to_string(),
+        partition,
+        replicas: state.replicas.clone(),
+        adding: state.adding.clone(),
+        removing: state.removing.clone(),
+        isr: state.isr.clone(),
+        blocked_by: image.move_blockers(topic, state),
+        is_leader_unusable: state.leader.is_some_and(|leader| state.is_unusable(leader)),
+        reason: state.move_reason,
     }
 }
 
@@ -95,7 +82,7 @@ impl AdminRequests {
         let image = &*image;
         let moving = image.topics.values().flat_map(|topic| {
             let partitions = topic.iter().filter(|(_, state)| state.is_moving());
-            partitions.map(move |(partition, state)| MovingPartition::new(image, topic, partition, state))
+            partitions.map(move |(partition, state)| describe_move(image, topic, partition, state))
         });
         Ok(moving.collect())
     }

@@ -28,7 +28,7 @@ pub use insight::{EventFilter, Subject};
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
 pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};
-pub use reassignments::{MovePlan, MovingPartition, ReplicaMove};
+pub use reassignments::{MovePlan, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 
 pub use topic::NewTopic;

@@ -2,6 +2,7 @@
 
 use highwater_proto::{PartitionKey, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, TopicPartition};
+use highwater_views::MovingPartition;
 
 use crate::AdminError;
 use crate::admin::{Admin, admin_client};
@@ -30,46 +31,6 @@ pub struct MovePlan {
     /// The names of partitions, such as `orders-3`, that have to keep replicas on the brokers to be removed. Too few
     /// other brokers can take them.
     pub impossible: Vec<String>,
-}
-
-/// A partition whose replicas are being moved.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MovingPartition {
-    /// The topic's name.
-    pub topic: String,
-    /// The partition, with the id of its topic.
-    pub partition: TopicPartition,
-    /// The brokers that have a replica during the move: first those that it has after the move.
-    pub replicas: Vec<BrokerId>,
-    /// The brokers that get a replica by this move.
-    pub adding: Vec<BrokerId>,
-    /// The brokers that lose their replica at the end of the move.
-    pub removing: Vec<BrokerId>,
-    /// The in-sync replicas.
-    pub isr: Vec<BrokerId>,
-    /// The replicas that the move needs, and that can't catch up: their brokers are fenced, or can't use the log.
-    pub blocked_by: Vec<BrokerId>,
-    /// True if the leader's log is corrupt, or its disk is full or has failed. New replicas may be unable to copy all of it.
-    pub is_leader_unusable: bool,
-    /// Why the replicas are being moved.
-    pub reason: MoveReason,
-}
-
-impl MovingPartition {
-    /// Returns the brokers that have the replicas after the move, the preferred leader first.
-    pub fn target(&self) -> Vec<BrokerId> {
-        self.replicas.iter().copied().filter(|broker| !self.removing.contains(broker)).collect()
-    }
-
-    /// Returns the brokers that had the replicas before the move, and keep them if it is cancelled.
-    pub fn original(&self) -> Vec<BrokerId> {
-        self.replicas.iter().copied().filter(|broker| !self.adding.contains(broker)).collect()
-    }
-
-    /// Returns the brokers that should have a replica, and are not in sync. The move waits for the new ones among them.
-    pub fn catching_up(&self) -> Vec<BrokerId> {
-        self.target().into_iter().filter(|broker| !self.isr.contains(broker)).collect()
-    }
 }
 
 impl Admin {
@@ -135,18 +96,8 @@ impl Admin {
         let send =
             |channel| async move { admin_client(channel).list_reassignments(v1::ListReassignmentsRequest {}).await };
         let response = self.call_read_only(what, send).await?;
-        let moving = |it: v1::Reassignment| {
-            Ok(MovingPartition {
-                partition: topic_partition(what, &it)?,
-                reason: it.reason().into(),
-                topic: it.topic,
-                replicas: brokers(it.replicas),
-                adding: brokers(it.adding),
-                removing: brokers(it.removing),
-                isr: brokers(it.isr),
-                blocked_by: brokers(it.blocked_by),
-                is_leader_unusable: it.is_leader_unusable,
-            })
+        let moving = |wire: v1::Reassignment| {
+            MovingPartition::try_from(wire).map_err(|error| AdminError::from_wire(what, &error.into()))
         };
         response.partitions.into_iter().map(moving).collect()
     }
@@ -236,28 +187,4 @@ fn topic_partition(what: &str, message: &impl PartitionKey) -> Result<TopicParti
 
 fn brokers(ids: Vec<u32>) -> Vec<BrokerId> {
     ids.into_iter().map(BrokerId::new).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use highwater_types::{PartitionId, TopicId};
-
-    use super::*;
-
-    #[test]
-    fn a_move_waits_for_the_replicas_that_it_keeps_or_brings_and_not_for_those_that_leave() {
-        let ids = |ids: &[u32]| brokers(ids.to_vec());
-        let moving = MovingPartition {
-            topic: "t".to_owned(),
-            partition: TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0)),
-            replicas: ids(&[2, 4, 3, 1]),
-            adding: ids(&[4]),
-            removing: ids(&[1]),
-            isr: ids(&[3]),
-            blocked_by: Vec::new(),
-            is_leader_unusable: false,
-            reason: MoveReason::Requested,
-        };
-        assert_eq!((moving.target(), moving.catching_up()), (ids(&[2, 4, 3]), ids(&[2, 4])));
-    }
 }

@@ -145,7 +145,7 @@ fn describe(
             .with_replicas(node_ids(&it.replicas))
             .with_adding_replicas(node_ids(&it.adding))
             .with_removing_replicas(node_ids(&it.removing));
-        by_topic.entry(it.topic.to_string()).or_default().push(reassignment);
+        by_topic.entry(it.topic).or_default().push(reassignment);
     }
     let topic = |(name, partitions)| {
         let name = StrBytes::from_string(name).into();
@@ -168,7 +168,7 @@ mod tests {
         let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId::new).collect::<Vec<_>>();
         MovingPartition {
             partition: TopicPartition::new(TopicId::from_u128(1), PartitionId::new(partition)),
-            topic: highwater_types::TopicName::new(topic).unwrap(),
+            topic: topic.to_owned(),
             replicas: ids(&[3, 2, 1]),
             adding: ids(&[3]),
             removing: ids(&[1]),

@@ -4,6 +4,7 @@ mod activity;
 mod brokers;
 mod events;
 mod findings;
+mod moves;
 #[cfg(test)]
 mod tests;
 

@@ -155,3 +155,21 @@ fn a_data_dir_keeps_its_json() {
     let offline = v1::LogDir { is_cordoned: true, error, ..Default::default() };
     assert!(json_of::<DataDirCheck, _>(offline).ends_with(r#""is_cordoned":true,"error":"I/O error"}"#));
 }
+
+#[test]
+fn a_move_converts_without_loss_and_needs_a_topic_id() {
+    let message = v1::Reassignment {
+        topic_id: vec![7; 16].into(),
+        topic: "t".into(),
+        partition: 8,
+        replicas: vec![4, 5, 2, 1],
+        adding: vec![4, 5],
+        removing: vec![1],
+        isr: vec![1, 2],
+        blocked_by: vec![5],
+        is_leader_unusable: true,
+        reason: v1::MoveReason::Racks.into(),
+    };
+    assert_eq!(v1::Reassignment::from(MovingPartition::try_from(message.clone()).unwrap()), message);
+    assert!(MovingPartition::try_from(v1::Reassignment::default()).is_err());
+}
