@@ -55,8 +55,7 @@ pub use admin::{
     ControllerCheck, ControllerDescription, DataDirContents, EventFilter, GroupAlteration, GroupConfigEntry,
     GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, NewTopic,
     PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation,
-    ReplicaMove, ReplicaProgress, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription,
-    UserDescription,
+    ReplicaMove, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -85,7 +84,7 @@ pub use highwater_types::{
 };
 pub use highwater_views::{
     Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, DataDirCheck, Explanation, Finding,
-    GroupActivity, MovingPartition, Severity, TopicActivity,
+    GroupActivity, MovingPartition, ReplicaProgress, Severity, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

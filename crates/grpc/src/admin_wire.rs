@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_broker::requests::{BrokerLogDirs, DescribedPartition, DescribedReplica, LogDir};
+use highwater_broker::requests::{BrokerLogDirs, DescribedPartition, LogDir};
 use highwater_metadata::ElectionOutcome;
 use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_replica::LogDirReplica;
@@ -29,13 +29,6 @@ pub(super) fn described_partition(
         Ok(described) => described,
         Err(error) => return v1::PartitionDescription { partition, error: Some(error.into()), ..Default::default() },
     };
-    let replica = |replica: DescribedReplica| v1::ReplicaProgress {
-        broker_id: replica.broker.get(),
-        acknowledged_offset: replica.acknowledged.map_or(-1, Offset::get),
-        durable_offset: replica.durable.map(Offset::get),
-        in_sync: replica.in_sync,
-        behind_ms: replica.behind_ms,
-    };
     v1::PartitionDescription {
         partition,
         error: None,
@@ -46,7 +39,7 @@ pub(super) fn described_partition(
         log_end_offset: described.log_end.get(),
         size_bytes: described.size_bytes,
         tier: described.tier.map(Into::into),
-        replicas: described.replicas.into_iter().map(replica).collect(),
+        replicas: described.replicas.into_iter().map(Into::into).collect(),
     }
 }
 
@@ -57,13 +50,6 @@ pub(super) fn described_partition_from_wire(
     if let Some(error) = it.error {
         return (partition, Err(error.into()));
     }
-    let replica = |replica: v1::ReplicaProgress| DescribedReplica {
-        broker: BrokerId::new(replica.broker_id),
-        acknowledged: Some(replica.acknowledged_offset).filter(|offset| *offset >= 0).map(Offset::new),
-        durable: replica.durable_offset.map(Offset::new),
-        in_sync: replica.in_sync,
-        behind_ms: replica.behind_ms,
-    };
     let described = DescribedPartition {
         leader: BrokerId::new(it.leader),
         leader_epoch: LeaderEpoch::new(it.leader_epoch),
@@ -72,7 +58,7 @@ pub(super) fn described_partition_from_wire(
         log_end: Offset::new(it.log_end_offset),
         size_bytes: it.size_bytes,
         tier: it.tier.map(Into::into),
-        replicas: it.replicas.into_iter().map(replica).collect(),
+        replicas: it.replicas.into_iter().map(Into::into).collect(),
     };
     (partition, Ok(described))
 }

@@ -20,6 +20,11 @@ pub fn optional_seconds<S: Serializer>(duration: &Option<Duration>, serializer: 
     duration.map(|duration| duration.as_secs()).serialize(serializer)
 }
 
+/// Writes a duration as whole milliseconds, rounded down.
+pub fn optional_milliseconds<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    duration.map(|duration| duration.as_millis()).serialize(serializer)
+}
+
 /// Writes a duration as milliseconds with a fraction, as in `1.5`.
 pub fn optional_fractional_milliseconds<S: Serializer>(
     duration: &Option<Duration>,

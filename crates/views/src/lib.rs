@@ -16,9 +16,11 @@ mod events;
 mod findings;
 pub mod json;
 mod moves;
+mod replicas;
 
 pub use activity::{Activity, BrokerActivity, ClientActivity, GroupActivity, TopicActivity};
 pub use brokers::{BrokerStatus, DataDirCheck};
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, Severity};
 pub use moves::MovingPartition;
+pub use replicas::ReplicaProgress;

@@ -14,6 +14,7 @@ use highwater_types::{
     ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError,
     TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
+use highwater_views::ReplicaProgress;
 
 use super::{Caller, LogDir, unexpected_response};
 use crate::access::AccessControl;
@@ -94,19 +95,7 @@ pub struct DescribedPartition {
     pub size_bytes: u64,
     /// `None`: the topic is not tiered.
     pub tier: Option<TierStatus>,
-    pub replicas: Vec<DescribedReplica>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DescribedReplica {
-    pub broker: BrokerId,
-    /// The replica has acknowledged all records below this offset. `None`: it has not fetched from this leader yet.
-    pub acknowledged: Option<Offset>,
-    /// The replica has fsynced all records below this offset. `None`: it has not fetched from this leader yet.
-    pub durable: Option<Offset>,
-    pub in_sync: bool,
-    /// Milliseconds since the replica last had all of the leader's log. `None`: not known.
-    pub behind_ms: Option<u64>,
+    pub replicas: Vec<ReplicaProgress>,
 }
 
 /// A topic to be created.

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use highwater_replica::Partitions;
 use highwater_replica::partition::partition_error;
-use highwater_replication_core::ReplicaProgress;
 use highwater_storage::DataDir;
 use highwater_types::{ErrorCode, Offset, RequestError, TopicPartition};
+use highwater_views::ReplicaProgress;
 
-use super::{DescribedPartition, DescribedReplica, LocalPartitions, LogDir};
+use super::{DescribedPartition, LocalPartitions, LogDir};
 
 impl LocalPartitions for Partitions {
     fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError> {
         let described = self.find(tp).and_then(|partition| Ok((partition.describe()?, partition.tier_status())));
         let (described, tier) = described.map_err(|error| partition_error(&error, &self.image()))?;
-        let replica = |progress: &ReplicaProgress| DescribedReplica {
+        let replica = |progress: &highwater_replication_core::ReplicaProgress| ReplicaProgress {
             broker: progress.broker,
-            acknowledged: progress.log_end,
-            durable: progress.durable,
+            acknowledged_offset: progress.log_end,
+            durable_offset: progress.durable,
             in_sync: progress.in_isr,
-            behind_ms: progress.behind_for.map(|behind| behind.as_millis() as u64),
+            behind: progress.behind_for,
         };
         Ok(DescribedPartition {
             leader: self.me(),

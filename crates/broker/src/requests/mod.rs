@@ -35,8 +35,8 @@ pub use highwater_views::MovingPartition;
 
 pub use self::access::{DescribedCredential, DescribedUser};
 pub use self::admin::{
-    AdminRequests, AlterTopic, CreateTopic, DescribedPartition, DescribedReplica, LocalPartitions, OtherBrokers,
-    PartitionResults, TopicToDelete,
+    AdminRequests, AlterTopic, CreateTopic, DescribedPartition, LocalPartitions, OtherBrokers, PartitionResults,
+    TopicToDelete,
 };
 pub use self::cluster::{BrokerLogDirs, LogDir};
 pub use self::deadlines::Deadlines;

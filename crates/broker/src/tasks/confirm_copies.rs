@@ -64,7 +64,7 @@ async fn ask_leaders(
 /// Returns `None` until every in-sync replica has fetched from this leader.
 fn confirmation(described: &DescribedPartition) -> Option<LeaderConfirmation> {
     let in_sync = described.replicas.iter().filter(|replica| replica.in_sync);
-    let durable: Option<Offset> = in_sync.map(|replica| replica.durable).min()?;
+    let durable: Option<Offset> = in_sync.map(|replica| replica.durable_offset).min()?;
     let DescribedPartition { leader_epoch, high_watermark, .. } = *described;
     Some(LeaderConfirmation { leader_epoch, high_watermark, durable: durable? })
 }

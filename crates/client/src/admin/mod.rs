@@ -32,9 +32,7 @@ pub use reassignments::{MovePlan, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 
 pub use topic::NewTopic;
-pub use types::{
-    ClusterDescription, ControllerDescription, PartitionDescription, ReplicaProgress, TopicAlteration, TopicConfigEntry,
-};
+pub use types::{ClusterDescription, ControllerDescription, PartitionDescription, TopicAlteration, TopicConfigEntry};
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,11 +1,10 @@
 //! Descriptions of the cluster, its partitions and configs.
 
-use std::time::Duration;
-
 use highwater_proto::v1;
 use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, LeaderEpoch, MetadataVersion, Offset, PartitionId, TierStatus,
 };
+use highwater_views::ReplicaProgress;
 
 use crate::metadata::{BrokerMetadata, broker_from_wire};
 
@@ -102,30 +101,9 @@ pub struct PartitionDescription {
     pub replicas: Vec<ReplicaProgress>,
 }
 
-/// The progress of a replica that copies its leader's log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ReplicaProgress {
-    /// The broker that holds the replica.
-    pub broker: BrokerId,
-    /// The end of what the replica has acknowledged, exclusive. `None`: it has acknowledged nothing yet in this leader
-    /// epoch.
-    pub acknowledged_offset: Option<Offset>,
-    /// True if the replica is in sync (in the ISR).
-    pub in_sync: bool,
-    /// The time since the replica last had everything that its leader has. `None`: never since this leader took over.
-    pub behind: Option<Duration>,
-}
-
 impl From<v1::PartitionDescription> for PartitionDescription {
     fn from(wire: v1::PartitionDescription) -> Self {
         let error = wire.error.map(|error| (error.error_code(), error.message));
-        let replicas = wire.replicas.into_iter().map(|replica| ReplicaProgress {
-            broker: BrokerId::new(replica.broker_id),
-            acknowledged_offset: Some(replica.acknowledged_offset).filter(|at| *at >= 0).map(Offset::new),
-            in_sync: replica.in_sync,
-            behind: replica.behind_ms.map(Duration::from_millis),
-        });
         Self {
             partition: PartitionId::new(wire.partition),
             leader: if error.is_none() { Some(BrokerId::new(wire.leader)) } else { None },
@@ -136,7 +114,7 @@ impl From<v1::PartitionDescription> for PartitionDescription {
             log_end_offset: Offset::new(wire.log_end_offset),
             size_bytes: wire.size_bytes,
             tier: wire.tier.map(Into::into),
-            replicas: replicas.collect(),
+            replicas: wire.replicas.into_iter().map(Into::into).collect(),
         }
     }
 }

@@ -125,7 +125,7 @@ fn lane_offsets(state: &DescribedPartition, readers: Vec<(usize, i64)>) -> LaneO
     let followers = state.replicas.iter().filter(|replica| replica.broker != state.leader);
     let followers = followers.map(|replica| LaneReplica {
         broker: replica.broker,
-        end: replica.acknowledged.map(Offset::get),
+        end: replica.acknowledged_offset.map(Offset::get),
         is_in_sync: replica.in_sync,
     });
     LaneOffsets {

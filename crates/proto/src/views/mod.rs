@@ -5,6 +5,7 @@ mod brokers;
 mod events;
 mod findings;
 mod moves;
+mod replicas;
 #[cfg(test)]
 mod tests;
 

@@ -173,3 +173,19 @@ fn a_move_converts_without_loss_and_needs_a_topic_id() {
     assert_eq!(v1::Reassignment::from(MovingPartition::try_from(message.clone()).unwrap()), message);
     assert!(MovingPartition::try_from(v1::Reassignment::default()).is_err());
 }
+
+#[test]
+fn the_progress_of_a_replica_keeps_its_json() {
+    let known = v1::ReplicaProgress {
+        broker_id: 1,
+        acknowledged_offset: 3,
+        durable_offset: Some(2),
+        in_sync: true,
+        behind_ms: Some(1004),
+    };
+    let expected = r#"{"broker":1,"acknowledged_offset":3,"in_sync":true,"behind_ms":1004}"#;
+    assert_eq!(json_of::<ReplicaProgress, _>(known), expected);
+    let unknown = v1::ReplicaProgress { acknowledged_offset: -1, ..Default::default() };
+    let expected = r#"{"broker":0,"acknowledged_offset":null,"in_sync":false,"behind_ms":null}"#;
+    assert_eq!(json_of::<ReplicaProgress, _>(unknown), expected);
+}

@@ -1,6 +1,6 @@
 //! Prints topics, as text or as JSON.
 
-use highwater_client::{BrokerId, MoveReason, Offset, PartitionDescription, TopicMetadata};
+use highwater_client::{BrokerId, MoveReason, PartitionDescription, ReplicaProgress, TopicMetadata};
 use serde::Serialize;
 
 use crate::commands::tier::TierOut;
@@ -60,16 +60,7 @@ struct LogOut {
     size_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     tier: Option<TierOut>,
-    replica_progress: Vec<ProgressOut>,
-}
-
-#[derive(Debug, Serialize)]
-struct ProgressOut {
-    broker: u32,
-    acknowledged_offset: Option<i64>,
-    in_sync: bool,
-    /// `None`: not known.
-    behind_ms: Option<u128>,
+    replica_progress: Vec<ReplicaProgress>,
 }
 
 impl TopicOut {
@@ -125,19 +116,13 @@ impl TopicOut {
                 partition.error = Some(format!("{message} ({code})"));
                 continue;
             }
-            let progress = it.replicas.iter().map(|replica| ProgressOut {
-                broker: replica.broker.get(),
-                acknowledged_offset: replica.acknowledged_offset.map(Offset::get),
-                in_sync: replica.in_sync,
-                behind_ms: replica.behind.map(|behind| behind.as_millis()),
-            });
             partition.log = Some(LogOut {
                 log_start_offset: it.log_start_offset.get(),
                 high_watermark: it.high_watermark.get(),
                 log_end_offset: it.log_end_offset.get(),
                 size_bytes: it.size_bytes,
                 tier: it.tier.map(TierOut::from),
-                replica_progress: progress.collect(),
+                replica_progress: it.replicas,
             });
         }
     }
