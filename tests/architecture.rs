@@ -113,6 +113,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "console",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "metadata",

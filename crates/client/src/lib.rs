@@ -83,8 +83,8 @@ pub use highwater_types::{
     PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 pub use highwater_views::{
-    Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, DataDirCheck, Explanation, Finding,
-    GroupActivity, MovingPartition, ReplicaProgress, Severity, TopicActivity,
+    Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, ConfigEntry, DataDirCheck, Explanation,
+    Finding, GroupActivity, MovingPartition, ReplicaProgress, Severity, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use highwater_broker::quotas::QuotaMeter;
 use highwater_broker::requests::{
     AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, PartitionQuota, TopicToDelete,
+    topic_config_entries,
 };
 use highwater_metadata::Election;
 use highwater_proto::v1::admin_server::Admin;
@@ -14,7 +15,7 @@ use highwater_proto::{PartitionKey, status_from_error, topic_id_bytes};
 use highwater_replica::Clock;
 use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, KafkaConfigError, Offset, PartitionId, RequestError,
-    kafka_topic_config, listed_topic_configs, topic_configs_from_kafka,
+    kafka_topic_config, topic_configs_from_kafka,
 };
 use tonic::{Request, Response, Status};
 
@@ -143,15 +144,7 @@ impl Admin for AdminService {
     ) -> RpcResult<DescribeTopicConfigsResponse> {
         let topic = self.requests.topic(&caller_of(&request), &request.get_ref().name).await;
         respond(topic, |topic| {
-            let configs = listed_topic_configs(&topic.configs).map(|info| {
-                let set = topic.configs.get(info.key);
-                TopicConfigEntry {
-                    key: info.key.to_owned(),
-                    value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
-                    overridden: set.is_some() && !topic.defaulted.contains(info.key),
-                    help: info.help.to_owned(),
-                }
-            });
+            let configs = topic_config_entries(&topic).into_iter().map(Into::into);
             DescribeTopicConfigsResponse { configs: configs.collect() }
         })
     }

@@ -12,6 +12,7 @@ use highwater_proto::queue::queue_partition;
 use highwater_proto::{Inbound, PartitionKey, status_from_error, topic_id_bytes, v1, vectored};
 use highwater_types::share::{Intervention, describe_group_configs};
 use highwater_types::{Offset, RequestError, TopicPartition};
+use highwater_views::ConfigEntry;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
@@ -193,13 +194,13 @@ impl QueuesService {
         request: v1::DescribeGroupConfigsRequest,
     ) -> Result<v1::DescribeGroupConfigsResponse, RequestError> {
         let set = self.admin.group_configs(&caller, &names::group_id(&request.group_id)?).await?;
-        let configs = describe_group_configs(&set).into_iter().map(|(info, value)| v1::GroupConfigEntry {
-            name: info.key.to_owned(),
+        let configs = describe_group_configs(&set).into_iter().map(|(info, value)| ConfigEntry {
+            key: info.key.to_owned(),
             value,
-            is_set: set.contains_key(info.key),
-            description: info.help.to_owned(),
+            overridden: set.contains_key(info.key),
+            help: info.help.to_owned(),
         });
-        Ok(v1::DescribeGroupConfigsResponse { configs: configs.collect() })
+        Ok(v1::DescribeGroupConfigsResponse { configs: configs.map(Into::into).collect() })
     }
 
     async fn alter_configs(

@@ -12,6 +12,7 @@
 
 mod activity;
 mod brokers;
+mod configs;
 mod events;
 mod findings;
 pub mod json;
@@ -20,6 +21,7 @@ mod replicas;
 
 pub use activity::{Activity, BrokerActivity, ClientActivity, GroupActivity, TopicActivity};
 pub use brokers::{BrokerStatus, DataDirCheck};
+pub use configs::ConfigEntry;
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, Severity};
 pub use moves::MovingPartition;

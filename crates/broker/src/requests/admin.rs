@@ -11,10 +11,11 @@ use highwater_metadata::{
 };
 use highwater_security::Operation;
 use highwater_types::{
-    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError,
-    TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, topic_config_is_list, topic_config_is_noted,
+    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ConfigKeyInfo, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId,
+    RequestError, TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, listed_topic_configs,
+    topic_config_is_list, topic_config_is_noted,
 };
-use highwater_views::ReplicaProgress;
+use highwater_views::{ConfigEntry, ReplicaProgress};
 
 use super::{Caller, LogDir, unexpected_response};
 use crate::access::AccessControl;
@@ -96,6 +97,20 @@ pub struct DescribedPartition {
     /// `None`: the topic is not tiered.
     pub tier: Option<TierStatus>,
     pub replicas: Vec<ReplicaProgress>,
+}
+
+/// Returns the configs of a topic, also those at their default. The caller has checked that they may be described.
+pub fn topic_config_entries(topic: &TopicState) -> Vec<ConfigEntry> {
+    let entry = |info: ConfigKeyInfo| {
+        let set = topic.configs.get(info.key);
+        ConfigEntry {
+            key: info.key.to_owned(),
+            value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
+            overridden: set.is_some() && !topic.defaulted.contains(info.key),
+            help: info.help.to_owned(),
+        }
+    };
+    listed_topic_configs(&topic.configs).map(entry).collect()
 }
 
 /// A topic to be created.

@@ -36,7 +36,7 @@ pub use highwater_views::MovingPartition;
 pub use self::access::{DescribedCredential, DescribedUser};
 pub use self::admin::{
     AdminRequests, AlterTopic, CreateTopic, DescribedPartition, LocalPartitions, OtherBrokers, PartitionResults,
-    TopicToDelete,
+    TopicToDelete, topic_config_entries,
 };
 pub use self::cluster::{BrokerLogDirs, LogDir};
 pub use self::deadlines::Deadlines;

@@ -19,8 +19,6 @@ mod replication_factor;
 
 pub use out::TopicOut;
 
-use out::ConfigOut;
-
 /// The topic configs that decide how many records a topic retains.
 const RETENTION_CONFIGS: [&str; 4] =
     ["cleanup.policy", "remote.log.delete.on.disable", "retention.bytes", "retention.ms"];
@@ -346,14 +344,8 @@ impl Describe {
 async fn fetch_topic(admin: &Admin, name: &str) -> Result<TopicOut, AdminError> {
     let mut topic = TopicOut::from_metadata(&admin.describe_topic(name).await?);
     topic.add_descriptions(admin.describe_partitions(name).await?);
-    let config = |entry: highwater_client::TopicConfigEntry| ConfigOut {
-        name: entry.key,
-        value: entry.value,
-        overridden: entry.overridden,
-        help: entry.help,
-    };
     match admin.describe_topic_configs(name).await {
-        Ok(configs) => topic.configs = configs.into_iter().map(config).collect(),
+        Ok(configs) => topic.configs = configs,
         // Users who may read or write a topic need another permission to see its configs. The rest is shown without it.
         Err(error) if error.code == ErrorCode::TopicNotAuthorized => print_message(format!("note: {error}")),
         Err(error) => return Err(error),

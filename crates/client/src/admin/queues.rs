@@ -6,6 +6,7 @@ use highwater_proto::queue::queue_status;
 use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::share::{Intervention, QueueStatus};
 use highwater_types::{Offset, PartitionId, TopicId, TopicName};
+use highwater_views::ConfigEntry;
 use v1::queues_client::QueuesClient;
 
 use crate::AdminError;
@@ -28,18 +29,7 @@ pub struct QueuePartition {
 }
 
 /// A config of a group.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct GroupConfigEntry {
-    /// The config's name, such as `share.ordering`.
-    pub key: String,
-    /// The value in force. Empty if the config has none.
-    pub value: String,
-    /// True if the value was set on this group. False if it is the default.
-    pub overridden: bool,
-    /// A description of the config.
-    pub help: String,
-}
+pub type GroupConfigEntry = ConfigEntry;
 
 /// Changes of a group's configs.
 #[derive(Debug, Clone, Default)]
@@ -205,13 +195,7 @@ impl Admin {
             queues_client(channel).describe_group_configs(request).await
         };
         let response = self.call_read_only(&format!("describe the configs of group {group:?}"), send).await?;
-        let one = |entry: v1::GroupConfigEntry| GroupConfigEntry {
-            key: entry.name,
-            value: entry.value,
-            overridden: entry.is_set,
-            help: entry.description,
-        };
-        Ok(response.configs.into_iter().map(one).collect())
+        Ok(response.configs.into_iter().map(ConfigEntry::from).collect())
     }
 
     /// Changes the configs of a group. Either all of the changes are made or none. The group need not exist.

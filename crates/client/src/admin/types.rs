@@ -4,7 +4,7 @@ use highwater_proto::v1;
 use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, LeaderEpoch, MetadataVersion, Offset, PartitionId, TierStatus,
 };
-use highwater_views::ReplicaProgress;
+use highwater_views::{ConfigEntry, ReplicaProgress};
 
 use crate::metadata::{BrokerMetadata, broker_from_wire};
 
@@ -56,24 +56,7 @@ impl TopicAlteration {
 }
 
 /// A config of a topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TopicConfigEntry {
-    /// The config's name.
-    pub key: String,
-    /// The value in force.
-    pub value: String,
-    /// True if the value was set on this topic. False if it is the default.
-    pub overridden: bool,
-    /// A description of the config.
-    pub help: String,
-}
-
-impl From<v1::TopicConfigEntry> for TopicConfigEntry {
-    fn from(entry: v1::TopicConfigEntry) -> Self {
-        Self { key: entry.key, value: entry.value, overridden: entry.overridden, help: entry.help }
-    }
-}
+pub type TopicConfigEntry = ConfigEntry;
 
 /// A partition, as its leader reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]

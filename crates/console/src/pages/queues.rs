@@ -15,7 +15,6 @@ use crate::problem::Problem;
 use crate::records::dead_letters::{self, DeadLetters};
 use crate::views::queue::{QueueRow, QueueView, Worker};
 use crate::views::queues;
-use crate::views::topic::Setting;
 
 pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
     let overview = context.overview().await?;
@@ -66,14 +65,10 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
             .iter()
             .map(|member| Worker { id: &member.member_id, client_id: &member.client_id, host: &member.client_host })
             .collect(),
-        configs: configs.as_ref().map(|configs| configs.iter().map(setting).collect()),
+        configs,
         dead_letters,
         now: context.now(),
         params: &context.params,
     };
     Ok(HtmlPage::new(Some(Tab::Queues), id, view.render()).live())
-}
-
-fn setting(config: &highwater_client::GroupConfigEntry) -> Setting<'_> {
-    Setting { key: &config.key, value: config.value.clone(), help: &config.help, is_default: !config.overridden }
 }

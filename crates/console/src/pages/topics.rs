@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Extension;
 use axum::extract::Path;
-use highwater_broker::requests::DescribedPartition;
+use highwater_broker::requests::{DescribedPartition, topic_config_entries};
 use highwater_diagnostics::{GroupReport, Subject};
-use highwater_metadata::TopicState;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
-use highwater_types::{Offset, PartitionId, RequestError, TopicPartition, is_internal_topic, listed_topic_configs};
+use highwater_types::{Offset, PartitionId, RequestError, TopicPartition, is_internal_topic};
 
 use super::{PageResult, findings, queues};
 use crate::context::{PageContext, ViewerPermissions as _};
@@ -17,7 +16,7 @@ use crate::page::{HtmlPage, Tab};
 use crate::paging::Paging;
 use crate::problem::Problem;
 use crate::views::forms::{self, TopicActions};
-use crate::views::topic::{Lane, LaneOffsets, LaneReplica, Setting, TopicView};
+use crate::views::topic::{Lane, LaneOffsets, LaneReplica, TopicView};
 use crate::views::topics::{self, TopicOrder};
 
 pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
@@ -99,7 +98,7 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
             .into_iter()
             .filter(|queue| queue.topics().contains(&topic.id))
             .collect(),
-        settings: may(Operation::DescribeConfigs).then(|| settings(topic)),
+        settings: may(Operation::DescribeConfigs).then(|| topic_config_entries(topic)),
         may_read_records: may(Operation::Read),
         actions: actions(&context, &name),
         params: &context.params,
@@ -135,17 +134,4 @@ fn lane_offsets(state: &DescribedPartition, readers: Vec<(usize, i64)>) -> LaneO
         readers,
         tier: state.tier.clone(),
     }
-}
-
-fn settings(topic: &TopicState) -> Vec<Setting<'static>> {
-    let setting = |info: highwater_types::ConfigKeyInfo| {
-        let set = topic.configs.get(info.key);
-        Setting {
-            key: info.key,
-            value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
-            help: info.help,
-            is_default: set.is_none() || topic.defaulted.contains(info.key),
-        }
-    };
-    listed_topic_configs(&topic.configs).map(setting).collect()
 }

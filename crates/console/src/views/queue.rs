@@ -8,11 +8,12 @@ use highwater_types::shell::quote;
 use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::words::count;
 use highwater_types::{Offset, TimestampMs};
+use highwater_views::ConfigEntry;
 use maud::{Markup, html};
 
 use super::parts::{self, command, crumbs, more_findings, or_dash, rich_text};
 use super::queues::RecordCounts;
-use super::topic::{Setting, setting_list};
+use super::topic::setting_list;
 use crate::overview::age;
 use crate::paging::{Paging, ROWS};
 use crate::params::Params;
@@ -28,7 +29,7 @@ pub struct QueueView<'a> {
     pub partitions: Vec<QueueRow<'a>>,
     pub workers: Vec<Worker<'a>>,
     /// `None`: the viewer may not see them.
-    pub configs: Option<Vec<Setting<'a>>>,
+    pub configs: Option<Vec<ConfigEntry>>,
     pub dead_letters: DeadLetters,
     pub now: TimestampMs,
     pub params: &'a Params,
@@ -84,7 +85,7 @@ impl QueueView<'_> {
             section {
                 h2 { "Settings" }
                 @match &self.configs {
-                    Some(configs) => { (parts::settings(configs, |config| config.is_default, setting_list)) }
+                    Some(configs) => { (parts::settings(configs, |config| !config.overridden, setting_list)) }
                     None => { p.empty { "You may not see them." } }
                 }
             }

@@ -6,6 +6,7 @@ use highwater_diagnostics::{Finding, QueueReport};
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
 use highwater_types::{BrokerId, MoveReason, TierStatus};
+use highwater_views::ConfigEntry;
 use maud::{Markup, html};
 
 use super::forms::{TopicActions, change_topic};
@@ -29,7 +30,7 @@ pub struct TopicView<'a> {
     pub groups: Vec<&'a GroupSummary>,
     pub queues: Vec<&'a QueueReport>,
     /// `None`: the viewer may not see them.
-    pub settings: Option<Vec<Setting<'a>>>,
+    pub settings: Option<Vec<ConfigEntry>>,
     pub may_read_records: bool,
     pub actions: TopicActions,
     pub params: &'a Params,
@@ -64,15 +65,6 @@ pub struct LaneReplica {
     /// The offset up to which the replica has the log. `None`: it has not asked the leader yet.
     pub end: Option<i64>,
     pub is_in_sync: bool,
-}
-
-/// A config of a topic or of a queue.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Setting<'a> {
-    pub key: &'a str,
-    pub value: String,
-    pub help: &'a str,
-    pub is_default: bool,
 }
 
 /// A mark on a lane, with a label for each replica or group that is there.
@@ -179,11 +171,11 @@ impl TopicView<'_> {
 
     fn settings(&self) -> Markup {
         let Some(settings) = &self.settings else { return html! { p.empty { "You may not see them." } } };
-        parts::settings(settings, |setting| setting.is_default, setting_list)
+        parts::settings(settings, |setting| !setting.overridden, setting_list)
     }
 }
 
-pub(super) fn setting_list(settings: &[&Setting<'_>]) -> Markup {
+pub(super) fn setting_list(settings: &[&ConfigEntry]) -> Markup {
     html! {
         table.settings {
             thead { tr { th { "Config" } th { "Value" } th.wide { "Meaning" } } }

@@ -2,6 +2,7 @@
 
 mod activity;
 mod brokers;
+mod configs;
 mod events;
 mod findings;
 mod moves;

@@ -189,3 +189,15 @@ fn the_progress_of_a_replica_keeps_its_json() {
     let expected = r#"{"broker":0,"acknowledged_offset":null,"in_sync":false,"behind_ms":null}"#;
     assert_eq!(json_of::<ReplicaProgress, _>(unknown), expected);
 }
+
+#[test]
+fn the_configs_of_topics_and_groups_keep_their_json() {
+    let of_topic = v1::TopicConfigEntry { key: "k".into(), value: "1".into(), overridden: true, help: "Help.".into() };
+    let of_group =
+        v1::GroupConfigEntry { name: "k".into(), value: "1".into(), is_set: true, description: "Help.".into() };
+    let expected = r#"{"name":"k","value":"1","overridden":true,"help":"Help."}"#;
+    assert_eq!(json_of::<ConfigEntry, _>(of_topic), expected);
+    assert_eq!(json_of::<ConfigEntry, _>(of_group), expected);
+    let without_help = json_of::<ConfigEntry, _>(v1::TopicConfigEntry::default());
+    assert_eq!(without_help, r#"{"name":"","value":"","overridden":false}"#);
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{
-    Admin, ErrorCode, GroupConfigEntry, GroupDescription, MemberDescription, Offset, QueueCounters, QueuePartition,
+    Admin, ConfigEntry, ErrorCode, GroupDescription, MemberDescription, Offset, QueueCounters, QueuePartition,
     RecordState, UnfinishedRecord,
 };
 use highwater_record_tools::dead_letters_to_redrive;
@@ -102,14 +102,6 @@ struct MemberRow {
     assignment: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct ConfigRow {
-    name: String,
-    value: String,
-    overridden: bool,
-    help: String,
-}
-
 impl From<&QueuePartition> for PartitionRow {
     fn from(partition: &QueuePartition) -> Self {
         let status = &partition.status;
@@ -159,14 +151,12 @@ impl Describe {
         if !self.configs {
             return print_description(&admin, description, self.output).await;
         }
-        let row =
-            |GroupConfigEntry { key, value, overridden, help, .. }| ConfigRow { name: key, value, overridden, help };
-        let rows: Vec<ConfigRow> = admin.describe_group_configs(&self.queue).await?.into_iter().map(row).collect();
+        let rows = admin.describe_group_configs(&self.queue).await?;
         self.output.print(&rows, |rows| {
-            let cells = |row: &ConfigRow| {
+            let cells = |row: &ConfigEntry| {
                 let value = join_or_dash(Some(&row.value).filter(|value| !value.is_empty()));
                 vec![
-                    row.name.clone(),
+                    row.key.clone(),
                     value,
                     if row.overridden { "set" } else { "default" }.to_owned(),
                     row.help.clone(),

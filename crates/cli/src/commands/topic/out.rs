@@ -1,6 +1,6 @@
 //! Prints topics, as text or as JSON.
 
-use highwater_client::{BrokerId, MoveReason, PartitionDescription, ReplicaProgress, TopicMetadata};
+use highwater_client::{BrokerId, ConfigEntry, MoveReason, PartitionDescription, ReplicaProgress, TopicMetadata};
 use serde::Serialize;
 
 use crate::commands::tier::TierOut;
@@ -14,16 +14,7 @@ pub struct TopicOut {
     pub replication_factor: usize,
     pub partitions: Vec<PartitionOut>,
     /// The configs that are set on the topic. For `topic describe`, all configs, also those at their default.
-    pub configs: Vec<ConfigOut>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct ConfigOut {
-    pub name: String,
-    pub value: String,
-    pub overridden: bool,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub help: String,
+    pub configs: Vec<ConfigEntry>,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,8 +71,8 @@ impl TopicOut {
             log: None,
             error: None,
         };
-        let config = |(name, value): (&String, &String)| ConfigOut {
-            name: name.clone(),
+        let config = |(name, value): (&String, &String)| ConfigEntry {
+            key: name.clone(),
             value: value.clone(),
             overridden: !topic.defaulted_configs.contains(name),
             help: String::new(),
@@ -104,7 +95,7 @@ impl TopicOut {
             self.configs
                 .iter()
                 .filter(|config| config.overridden)
-                .map(|config| format!("{}={}", config.name, config.value)),
+                .map(|config| format!("{}={}", config.key, config.value)),
         )
     }
 
@@ -181,7 +172,7 @@ impl TopicOut {
         if !self.configs.is_empty() {
             let rows = self.configs.iter().map(|config| {
                 let set = if config.overridden { "yes" } else { "" };
-                vec![config.name.clone(), config.value.clone(), set.to_owned(), config.help.clone()]
+                vec![config.key.clone(), config.value.clone(), set.to_owned(), config.help.clone()]
             });
             text.push_str(&format!("\n\n{}", format_table(&["config", "value", "set", "meaning"], rows)));
         }
