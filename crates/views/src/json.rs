@@ -21,6 +21,11 @@ pub fn optional_seconds<S: Serializer>(duration: &Option<Duration>, serializer: 
 }
 
 /// Writes a duration as whole milliseconds, rounded down.
+pub fn milliseconds<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u128(duration.as_millis())
+}
+
+/// Writes a duration as [`milliseconds`] does.
 pub fn optional_milliseconds<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
     duration.map(|duration| duration.as_millis()).serialize(serializer)
 }

@@ -118,43 +118,19 @@ impl Transaction {
     }
 }
 
-#[derive(Serialize)]
-struct TransactionRow {
-    transactional_id: String,
-    producer_id: i64,
-    producer_epoch: i32,
-    state: String,
-    timeout_ms: u64,
-    started_at: Option<String>,
-    partitions: Vec<String>,
-    coordinator: u32,
+fn started_text(transaction: &TransactionDescription) -> String {
+    transaction.started_at.map_or_else(|| "-".to_owned(), |at| utc::format(at.get()))
 }
 
-impl From<TransactionDescription> for TransactionRow {
-    fn from(found: TransactionDescription) -> Self {
-        Self {
-            transactional_id: found.transactional_id,
-            producer_id: found.producer_id.get(),
-            producer_epoch: found.producer_epoch,
-            state: found.state,
-            timeout_ms: u64::try_from(found.timeout.as_millis()).unwrap_or(u64::MAX),
-            started_at: found.started_at.map(|at| utc::format(at.get())),
-            partitions: found.partitions.iter().map(|(topic, id)| format!("{topic}/{id}")).collect(),
-            coordinator: found.coordinator,
-        }
-    }
-}
-
-fn or_dash(text: &Option<String>) -> String {
-    text.clone().unwrap_or_else(|| "-".to_owned())
+fn partitions_text(transaction: &TransactionDescription) -> String {
+    join_or_dash(transaction.partitions.iter().map(|(topic, partition)| format!("{topic}/{partition}")))
 }
 
 impl List {
     async fn list(self) -> Outcome {
-        let found = self.connect.connect().await?.admin().list_transactions().await?;
+        let mut rows = self.connect.connect().await?.admin().list_transactions().await?;
         let is_open = |state: &str| matches!(state, "Ongoing" | "PrepareCommit" | "PrepareAbort");
-        let rows: Vec<TransactionRow> =
-            found.into_iter().filter(|it| !self.open || is_open(&it.state)).map(TransactionRow::from).collect();
+        rows.retain(|row| !self.open || is_open(&row.state));
         self.output.print(&rows, |rows| {
             format_table(
                 &["transactional id", "#producer", "#epoch", "state", "started", "partitions", "#coordinator"],
@@ -164,8 +140,8 @@ impl List {
                         row.producer_id.to_string(),
                         row.producer_epoch.to_string(),
                         row.state.clone(),
-                        or_dash(&row.started_at),
-                        join_or_dash(&row.partitions),
+                        started_text(row),
+                        partitions_text(row),
                         row.coordinator.to_string(),
                     ]
                 }),
@@ -177,14 +153,14 @@ impl List {
 impl Describe {
     async fn describe(self) -> Outcome {
         let found = self.connect.connect().await?.admin().describe_transaction(&self.id).await?;
-        self.output.print(&TransactionRow::from(found), |row| {
+        self.output.print(&found, |row| {
             format_facts(&[
                 ("transactional id", row.transactional_id.clone()),
                 ("producer id", format!("{}, epoch {}", row.producer_id, row.producer_epoch)),
                 ("state", row.state.clone()),
-                ("timeout", format!("{} ms", row.timeout_ms)),
-                ("started", or_dash(&row.started_at)),
-                ("partitions", join_or_dash(&row.partitions)),
+                ("timeout", format!("{} ms", row.timeout.as_millis())),
+                ("started", started_text(row)),
+                ("partitions", partitions_text(row)),
                 ("coordinator", format!("broker {}", row.coordinator)),
             ])
         })

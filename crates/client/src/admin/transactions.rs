@@ -7,6 +7,8 @@ use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{
     BrokerId, ErrorCode, Offset, PartitionId, ProducerId, TRANSACTIONS_TOPIC, TimestampMs, TopicName, TopicPartition,
 };
+use highwater_views::json;
+use serde::{Serialize, Serializer};
 use v1::coordinator_client::CoordinatorClient;
 
 use crate::AdminError;
@@ -15,8 +17,8 @@ use crate::admin::{Admin, unknown_topic};
 use crate::call::{call_all_brokers, call_leader, coordinator_client};
 use crate::coordinator::Coordinator;
 
-/// The state of a transactional id.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The state of a transactional id. It serializes to the JSON of `highwater transaction describe`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct TransactionDescription {
     /// The transactional id.
@@ -28,13 +30,24 @@ pub struct TransactionDescription {
     /// The state: `Empty`, `Ongoing`, `PrepareCommit`, `PrepareAbort`, `CompleteCommit` or `CompleteAbort`.
     pub state: String,
     /// The coordinator aborts a transaction that is open for longer than this.
+    #[serde(rename = "timeout_ms", serialize_with = "json::milliseconds")]
     pub timeout: Duration,
     /// When the open transaction began. `None` if there is none.
+    #[serde(serialize_with = "json::optional_time")]
     pub started_at: Option<TimestampMs>,
     /// The partitions in which the open transaction has records.
+    #[serde(serialize_with = "serialize_partitions")]
     pub partitions: Vec<(TopicName, PartitionId)>,
     /// The id of the broker that coordinates the transactional id.
     pub coordinator: u32,
+}
+
+/// Writes partitions as in `["orders/3"]`.
+fn serialize_partitions<S: Serializer>(
+    partitions: &[(TopicName, PartitionId)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(partitions.iter().map(|(topic, partition)| format!("{topic}/{partition}")))
 }
 
 /// A producer, as the leader of a partition knows it.
@@ -241,5 +254,32 @@ fn producer_from_wire(info: v1::ProducerInfo) -> ProducerDescription {
         last_timestamp: TimestampMs::new(info.last_timestamp_ms),
         coordinator_epoch: info.coordinator_epoch,
         transaction_start: Some(info.transaction_start_offset).filter(|at| *at >= 0).map(Offset::new),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Scripts depend on the names, their order and the forms of the values.
+    #[test]
+    fn a_transaction_keeps_its_json() {
+        let open = TransactionDescription {
+            transactional_id: "x".to_owned(),
+            producer_id: ProducerId::new(1),
+            producer_epoch: 2,
+            state: "Ongoing".to_owned(),
+            timeout: Duration::from_secs(60),
+            started_at: Some(TimestampMs::new(16_007)),
+            partitions: vec![(TopicName::new("orders").unwrap(), PartitionId::new(3))],
+            coordinator: 4,
+        };
+        let expected = concat!(
+            r#"{"transactional_id":"x","producer_id":1,"producer_epoch":2,"state":"Ongoing","timeout_ms":60000,"#,
+            r#""started_at":"1970-01-01T00:00:16.007Z","partitions":["orders/3"],"coordinator":4}"#,
+        );
+        assert_eq!(serde_json::to_string(&open).unwrap(), expected);
+        let idle = TransactionDescription { started_at: None, partitions: Vec::new(), ..open };
+        assert!(serde_json::to_string(&idle).unwrap().contains(r#""started_at":null,"partitions":[],"#));
     }
 }
