@@ -102,33 +102,11 @@ impl Group {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct GroupRow {
-    group: String,
-    protocol: &'static str,
-    /// The kind of clients that a classic group consists of: `consumer`, `connect`. Empty if the group never had
-    /// members.
-    protocol_type: String,
-    state: String,
-}
-
-impl From<GroupListing> for GroupRow {
-    fn from(group: GroupListing) -> Self {
-        let protocol = match group.protocol {
-            GroupProtocol::Consumer => "consumer",
-            GroupProtocol::Classic => "classic",
-            GroupProtocol::Share => "share",
-            _ => "unknown",
-        };
-        Self { group: group.group_id, protocol, protocol_type: group.protocol_type, state: group.state }
-    }
-}
-
 /// A group in a list, as it is printed.
 #[derive(Debug, Serialize)]
 pub struct GroupListRow {
     #[serde(flatten)]
-    group: GroupRow,
+    group: GroupListing,
     /// The lag over all partitions. `None`: not known.
     lag: Option<u64>,
     /// The position of the group in each partition. Empty in the output of `highwater group list`.
@@ -155,7 +133,7 @@ impl GroupListRow {
                 row.metadata.clear();
                 row
             };
-            Self { group: GroupRow::from(group), lag, partitions: lags.into_iter().flatten().map(partition).collect() }
+            Self { group, lag, partitions: lags.into_iter().flatten().map(partition).collect() }
         };
         Ok(groups.into_iter().map(row).collect())
     }
@@ -172,7 +150,7 @@ impl List {
                 rows.iter().map(|GroupListRow { group: row, lag, .. }| {
                     let kind = if row.protocol_type.is_empty() { "-" } else { &row.protocol_type };
                     let lag = lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
-                    vec![row.group.clone(), row.protocol.to_owned(), kind.to_owned(), row.state.clone(), lag]
+                    vec![row.group_id.clone(), row.protocol.name().to_owned(), kind.to_owned(), row.state.clone(), lag]
                 }),
             )
         })
@@ -182,7 +160,7 @@ impl List {
 #[derive(Serialize)]
 struct GroupOut {
     #[serde(flatten)]
-    group: GroupRow,
+    group: GroupListing,
     /// An explanation of the state.
     meaning: &'static str,
     epoch: i32,
@@ -268,7 +246,7 @@ async fn fetch_report(admin: &Admin, description: GroupDescription) -> Outcome<G
     let partitions: Vec<LagRow> = admin.group_lag(&listing.group_id).await?.into_iter().map(LagRow::from).collect();
     Ok(GroupOut {
         meaning: state_meaning(&listing.state),
-        group: listing.into(),
+        group: listing,
         epoch,
         assignment_epoch,
         assignor,
@@ -281,18 +259,20 @@ async fn fetch_report(admin: &Admin, description: GroupDescription) -> Outcome<G
 
 fn report_text(report: &GroupOut, now_ms: i64) -> String {
     let (assignor, epoch) = match report.group.protocol {
-        "classic" => (("chosen by members", report.assignor.clone()), ("generation", report.epoch.to_string())),
+        GroupProtocol::Classic => {
+            (("chosen by members", report.assignor.clone()), ("generation", report.epoch.to_string()))
+        }
         _ => {
             let epoch = format!("{} (assignment: {})", report.epoch, report.assignment_epoch);
             (("assignor", report.assignor.clone()), ("epoch", epoch))
         }
     };
     let protocol = match report.group.protocol_type.as_str() {
-        "consumer" | "" => report.group.protocol.to_owned(),
-        other => format!("{} (type {other})", report.group.protocol),
+        "consumer" | "" => report.group.protocol.name().to_owned(),
+        other => format!("{} (type {other})", report.group.protocol.name()),
     };
     let head = format_facts(&[
-        ("group", report.group.group.clone()),
+        ("group", report.group.group_id.clone()),
         ("state", format!("{}: {}", report.group.state, report.meaning)),
         ("protocol", protocol),
         assignor,
@@ -343,16 +323,31 @@ impl Delete {
 
 #[cfg(test)]
 mod tests {
+    use highwater_proto::v1;
+
     use super::*;
 
-    fn group(protocol: &'static str, protocol_type: &str) -> GroupRow {
-        GroupRow { group: "g".to_owned(), protocol, protocol_type: protocol_type.to_owned(), state: "Empty".to_owned() }
+    fn group(kind: v1::GroupKind) -> GroupListing {
+        let protocol_type = "connect".to_owned();
+        v1::ListedGroup { group_id: "g".to_owned(), kind: kind.into(), state: "Empty".to_owned(), protocol_type }.into()
+    }
+
+    /// Scripts depend on the names, their order and the forms of the values.
+    #[test]
+    fn a_listed_group_keeps_its_json() {
+        use v1::GroupKind::{Classic, Consumer, Share};
+        for (kind, name) in [(Consumer, "consumer"), (Classic, "classic"), (Share, "share")] {
+            let row = GroupListRow { group: group(kind), lag: Some(1), partitions: Vec::new() };
+            let expected =
+                format!(r#"{{"group":"g","protocol":"{name}","protocol_type":"connect","state":"Empty","lag":1}}"#);
+            assert_eq!(serde_json::to_string(&row).unwrap(), expected);
+        }
     }
 
     #[test]
     fn a_classic_group_has_a_generation_and_a_protocol_of_its_members() {
         let report = GroupOut {
-            group: group("classic", "connect"),
+            group: group(v1::GroupKind::Classic),
             meaning: state_meaning("Empty"),
             epoch: 4,
             assignment_epoch: 4,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, ErrorCode, Offset, PartitionId, TopicId, TopicName, TopicPartition};
+use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 use v1::coordinator_client::CoordinatorClient;
 
@@ -29,19 +30,37 @@ pub enum GroupProtocol {
     Share,
 }
 
-/// A group in a list.
-#[derive(Debug, Clone, PartialEq, Eq)]
+impl GroupProtocol {
+    /// Returns the name that tables and JSON have: `consumer`, `classic` or `share`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Consumer => "consumer",
+            Self::Classic => "classic",
+            Self::Share => "share",
+        }
+    }
+}
+
+impl Serialize for GroupProtocol {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+/// A group in a list. The JSON of `highwater group list` and `describe` begins with its fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct GroupListing {
     /// The group's id.
+    #[serde(rename = "group")]
     pub group_id: String,
     /// The group's protocol.
     pub protocol: GroupProtocol,
+    /// The type that classic members state. It is `consumer` for consumers, and empty if the group never had members.
+    pub protocol_type: String,
     /// The group's state: `Empty`, `Assigning`, `Reconciling`, `Stable`, `PreparingRebalance`, `CompletingRebalance` or
     /// `Dead`.
     pub state: String,
-    /// The type that classic members state. It is `consumer` for consumers.
-    pub protocol_type: String,
 }
 
 /// A group and its members.
@@ -99,7 +118,7 @@ impl Admin {
             .into_iter()
             .flat_map(|(_, response)| response.groups)
             .map(|group| (group.group_id.clone(), group));
-        Ok(all.collect::<BTreeMap<_, _>>().into_values().map(listing_from_wire).collect())
+        Ok(all.collect::<BTreeMap<_, _>>().into_values().map(GroupListing::from).collect())
     }
 
     /// Returns a group with its members. Fails with [`ErrorCode::GroupIdNotFound`] if there is no such group.
@@ -116,7 +135,7 @@ impl Admin {
         members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
         let missing = || AdminError::new(&what, ErrorCode::Internal, "the coordinator's response has no group");
         Ok(GroupDescription {
-            group: listing_from_wire(found.group.ok_or_else(missing)?),
+            group: GroupListing::from(found.group.ok_or_else(missing)?),
             epoch: found.epoch,
             assignment_epoch: found.assignment_epoch,
             assignor: found.assignor,
@@ -285,13 +304,15 @@ impl Admin {
     }
 }
 
-fn listing_from_wire(group: v1::ListedGroup) -> GroupListing {
-    let protocol = match group.kind() {
-        v1::GroupKind::Classic => GroupProtocol::Classic,
-        v1::GroupKind::Share => GroupProtocol::Share,
-        v1::GroupKind::Consumer | v1::GroupKind::Unspecified => GroupProtocol::Consumer,
-    };
-    GroupListing { group_id: group.group_id, protocol, state: group.state, protocol_type: group.protocol_type }
+impl From<v1::ListedGroup> for GroupListing {
+    fn from(group: v1::ListedGroup) -> Self {
+        let protocol = match group.kind() {
+            v1::GroupKind::Classic => GroupProtocol::Classic,
+            v1::GroupKind::Share => GroupProtocol::Share,
+            v1::GroupKind::Consumer | v1::GroupKind::Unspecified => GroupProtocol::Consumer,
+        };
+        Self { group_id: group.group_id, protocol, state: group.state, protocol_type: group.protocol_type }
+    }
 }
 
 fn member_from_wire(member: v1::DescribedMember, names: &BTreeMap<TopicId, TopicName>) -> MemberDescription {
