@@ -12,19 +12,20 @@ use serde_json::Value;
 const MAY_USE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("security", &["types"]),
+    ("views", &["types"]),
     ("settings", &["types", "security"]),
     ("metrics", &[]),
     ("workspace-hack", &[]),
     ("record", &["types"]),
     ("replication-core", &["types", "record"]),
     ("metadata", &["types", "security", "record"]),
-    ("diagnostics", &["types", "metadata"]),
+    ("diagnostics", &["types", "views", "metadata"]),
     ("coordination", &["types", "security", "record"]),
     ("env", &["types"]),
     ("tls", &["types", "env"]),
     ("storage", &["types", "metrics", "record"]),
     ("tier", &["types", "record", "env"]),
-    ("proto", &["types", "security", "record"]),
+    ("proto", &["types", "views", "security", "record"]),
     ("transport", &["types", "settings", "metrics", "metadata", "env"]),
     ("controller", &["types", "settings", "metrics", "metadata", "proto", "env", "storage", "transport"]),
     (
@@ -49,6 +50,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "broker",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "metrics",
@@ -69,6 +71,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "grpc",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "record",
@@ -101,7 +104,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("kafka-client", &["types", "security", "env"]),
-    ("client", &["types", "security", "record", "proto", "env"]),
+    ("client", &["types", "views", "security", "record", "proto", "env"]),
     ("gateway", &["types", "security", "settings", "record", "proto", "env", "client"]),
     ("schema", &["types", "env", "tls", "transport"]),
     ("record-tools", &["types", "client", "schema"]),
@@ -110,6 +113,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "console",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "metadata",
@@ -190,6 +194,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 const PURE: &[&str] = &[
     "types",
+    "views",
     "settings",
     "metrics",
     "security",

@@ -52,13 +52,11 @@ mod rejection_log;
 mod setters;
 
 pub use admin::{
-    Activity, Admin, AffectedTopic, BrokerActivity, BrokerCheck, BrokerStatus, ClientActivity, ClusterAlteration,
-    ClusterCheck, ClusterConfigEntry, ClusterDescription, ClusterEvent, ControllerCheck, ControllerDescription,
-    DataDirCheck, DataDirContents, EventFilter, Explanation, Finding, GroupActivity, GroupAlteration, GroupConfigEntry,
-    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, MovingPartition,
-    NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription,
-    ReplicaLocation, ReplicaMove, ReplicaProgress, RestoredCluster, Severity, Subject, TopicActivity, TopicAlteration,
-    TopicConfigEntry, TransactionDescription, UserDescription,
+    Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
+    ControllerCheck, ControllerDescription, DataDirContents, EventFilter, GroupAlteration, GroupConfigEntry,
+    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, NewTopic,
+    PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation,
+    ReplicaMove, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -84,6 +82,10 @@ pub use highwater_types::share::{Intervention, QueueCounters, QueueStatus, Recor
 pub use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
     PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
+};
+pub use highwater_views::{
+    Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, ConfigEntry, DataDirCheck, Explanation,
+    Finding, GroupActivity, MovingPartition, ReplicaProgress, Severity, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

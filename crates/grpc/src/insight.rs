@@ -4,19 +4,20 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use highwater_broker::requests::{Caller, InsightRequests, coordinator_of};
-use highwater_diagnostics::{
-    BrokerReport, ClientSummary, ClusterReport, Finding, GroupEvent, GroupReport, GroupState, Severity, Subject,
-};
+use highwater_diagnostics::{BrokerReport, ClientSummary, ClusterReport, GroupEvent, GroupReport, GroupState, Subject};
 use highwater_metadata::{BrokerState, DEFAULT_LISTENER, Event, TopicState};
 use highwater_proto::status_from_error;
 use highwater_proto::v1::explain_request::Subject as Asked;
 use highwater_proto::v1::insight_server::Insight;
 use highwater_proto::v1::{
-    self, BrokerActivity, ClusterEvent, DescribeActivityRequest, DescribeActivityResponse, ExplainRequest,
-    ExplainResponse, GroupActivity, ListEventsRequest, ListEventsResponse,
+    DescribeActivityRequest, DescribeActivityResponse, ExplainRequest, ExplainResponse, ListEventsRequest,
+    ListEventsResponse,
 };
 use highwater_types::words::find_similar;
-use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TimestampMs, TopicName};
+use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TopicName};
+use highwater_views::{
+    Activity, BrokerActivity, ClientActivity, ClusterEvent, Explanation, GroupActivity, TopicActivity,
+};
 use tonic::{Request, Response, Status};
 
 use super::admin_check::status_in;
@@ -33,12 +34,13 @@ pub(crate) struct InsightService(pub Arc<InsightRequests>);
 impl Insight for InsightService {
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
         let explained = self.explain_subject(&caller_of(&request), request.into_inner().subject).await;
-        explained.map(Response::new).map_err(status_from_error)
+        explained.map(|explanation| Response::new(explanation.into())).map_err(status_from_error)
     }
 
     async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsResponse>, Status> {
         let listed = self.events(&caller_of(&request), request.into_inner()).await;
-        listed.map(|events| Response::new(ListEventsResponse { events })).map_err(status_from_error)
+        let events = listed.map_err(status_from_error)?.into_iter().map(Into::into).collect();
+        Ok(Response::new(ListEventsResponse { events }))
     }
 
     async fn describe_activity(
@@ -46,25 +48,26 @@ impl Insight for InsightService {
         request: Request<DescribeActivityRequest>,
     ) -> Result<Response<DescribeActivityResponse>, Status> {
         let report = self.0.report(&caller_of(&request)).await.map_err(status_from_error)?;
-        Ok(Response::new(DescribeActivityResponse {
+        let activity = Activity {
             brokers: report.image.brokers.values().map(|broker| broker_activity(&report, broker)).collect(),
             topics: report.image.topics.values().map(|topic| topic_activity(&report, topic)).collect(),
             groups: report.groups.iter().map(|group| group_activity(&report, group)).collect(),
             clients: highwater_diagnostics::clients(&report).into_iter().map(client_activity).collect(),
-        }))
+        };
+        Ok(Response::new(activity.into()))
     }
 }
 
 impl InsightService {
-    async fn explain_subject(&self, caller: &Caller, asked: Option<Asked>) -> Result<ExplainResponse, RequestError> {
+    async fn explain_subject(&self, caller: &Caller, asked: Option<Asked>) -> Result<Explanation, RequestError> {
         let report = self.0.report(caller).await?;
         let subject = find_subject(&report, asked)?;
         let findings = highwater_diagnostics::find(&report);
         let findings = highwater_diagnostics::about(&findings, &subject, &report);
-        Ok(ExplainResponse {
+        Ok(Explanation {
             summary: highwater_diagnostics::summary(&findings, &subject, &report),
             facts: highwater_diagnostics::facts(&report, &subject),
-            findings: highwater_diagnostics::condense(findings).into_iter().map(finding).collect(),
+            findings: highwater_diagnostics::condense(findings).into_iter().map(Into::into).collect(),
         })
     }
 
@@ -97,7 +100,7 @@ impl InsightService {
                     .take(GROUP_EVENTS_MAX)
                     .map(group_event),
             );
-            events.sort_by_key(|event| Reverse(event.at_ms));
+            events.sort_by_key(|event| Reverse(event.at));
         }
         events.truncate(events_max);
         Ok(events)
@@ -105,11 +108,11 @@ impl InsightService {
 }
 
 fn cluster_event(event: &Event) -> ClusterEvent {
-    ClusterEvent { at_ms: event.at.get(), kind: event.kind_name().to_owned(), text: event.text() }
+    ClusterEvent { at: event.at, kind: event.kind_name().to_owned(), text: event.text() }
 }
 
 fn group_event(event: GroupEvent<'_>) -> ClusterEvent {
-    ClusterEvent { at_ms: event.at.get(), kind: event.kind.to_owned(), text: event.text }
+    ClusterEvent { at: event.at, kind: event.kind.to_owned(), text: event.text }
 }
 
 /// Returns the subject that the request asks about. If it does not exist, the error suggests a similar name.
@@ -171,47 +174,29 @@ fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
     }
 }
 
-fn finding(finding: Finding) -> v1::Finding {
-    let severity = match finding.severity {
-        Severity::Outage => v1::Severity::Outage,
-        Severity::Risk => v1::Severity::Risk,
-        Severity::Notice => v1::Severity::Notice,
-    };
-    v1::Finding {
-        code: finding.code.to_owned(),
-        severity: severity.into(),
-        subjects: finding.subjects.iter().map(ToString::to_string).collect(),
-        what: finding.what,
-        since_ms: finding.since.map(TimestampMs::get),
-        why: finding.why,
-        advice: finding.advice,
-        commands: finding.commands,
-    }
-}
-
 fn broker_activity(report: &ClusterReport, broker: &BrokerState) -> BrokerActivity {
     let count = |counted: usize| u32::try_from(counted).unwrap_or(u32::MAX);
     let nothing = BrokerReport::default();
     let own = report.brokers.get(&broker.id).unwrap_or(&nothing);
     let traffic = own.traffic.last();
     BrokerActivity {
-        broker_id: broker.id.get(),
-        status: status_in(report, broker).into(),
+        broker: broker.id,
+        status: status_in(report, broker),
         leads: count(report.image.led_by(broker.id)),
         replicas: count(report.image.partitions_of(broker.id).count()),
         bytes_in_per_second: traffic.map_or(0.0, |traffic| traffic.bytes_in_per_second),
         bytes_out_per_second: traffic.map_or(0.0, |traffic| traffic.bytes_out_per_second),
-        produce_p99_us: own.produce_p99.map(micros),
-        fsync_p99_us: own.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max().map(micros),
+        produce_p99: own.produce_p99,
+        fsync_p99: own.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max(),
         connections: own.connections,
         free_bytes: own.data_dirs.iter().map(|dir| dir.free_bytes).sum(),
         total_bytes: own.data_dirs.iter().map(|dir| dir.total_bytes).sum(),
     }
 }
 
-fn topic_activity(report: &ClusterReport, topic: &TopicState) -> v1::TopicActivity {
+fn topic_activity(report: &ClusterReport, topic: &TopicState) -> TopicActivity {
     let activity = report.topic_activity(topic.id);
-    v1::TopicActivity {
+    TopicActivity {
         topic: topic.name.to_string(),
         partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
         size_bytes: activity.size_bytes(),
@@ -230,19 +215,19 @@ fn group_activity(report: &ClusterReport, group: &GroupReport) -> GroupActivity 
     };
     let topics = group.topics().into_iter().filter_map(|id| report.image.topic(id));
     GroupActivity {
-        group_id: group.group.to_string(),
+        group: group.group.to_string(),
         state: state.to_owned(),
         members: group.members,
         lag: group.lag(),
-        lag_ms: group.lag_time(report.now).map(|time| micros(time) / 1000),
+        lag_time: group.lag_time(report.now),
         catch_up_rate: if group.keeps_up(report) { Some(0.0) } else { group.catch_up_rate },
-        last_commit_ms: group.last_commit.map(TimestampMs::get),
+        last_commit: group.last_commit,
         topics: topics.map(|topic| topic.name.to_string()).collect(),
     }
 }
 
-fn client_activity(client: ClientSummary) -> v1::ClientActivity {
-    v1::ClientActivity {
+fn client_activity(client: ClientSummary) -> ClientActivity {
+    ClientActivity {
         batch_bytes: client.batch_bytes(),
         client_id: client.name.client_id,
         software: client.software,
@@ -253,10 +238,6 @@ fn client_activity(client: ClientSummary) -> v1::ClientActivity {
         records_in_per_second: client.rates.records_in,
         bytes_out_per_second: client.rates.bytes_out,
         errors: client.errors,
-        last_error: client.last_error.map(|(_, reason)| reason).unwrap_or_default(),
+        last_error: client.last_error.map(|(_, reason)| reason),
     }
-}
-
-fn micros(time: std::time::Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -11,9 +11,11 @@ use highwater_metadata::{
 };
 use highwater_security::Operation;
 use highwater_types::{
-    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError,
-    TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, topic_config_is_list, topic_config_is_noted,
+    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ConfigKeyInfo, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId,
+    RequestError, TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, listed_topic_configs,
+    topic_config_is_list, topic_config_is_noted,
 };
+use highwater_views::{ConfigEntry, ReplicaProgress};
 
 use super::{Caller, LogDir, unexpected_response};
 use crate::access::AccessControl;
@@ -94,19 +96,21 @@ pub struct DescribedPartition {
     pub size_bytes: u64,
     /// `None`: the topic is not tiered.
     pub tier: Option<TierStatus>,
-    pub replicas: Vec<DescribedReplica>,
+    pub replicas: Vec<ReplicaProgress>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DescribedReplica {
-    pub broker: BrokerId,
-    /// The replica has acknowledged all records below this offset. `None`: it has not fetched from this leader yet.
-    pub acknowledged: Option<Offset>,
-    /// The replica has fsynced all records below this offset. `None`: it has not fetched from this leader yet.
-    pub durable: Option<Offset>,
-    pub in_sync: bool,
-    /// Milliseconds since the replica last had all of the leader's log. `None`: not known.
-    pub behind_ms: Option<u64>,
+/// Returns the configs of a topic, also those at their default. The caller has checked that they may be described.
+pub fn topic_config_entries(topic: &TopicState) -> Vec<ConfigEntry> {
+    let entry = |info: ConfigKeyInfo| {
+        let set = topic.configs.get(info.key);
+        ConfigEntry {
+            key: info.key.to_owned(),
+            value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
+            overridden: set.is_some() && !topic.defaulted.contains(info.key),
+            help: info.help.to_owned(),
+        }
+    };
+    listed_topic_configs(&topic.configs).map(entry).collect()
 }
 
 /// A topic to be created.

@@ -10,17 +10,14 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use highwater_client::{Admin, Client, EventFilter, Subject};
+use highwater_client::{Admin, Client, ClusterEvent, EventFilter, Subject};
 use highwater_server::read_token;
 use highwater_types::{HostPort, utc};
 use serde::Serialize;
 
 use super::cluster::ClusterOut;
 use super::consume::now;
-use super::events::EventOut;
-use super::explain::ExplanationOut;
 use super::group::GroupListRow;
-use super::top::ActivityOut;
 use super::topic::TopicOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::{Failure, Outcome};
@@ -133,10 +130,10 @@ impl Collected {
     async fn ask_cluster(&mut self, client: &Client) {
         let admin = client.admin();
         self.add_json("cluster.json", "nodes, their state and their disks", ClusterOut::fetch(client).await);
-        let findings = ExplanationOut::fetch(&admin, Subject::Cluster).await;
+        let findings = admin.explain(Subject::Cluster).await.map_err(Failure::from);
         self.add_json("findings.json", "what is wrong, and what to do", findings);
         self.add_json("events.json", "what has happened", fetch_events(&admin).await);
-        let activity = admin.activity().await.map(ActivityOut::from).map_err(Failure::from);
+        let activity = admin.activity().await.map_err(Failure::from);
         self.add_json("activity.json", "sizes and rates", activity);
         self.add_json("topics.json", "topics, replicas and configs", fetch_topics(&admin).await);
         self.add_json("groups.json", "groups and their lag", GroupListRow::fetch_all(&admin).await);
@@ -180,9 +177,9 @@ impl Collected {
     }
 }
 
-async fn fetch_events(admin: &Admin) -> Outcome<Vec<EventOut>> {
+async fn fetch_events(admin: &Admin) -> Outcome<Vec<ClusterEvent>> {
     let events = admin.events(EventFilter::default()).await?;
-    Ok(events.into_iter().rev().map(EventOut::from).collect())
+    Ok(events.into_iter().rev().collect())
 }
 
 async fn fetch_topics(admin: &Admin) -> Outcome<Vec<TopicOut>> {

@@ -3,8 +3,6 @@
 mod activity;
 mod view;
 
-pub use activity::ActivityOut;
-
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
@@ -16,7 +14,6 @@ use highwater_client::{Admin, Subject};
 use highwater_server::EndSignal;
 
 use self::view::{ClusterView, ScreenSize};
-use super::explain::ExplanationOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::Outcome;
 use crate::live_screen::LiveScreen;
@@ -92,9 +89,9 @@ impl Top {
 }
 
 async fn fetch(admin: &Admin) -> Outcome<ClusterView> {
-    let explanation = ExplanationOut::fetch(admin, Subject::Cluster).await?;
+    let explanation = admin.explain(Subject::Cluster).await?;
     let activity = admin.activity().await?;
-    Ok(ClusterView::new(&explanation, activity.into()))
+    Ok(ClusterView::new(&explanation, activity))
 }
 
 /// Draws the view until Ctrl-C or q. Then the terminal is as it was before.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId};
+use highwater_views::{BrokerStatus, DataDirCheck};
 
 use crate::AdminError;
 use crate::admin::{Admin, ClusterDescription, admin_client};
@@ -34,22 +35,6 @@ pub struct ControllerCheck {
     pub unreachable_for: Option<Duration>,
 }
 
-/// The state of a broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum BrokerStatus {
-    /// The broker can lead partitions.
-    Online,
-    /// The broker is registered, and still fenced.
-    Starting,
-    /// The broker's leadership moves to other brokers.
-    ShuttingDown,
-    /// The broker shut down cleanly.
-    Stopped,
-    /// The broker is unfenced, and does not respond.
-    Unreachable,
-}
-
 /// A broker and its disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerCheck {
@@ -63,30 +48,6 @@ pub struct BrokerCheck {
     pub is_drained: bool,
     /// The broker's data dirs. Empty if the broker did not respond.
     pub data_dirs: Vec<DataDirCheck>,
-}
-
-/// A data dir of a broker, and the disk that it is on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DataDirCheck {
-    /// The path on the broker's machine.
-    pub path: String,
-    /// The free space of the disk, in bytes.
-    pub free_bytes: u64,
-    /// The size of the disk, in bytes.
-    pub total_bytes: u64,
-    /// True if so little space is left that the broker rejects writes.
-    pub is_full: bool,
-    /// True if an operator has cordoned the data dir: see [`Admin::set_data_dir_cordoned`].
-    pub is_cordoned: bool,
-    /// Why the data dir is offline. `None` if it is in use.
-    pub error: Option<String>,
-}
-
-impl DataDirCheck {
-    /// Returns whether new logs can go to the data dir: it is neither offline, full nor cordoned.
-    pub fn takes_logs(&self) -> bool {
-        self.error.is_none() && !self.is_full && !self.is_cordoned
-    }
 }
 
 impl Admin {
@@ -106,7 +67,7 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
         };
         let broker = |broker: v1::BrokerCheck| BrokerCheck {
             id: BrokerId::new(broker.broker_id),
-            status: broker_status_from_wire(broker.status()),
+            status: broker.status().into(),
             status_for: broker.status_ms.map(Duration::from_millis),
             is_drained: broker.drained,
             data_dirs: broker.dirs.into_iter().map(DataDirCheck::from).collect(),
@@ -116,29 +77,6 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
             problems: wire.problems,
             controllers: wire.controllers.into_iter().map(controller).collect(),
             brokers: wire.brokers.into_iter().map(broker).collect(),
-        }
-    }
-}
-
-pub(super) const fn broker_status_from_wire(wire: v1::BrokerStatus) -> BrokerStatus {
-    match wire {
-        v1::BrokerStatus::Online => BrokerStatus::Online,
-        v1::BrokerStatus::Starting => BrokerStatus::Starting,
-        v1::BrokerStatus::ShuttingDown => BrokerStatus::ShuttingDown,
-        v1::BrokerStatus::Stopped => BrokerStatus::Stopped,
-        v1::BrokerStatus::Unreachable | v1::BrokerStatus::Unspecified => BrokerStatus::Unreachable,
-    }
-}
-
-impl From<v1::LogDir> for DataDirCheck {
-    fn from(wire: v1::LogDir) -> Self {
-        Self {
-            path: wire.path,
-            free_bytes: wire.usable_bytes,
-            total_bytes: wire.total_bytes,
-            is_full: wire.is_full,
-            is_cordoned: wire.is_cordoned,
-            error: wire.error.map(|error| error.message),
         }
     }
 }

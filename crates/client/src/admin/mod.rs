@@ -21,23 +21,18 @@ mod types;
 
 pub use access::{QuotaDescription, UserDescription};
 pub use backups::RestoredCluster;
-pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDirCheck};
+pub use check::{BrokerCheck, ClusterCheck, ControllerCheck};
 pub use cluster_configs::{AffectedTopic, ClusterAlteration, ClusterConfigEntry};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
-pub use insight::{
-    Activity, BrokerActivity, ClientActivity, ClusterEvent, EventFilter, Explanation, Finding, GroupActivity, Severity,
-    Subject, TopicActivity,
-};
+pub use insight::{EventFilter, Subject};
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
 pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};
-pub use reassignments::{MovePlan, MovingPartition, ReplicaMove};
+pub use reassignments::{MovePlan, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 
 pub use topic::NewTopic;
-pub use types::{
-    ClusterDescription, ControllerDescription, PartitionDescription, ReplicaProgress, TopicAlteration, TopicConfigEntry,
-};
+pub use types::{ClusterDescription, ControllerDescription, PartitionDescription, TopicAlteration, TopicConfigEntry};
 
 use std::future::Future;
 use std::sync::Arc;

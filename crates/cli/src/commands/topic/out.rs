@@ -1,6 +1,6 @@
 //! Prints topics, as text or as JSON.
 
-use highwater_client::{BrokerId, MoveReason, Offset, PartitionDescription, TopicMetadata};
+use highwater_client::{BrokerId, ConfigEntry, MoveReason, PartitionDescription, ReplicaProgress, TopicMetadata};
 use serde::Serialize;
 
 use crate::commands::tier::TierOut;
@@ -14,16 +14,7 @@ pub struct TopicOut {
     pub replication_factor: usize,
     pub partitions: Vec<PartitionOut>,
     /// The configs that are set on the topic. For `topic describe`, all configs, also those at their default.
-    pub configs: Vec<ConfigOut>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct ConfigOut {
-    pub name: String,
-    pub value: String,
-    pub overridden: bool,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub help: String,
+    pub configs: Vec<ConfigEntry>,
 }
 
 #[derive(Debug, Serialize)]
@@ -60,16 +51,7 @@ struct LogOut {
     size_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     tier: Option<TierOut>,
-    replica_progress: Vec<ProgressOut>,
-}
-
-#[derive(Debug, Serialize)]
-struct ProgressOut {
-    broker: u32,
-    acknowledged_offset: Option<i64>,
-    in_sync: bool,
-    /// `None`: not known.
-    behind_ms: Option<u128>,
+    replica_progress: Vec<ReplicaProgress>,
 }
 
 impl TopicOut {
@@ -89,8 +71,8 @@ impl TopicOut {
             log: None,
             error: None,
         };
-        let config = |(name, value): (&String, &String)| ConfigOut {
-            name: name.clone(),
+        let config = |(name, value): (&String, &String)| ConfigEntry {
+            key: name.clone(),
             value: value.clone(),
             overridden: !topic.defaulted_configs.contains(name),
             help: String::new(),
@@ -113,7 +95,7 @@ impl TopicOut {
             self.configs
                 .iter()
                 .filter(|config| config.overridden)
-                .map(|config| format!("{}={}", config.name, config.value)),
+                .map(|config| format!("{}={}", config.key, config.value)),
         )
     }
 
@@ -125,19 +107,13 @@ impl TopicOut {
                 partition.error = Some(format!("{message} ({code})"));
                 continue;
             }
-            let progress = it.replicas.iter().map(|replica| ProgressOut {
-                broker: replica.broker.get(),
-                acknowledged_offset: replica.acknowledged_offset.map(Offset::get),
-                in_sync: replica.in_sync,
-                behind_ms: replica.behind.map(|behind| behind.as_millis()),
-            });
             partition.log = Some(LogOut {
                 log_start_offset: it.log_start_offset.get(),
                 high_watermark: it.high_watermark.get(),
                 log_end_offset: it.log_end_offset.get(),
                 size_bytes: it.size_bytes,
                 tier: it.tier.map(TierOut::from),
-                replica_progress: progress.collect(),
+                replica_progress: it.replicas,
             });
         }
     }
@@ -196,7 +172,7 @@ impl TopicOut {
         if !self.configs.is_empty() {
             let rows = self.configs.iter().map(|config| {
                 let set = if config.overridden { "yes" } else { "" };
-                vec![config.name.clone(), config.value.clone(), set.to_owned(), config.help.clone()]
+                vec![config.key.clone(), config.value.clone(), set.to_owned(), config.help.clone()]
             });
             text.push_str(&format!("\n\n{}", format_table(&["config", "value", "set", "meaning"], rows)));
         }
