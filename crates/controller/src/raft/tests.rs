@@ -113,6 +113,18 @@ async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_lev
     assert!(matches!(open(store).await, Err(StoreError::Unsupported(_))), "the log is not corrupt");
 }
 
+/// T45. Any later write that is synced would make the vote durable too, so the crash follows the vote at once.
+#[tokio::test]
+async fn a_vote_is_durable_before_anything_else_is_written() {
+    let store = Arc::new(MemStore::default());
+    let (mut log, _machine) = open(store.clone()).await.unwrap();
+    log.save_vote(&Vote::new(3, 1)).await.unwrap();
+    store.crash(0);
+
+    let (mut log, _machine) = open(store).await.unwrap();
+    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
+}
+
 #[tokio::test]
 async fn a_crash_loses_neither_votes_nor_entries_that_were_acknowledged() {
     let store = Arc::new(MemStore::default());

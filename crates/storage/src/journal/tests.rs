@@ -154,6 +154,16 @@ fn a_busy_log_is_flushed_before_it_has_a_megabyte_in_the_journal_only() {
 }
 
 #[test]
+fn the_recovery_point_does_not_pass_records_that_are_durable_only_in_the_journal() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.logs[0].note_positions(Offset::new(3)).unwrap();
+    f.hardware.crash(Crash::Process);
+    let (_, report) = block_on(open_dir(&f.hardware).open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    assert_eq!(report.recovery_point, Offset::ZERO);
+}
+
+#[test]
 fn a_log_without_a_cache_uses_the_journal_as_followers_do() {
     let mut f = Fixture::new(1, 1 << 20);
     let config = LogConfig { cache_bytes: 0, ..f.logs[0].config().clone() };
