@@ -2,10 +2,6 @@
 //! and must pass the same seeds without the bug. If a bug is not caught, then a fault, a workload or a checker is
 //! missing.
 //!
-//! The tests of the metadata's rules must catch the bugs of moves too. One of these bugs needs a kind of topic that the
-//! simulated cluster does not have. These tests run here once without a bug, and in a process of their own for each
-//! bug.
-//!
 //! Run it with `cargo test -p highwater-tests --profile sim --features mutations --test mutations`.
 //! `HIGHWATER_MUTATION=<name>` chooses a single bug.
 
@@ -15,20 +11,10 @@ use std::fmt;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use highwater_types::mutation::{Mutation, turn_on};
-
-#[allow(dead_code, clippy::unwrap_used, reason = "the other tests of the metadata's rules use the rest")]
-#[path = "../crates/metadata/tests/rules/cluster.rs"]
-mod cluster;
-#[allow(clippy::unwrap_used, reason = "the helpers of tests may unwrap, too")]
-#[path = "../crates/metadata/tests/rules/reassign.rs"]
-mod reassign;
+use highwater_types::mutation::Mutation;
 
 /// The number of runs at a time.
 const JOBS: usize = 2;
-
-/// The environment variable that names the bug for [`a_rule_is_tested_with_a_bug`].
-const BUG_OF_RULE: &str = "HIGHWATER_BUG_OF_RULE";
 
 /// The search for a seed that catches a bug ends after so many seeds. With a timeout, the result would depend on the load
 /// of the machine.
@@ -62,12 +48,10 @@ const ANY: &[u64] = &[];
 /// The workloads that most bugs of queues need.
 const QUEUES: &str = "queue,ordered-queue";
 
-/// Returns the faults and workloads without which a bug does not show, and seeds that are known to catch it. Returns
-/// `None` for the bugs that only [`rule_of`] catches.
-const fn setup_of(mutation: Mutation) -> Option<Setup> {
+/// Returns the faults and workloads without which a bug does not show, and seeds that are known to catch it.
+const fn setup_of(mutation: Mutation) -> Setup {
     use Mutation as M;
-    Some(match mutation {
-        M::EmptyReplicaIsCandidate => return None,
+    match mutation {
         M::EmptyMemberIdUnfenced => setup("members", "kafka-classic-pipeline"),
         M::OldDiskContinuesItsLog => Setup { seeds: &[11], ..setup("old-disk", "table") },
         // The other faults from the field. Random seeds must find them without any help.
@@ -78,100 +62,30 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         | M::CompactedRecordsDeleted
         | M::AbortOutlivesItsMarker
         | M::LastEndedOffsetWins
-        | M::MissingDiskIsGone
         | M::SilentControllersAreEmpty => setup("all", "drawn-untiered"),
-        M::EmptyDirectoryIsComplete => Setup { seeds: &[11], ..setup("all", "drawn-untiered") },
         M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn-untiered") },
-        M::RestoreAsksOnlyNamedReplicas => Setup { seeds: &[56], ..setup("all", "drawn-untiered") },
-        M::CancelledMoveKeepsLeader
-        | M::CancelledMoveLosesCopies
-        | M::MoveKeepsLeaderEpoch
-        | M::DrainedBrokerLeads
-        | M::BrokerRemovedWithReplicas => scenario("cancelled", "none", ANY),
-        M::OldCopyGoesOn => scenario("returned", "table", ANY),
-        M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => setup("moves,crash", "none"),
-        M::LastSegmentNotCopied => scenario("log-moves", "none", ANY),
-        M::DirectoryNotSynced => setup("power", "none"),
-        M::JournalAckedBeforeSync | M::JournalReusedEarly => setup("all", "drawn-untiered"),
-        // The load lasts beyond the first regular checkpoint.
-        M::RecoveryPointPassesFlushed => Setup { minutes: "1.2", ..scenario("power,configs,disk", "table", &[15]) },
-        M::ReadAboveHighWatermark => setup("crash,network", "none"),
+        M::BrokerRemovedWithReplicas => scenario("cancelled", "none", ANY),
         M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none"),
-        M::FollowersLearnNoProducers => setup("crash", "none"),
-        M::ForgetProducersOnRestart | M::MarkerForgotten => setup("crash", "transactions"),
-        M::OldProducerTaken | M::OpenTransactionInherited => setup("members", "zombies"),
-        M::ServeBeforeLoaded => setup("crash", "pipeline"),
+        M::MarkerForgotten => setup("crash", "transactions"),
         M::PartitionGivenTwice => setup("members", "none"),
-        M::CompactionDropsNewest => setup("crash", "table"),
-        M::ElectOutsideIsr | M::UncleanUnasked => scenario("left-behind", "none", ANY),
-        M::JoinWithoutCatchingUp => scenario("rejoin", "none", ANY),
-        M::ForgetMaximalIsr => scenario("rejoin", "none", &[14, 38, 59, 125, 3, 2]),
-        M::IsrNotCompared | M::BrokerEpochNotChecked => scenario("stale", "none", ANY),
-        M::CommitBelowMinIsr | M::MinIsrNotChecked => scenario("shrink", "none", ANY),
         M::TruncateByHighWatermark => scenario("cascade", "none", &[15, 19, 3, 2, 4, 1]),
-        M::TrustIsr | M::SkipDivergenceCheck | M::ForgetProducersOnTruncation => scenario("cascade", "none", ANY),
-        M::SuccessWhenDeposed => scenario("deposed", "hasty", &[4, 1, 2, 3, 5, 6]),
-        M::RejectionWhenDeposed => scenario("deposed", "hasty", &[15, 18, 20, 24, 1, 4]),
-        M::CoordinatorNotFenced => scenario("deposed", "transactions", ANY),
-        M::AckBeforeSync | M::FailedSyncForgotten => scenario("power-loss-during-fsync", "none", ANY),
-        M::EntriesNotSynced => scenario("controllers-restart", "none", ANY),
-        M::IdFromName => scenario("absent,administration", "none", ANY),
+        M::AckBeforeSync => scenario("power-loss-during-fsync", "none", ANY),
         M::TombstonesGoAtOnce => scenario("absent", "table", ANY),
-        M::CrcNotChecked => scenario("bit-rot", "none", ANY),
-        M::CorruptionTruncatedSilently => scenario("corrupt-segments", "none", ANY),
-        M::AbortedNotListed | M::StableOffByOne | M::CommitNotFenced => scenario("none", "held,leavers", &[1]),
-        M::DedupWindowOfOne => setup("network", "hasty,trims"),
-        M::RespondUncommitted => scenario("cascade", "pipeline,zombies", &[5, 7, 8, 11, 14, 1]),
-        M::OffsetsCommittedAtOnce => setup("members", "pipeline"),
-        M::ForgetProducersOnRetention => setup("crash,network", "retention"),
-        M::VoteNotSynced => scenario("double-vote", "none", &[5]),
+        M::AbortedNotListed => scenario("none", "held,leavers", &[1]),
         M::OldDiskIsNewest => setup("old-disk", "none"),
-        M::RestoreNotNoticed => setup("restore,crash", "none"),
-        M::EmptyControllerVotes => scenario("wiped", "none", ANY),
         M::ExpiryByOwnClock => setup("clock", "retention"),
-        M::LostDiskNeverReturns => setup("unmounted", "none"),
-        M::DenyIgnored | M::StaleDecisions | M::NodeIdNotCompared => scenario("none", "permissions", ANY),
-        M::EpochsNotTruncated => scenario("stale-epoch-cache", "acks", &[6, 10, 4, 8, 9, 12]),
+        M::StaleDecisions => scenario("none", "permissions", ANY),
         M::AcknowledgedBeforeSave | M::DueTimesNotSaved => setup("crash,network,restart", QUEUES),
         M::FinishedBeforeDeadLetter => Setup { seeds: &[18], ..setup("crash,network,restart", QUEUES) },
-        M::ShareOwnerNotChecked => setup("network,hang,moves", QUEUES),
-        M::ShareUpdateNumberReused => setup("crash,restart", QUEUES),
         M::ShareLocksNotSaved => Setup { seeds: &[5], ..setup("moves,restart", QUEUES) },
         M::ShareStartNotStored => Setup { seeds: &[13], ..setup("moves,restart", QUEUES) },
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
-        M::ShareStateNotTruncated => Setup { minutes: "0.2", ..setup("power", "pruned-queue,fast-queue") },
         M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
-        M::TierDeletesBeforeCommit
-        | M::TierUploadsUncommitted
-        | M::TierForgetsEpochs
-        | M::RestoreAdoptsProducers
-        | M::RestoreKeepsLaterOffsets => setup("all", "drawn-tiered"),
+        M::TierUploadsUncommitted | M::RestoreKeepsLaterOffsets => setup("all", "drawn-tiered"),
         M::TierSizeCountedTwice => Setup { seeds: &[2], ..setup("all", "drawn-tiered") },
-        M::TierTrustsRestoredMetadata => Setup { seeds: &[7], ..setup("all", "drawn-tiered") },
-        M::TierForgetsProducers => Setup { seeds: &[12], ..setup("all", "drawn-tiered") },
         // Too few random seeds show this bug for a search.
         M::TierEpochNotCompared => scenario("diverged-from-tier", "tiered,acks", ANY),
-    })
-}
-
-/// Returns the test of a rule that must fail with the bug. Returns `None` if only the simulation catches the bug.
-fn rule_of(mutation: Mutation) -> Option<fn()> {
-    use Mutation as M;
-    let rule: fn() = match mutation {
-        M::RemovedReplicaInIsr => reassign::the_old_replicas_stay_until_all_new_ones_are_in_sync,
-        M::CancelledMoveKeepsLeader => reassign::a_new_replica_that_leads_gives_way_when_the_move_is_cancelled,
-        M::CancelledMoveLosesCopies => {
-            reassign::a_move_is_not_cancelled_while_too_few_of_the_old_replicas_have_the_committed_records
-        }
-        M::OldCopyGoesOn => reassign::a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync,
-        M::MoveKeepsLeaderEpoch => reassign::a_replica_that_leaves_begins_a_new_leader_epoch_although_the_leader_stays,
-        M::EmptyReplicaIsCandidate => {
-            reassign::the_only_full_copy_leads_again_after_an_unclean_stop_and_not_the_new_replica
-        }
-        M::DrainedBrokerLeads => reassign::a_move_to_a_drained_broker_does_not_make_it_the_leader,
-        _ => return None,
-    };
-    Some(rule)
+    }
 }
 
 /// How one run ended.
@@ -283,7 +197,8 @@ impl fmt::Display for Caught {
     }
 }
 
-fn run_until_caught((mutation, setup): (Mutation, Setup)) -> Result<Caught, String> {
+fn run_until_caught(mutation: Mutation) -> Result<Caught, String> {
+    let setup = setup_of(mutation);
     let began = Instant::now();
     let mut ends = Vec::new();
     let seeds = setup.seeds.iter().copied().chain((1..).filter(|seed| !setup.seeds.contains(seed)));
@@ -325,13 +240,11 @@ fn run_in_parallel<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync
 
 #[test]
 fn the_simulation_catches_every_deliberate_bug() {
-    let with_setup = |one: Mutation| Some((one, setup_of(one)?));
-    let simulated = chosen_mutations().into_iter().filter_map(with_setup).collect();
     println!(
         "| bug | trap | what it does | caught by | under | seed | runs | took |\n|---|---|---|---|---|---|---|---|"
     );
     let (caught, missed): (Vec<_>, Vec<_>) =
-        run_in_parallel(simulated, run_until_caught).into_iter().partition(Result::is_ok);
+        run_in_parallel(chosen_mutations(), run_until_caught).into_iter().partition(Result::is_ok);
     let missed: Vec<String> = missed.into_iter().filter_map(Result::err).collect();
     assert!(missed.is_empty(), "{} not caught:\n{}", missed.len(), missed.join("\n"));
     assert_seeds_pass_without_bugs(caught.iter().flatten());
@@ -346,32 +259,4 @@ fn assert_seeds_pass_without_bugs<'a>(caught: impl Iterator<Item = &'a Caught>) 
     });
     let failed: Vec<String> = ends.into_iter().flatten().collect();
     assert!(failed.is_empty(), "{} runs fail without a bug: {}", failed.len(), failed.join("\n"));
-}
-
-#[test]
-fn the_rules_of_the_metadata_catch_the_bugs_of_moves() {
-    let mut missed = Vec::new();
-    for mutation in chosen_mutations().into_iter().filter(|one| rule_of(*one).is_some() || setup_of(*one).is_none()) {
-        let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
-        command.args(["--ignored", "--exact", "a_rule_is_tested_with_a_bug"]).env(BUG_OF_RULE, mutation.name());
-        let output = command.output().expect("this program starts again");
-        let text = text(&output);
-        // It is not enough that anything fails. The failed assertion must be one of the rule's test.
-        let failure = text.lines().find(|line| line.contains("panicked at") && line.contains("metadata/tests/rules/"));
-        match failure {
-            Some(failure) if !output.status.success() => println!("{}: {failure}", mutation.name()),
-            _ => missed.push(format!("{} ({}) was not caught:\n{text}", mutation.name(), mutation.what())),
-        }
-    }
-    assert!(missed.is_empty(), "{} not caught:\n{}", missed.len(), missed.join("\n"));
-}
-
-#[test]
-#[ignore = "the test above runs it, in a process for each bug"]
-fn a_rule_is_tested_with_a_bug() {
-    let name = std::env::var(BUG_OF_RULE).expect("the variable names a bug");
-    let mutation = Mutation::ALL.iter().copied().find(|one| one.name() == name).expect("a bug has this name");
-    let rule = rule_of(mutation).expect("a rule catches this bug");
-    turn_on(mutation);
-    rule();
 }

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ControllerId, FormatHeader, FormatVersion};
 use serde::{Deserialize, Serialize};
 
@@ -150,8 +149,7 @@ impl VoterEligibility {
     /// controller always may; Raft then compares the logs.
     pub(crate) fn may_vote_for(&self, last_log_id: Option<LogId>) -> bool {
         let newest = *self.0.newest_log_id.lock();
-        let has_all = !self.is_incomplete() || mutation::is_on(Mutation::EmptyControllerVotes);
-        has_all || (self.0.rebuilds_from_survivors && newest.is_some() && last_log_id >= newest)
+        !self.is_incomplete() || (self.0.rebuilds_from_survivors && newest.is_some() && last_log_id >= newest)
     }
 
     /// Returns whether a leader has sent this controller all committed metadata since this controller started.

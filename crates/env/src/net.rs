@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::Stream;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{CertificateValidity, ErrorCode, HostPort, NodeName, RequestError, TlsStatus};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -84,8 +83,7 @@ impl Peer {
     /// node. Without one the listener accepts everybody, and there is nothing to compare.
     pub fn check_is(&self, name: NodeName) -> Result<(), RequestError> {
         let Some(certificate) = self.certificate() else { return Ok(()) };
-        let is_named = certificate.nodes().any(|named| named == name);
-        if is_named || mutation::is_on(Mutation::NodeIdNotCompared) {
+        if certificate.nodes().any(|named| named == name) {
             return Ok(());
         }
         let message = format!("the request says that it comes from {name}, and its certificate names {certificate}");

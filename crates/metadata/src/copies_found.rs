@@ -73,17 +73,14 @@ impl DataDirsFound {
                 let is_original = created_in.is_some_and(|run| run <= served_max);
                 let returns = lost.served_epoch != BrokerEpoch::NONE
                     && (lost.served_epoch..=served_max).contains(&data_dir_served);
-                let may_return = !mutation::is_on(Mutation::LostDiskNeverReturns);
-                if returns && is_original && may_return { CopyVerdict::Returned } else { CopyVerdict::AsKnown }
+                if returns && is_original { CopyVerdict::Returned } else { CopyVerdict::AsKnown }
             }
             // The data dir that had the copy is back, and the copy is not on it. So it is gone for good.
             (Some(lost), CopyFound::Nothing) => {
                 let is_gone = self.are_complete && lost.served_epoch == self.broker_served;
                 if is_gone && lost.served_epoch != BrokerEpoch::NONE { CopyVerdict::Lost } else { CopyVerdict::AsKnown }
             }
-            (None, CopyFound::Nothing) if !counts || mutation::is_on(Mutation::EmptyDirectoryIsComplete) => {
-                CopyVerdict::AsKnown
-            }
+            (None, CopyFound::Nothing) if !counts => CopyVerdict::AsKnown,
             (None, CopyFound::Nothing) => CopyVerdict::Lost,
             (None, CopyFound::Log { .. }) if !counts && mutation::is_on(Mutation::OldDiskContinuesItsLog) => {
                 CopyVerdict::AsKnown

@@ -23,7 +23,6 @@
 //! A move of replicas ends here too ([`Replicas::may_end_move`]), because it depends on the ISR. So it ends whatever
 //! has completed the ISR: a proposal of the leader, or a broker that is back.
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, UncleanElection};
 
@@ -90,7 +89,6 @@ pub(crate) fn decide_leadership(
         );
         next.set_replicas(target.clone(), Vec::new(), Vec::new());
         let in_sync = match clean {
-            Some((_, isr)) if mutation::is_on(Mutation::RemovedReplicaInIsr) => isr,
             Some((_, isr)) => isr.into_iter().filter(|b| target.contains(b)).collect(),
             None => Vec::new(),
         };
@@ -111,8 +109,7 @@ pub(crate) fn decide_leadership(
     next.last_known_elr = last_known_elr;
     // A replica may leave, delete its log and become a replica again while the same broker leads. Its earlier fetches
     // must not count then (T7). So a new leader epoch begins whenever a replica leaves.
-    let has_let_go =
-        old.replicas.iter().any(|b| !next.replicas.contains(b)) && !mutation::is_on(Mutation::MoveKeepsLeaderEpoch);
+    let has_let_go = old.replicas.iter().any(|b| !next.replicas.contains(b));
     if leader != old.leader || has_let_go {
         next.leader = leader;
         next.leader_epoch = next.leader_epoch.next();
@@ -212,7 +209,7 @@ impl Replicas<'_> {
     /// Returns whether the replica had every committed record before the change, or has them back.
     fn was_copy(&self, broker: BrokerId) -> bool {
         let was_eligible = self.old.isr.contains(&broker) || self.old.elr.contains(&broker);
-        was_eligible || self.copies.returned.contains(&broker) || mutation::is_on(Mutation::ElectOutsideIsr)
+        was_eligible || self.copies.returned.contains(&broker)
     }
 
     /// Returns whether the replica has every committed record.
@@ -259,8 +256,7 @@ impl Replicas<'_> {
     /// 6. the first active member of the ELR, if the data of all its members is corrupt: no better copy can return.
     fn elect_copy(&self, isr: Vec<BrokerId>) -> Option<(BrokerId, Vec<BrokerId>)> {
         let current = self.old.leader.filter(|b| isr.contains(b));
-        let is_drained = |b: BrokerId| (self.rules.drained)(b) && !mutation::is_on(Mutation::DrainedBrokerLeads);
-        let should_lead = |b: &BrokerId| self.is_usable(*b) && !is_drained(*b);
+        let should_lead = |b: &BrokerId| self.is_usable(*b) && !(self.rules.drained)(*b);
         let is_reached =
             |b: &BrokerId| !isr.iter().any(|from| self.is_usable(*from) && (self.rules.cannot_reach)(*from, *b));
         let in_sync = current
@@ -379,7 +375,7 @@ fn is_gone(state: &PartitionState, broker: BrokerId) -> bool {
 /// After a restore of the metadata, the replicas may have deleted their logs because the partition was moved to brokers
 /// that are not known.
 fn every_log_is_gone(state: &PartitionState) -> bool {
-    let may_have_moved = state.log_search.is_some() && !mutation::is_on(Mutation::RestoreAsksOnlyNamedReplicas);
+    let may_have_moved = state.log_search.is_some();
     !may_have_moved && state.replicas.iter().all(|b| is_gone(state, *b) || state.is_expendable(*b))
 }
 

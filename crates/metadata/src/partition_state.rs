@@ -1,7 +1,6 @@
 //! The state of one partition: its replicas, their leader, and what is known of their logs.
 
 use highwater_types::invariant;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
 use serde::{Deserialize, Serialize};
 
@@ -187,7 +186,7 @@ impl PartitionState {
     /// Returns whether a move has brought the replica, and no committed record depends on it: its log may be empty.
     pub(crate) fn is_expendable(&self, broker: BrokerId) -> bool {
         let counts = [&self.isr, &self.elr, &self.last_known_elr].iter().any(|copies| copies.contains(&broker));
-        self.adding.contains(&broker) && !counts && !mutation::is_on(Mutation::EmptyReplicaIsCandidate)
+        self.adding.contains(&broker) && !counts
     }
 
     /// Changes the replicas. Those that leave also leave all other lists, so nothing that was known of them counts if

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
@@ -145,7 +144,6 @@ impl TierState {
     /// newer objects (T53). `leader_epoch` is the partition's current one, and each restore skips leader epochs.
     pub fn is_in_doubt(&self, leader_epoch: LeaderEpoch) -> bool {
         leader_epoch.get().saturating_sub(self.leader_epoch.get()) >= LEADER_EPOCHS_SKIPPED
-            && !mutation::is_on(Mutation::TierTrustsRestoredMetadata)
     }
 }
 

@@ -15,7 +15,6 @@
 //! The offsets 8 and 9 of epoch 1 were never committed, so nothing is lost. Truncation by the high watermark
 //! would be wrong, because a follower learns of it late: broker 1 could remove committed records.
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset};
 
 /// The leader epochs of one log, each with the offset at which it starts.
@@ -79,7 +78,7 @@ impl EpochHistory {
     /// must be stored. If the newest epoch has no record, one that starts at the same offset replaces it.
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<bool, EpochOrderError> {
         if let Some(last) = self.entries.last_mut() {
-            if epoch < last.0 || (start < last.1 && !mutation::is_on(Mutation::EpochsNotTruncated)) {
+            if epoch < last.0 || start < last.1 {
                 return Err(EpochOrderError { epoch, start, last_epoch: last.0, last_start: last.1 });
             }
             if epoch == last.0 {

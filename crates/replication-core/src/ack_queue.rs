@@ -8,7 +8,6 @@
 
 use std::collections::VecDeque;
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ErrorCode, Offset};
 
 /// The outcome of a wait. With any outcome but `Committed` the producer does not know whether its records are stored:
@@ -33,7 +32,6 @@ impl AckOutcome {
             Self::Committed => None,
             Self::NotEnoughReplicas => Some(ErrorCode::NotEnoughReplicasAfterAppend),
             Self::TimedOut => Some(ErrorCode::RequestTimedOut),
-            Self::LeadershipLost if mutation::is_on(Mutation::RejectionWhenDeposed) => Some(ErrorCode::NotLeader),
             // `NotLeader` would tell the producer that nothing was written.
             Self::LeadershipLost => Some(ErrorCode::Unavailable),
         }

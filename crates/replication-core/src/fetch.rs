@@ -86,9 +86,7 @@ pub(crate) fn find_divergence(
     if fetch.last_fetched_epoch == LeaderEpoch::NONE {
         return if fetch.fetch_offset > log.end { out_of_range() } else { Ok(None) };
     }
-    if mutation::is_on(Mutation::SkipDivergenceCheck)
-        || (mutation::is_on(Mutation::TruncateByHighWatermark) && fetch.fetch_offset <= log.end)
-    {
+    if mutation::is_on(Mutation::TruncateByHighWatermark) && fetch.fetch_offset <= log.end {
         return Ok(None);
     }
     match epochs.end_of(fetch.last_fetched_epoch, log.end) {

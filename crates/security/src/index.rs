@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 
 use core::net::IpAddr;
 use foldhash::fast::FixedState;
-use highwater_types::mutation::{self, Mutation};
 
 use crate::acl::WILDCARD;
 use crate::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
@@ -111,7 +110,7 @@ impl AclIndex {
             return true;
         }
         let permissions = self.permissions(own, host, resource_type, name);
-        if permissions.denied.has_any(Operations::one(operation)) && !mutation::is_on(Mutation::DenyIgnored) {
+        if permissions.denied.has_any(Operations::one(operation)) {
             return false;
         }
         let is_covered = |all: &Rules| all.patterns(resource_type).is_some_and(|patterns| patterns.cover(name));

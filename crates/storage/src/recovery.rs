@@ -31,7 +31,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use highwater_record::EpochHistory;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
@@ -284,7 +283,7 @@ impl Recovery<'_> {
             segments.push(scanned);
         }
         let end = segments.last().map_or(start, |scanned| scanned.end);
-        if end < recovery_point && !mutation::is_on(Mutation::CorruptionTruncatedSilently) {
+        if end < recovery_point {
             reach::mark(Mark::SyncedTailMissing);
             self.add_missing_range(&mut segments, end, recovery_point)?;
             segments.push(self.empty_segment(recovery_point)?);
@@ -330,7 +329,7 @@ impl Recovery<'_> {
     /// the doubt to the disk, because the next scan finds no fault any more.
     fn prepare_cut(&mut self, end: Offset, good_after: bool) -> io::Result<()> {
         self.report.good_after_cut |= good_after;
-        if !good_after || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
+        if !good_after {
             return Ok(());
         }
         reach::mark(Mark::LogInDoubt);

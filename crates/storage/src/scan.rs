@@ -7,7 +7,6 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use highwater_record::{Batch, BatchHeader, HEADER_LEN};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset};
 
 use crate::disk::DiskFile;
@@ -77,7 +76,7 @@ impl<'a> Scanner<'a> {
             expected,
             limit: None,
             boundary: None,
-            check_crc: !mutation::is_on(Mutation::CrcNotChecked),
+            check_crc: true,
             block_bytes: BLOCK_BYTES,
             buffer: Bytes::new(),
             buffer_start: 0,

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::TimestampMs;
-use crate::mutation::{self, Mutation};
 
 /// The size of the largest record batch of any topic, in bytes. Messages between nodes have room for one such batch.
 pub const BATCH_BYTES_MAX: u32 = 64 << 20;
@@ -157,11 +156,7 @@ impl Default for TopicConfig {
             timestamp_type: TimestampType::CreateTime,
             timestamp_before_ms_max: None,
             timestamp_after_ms_max: Some(3600 * 1000),
-            unclean_election: if mutation::is_on(Mutation::UncleanUnasked) {
-                UncleanElection::Proactive
-            } else {
-                UncleanElection::None
-            },
+            unclean_election: UncleanElection::None,
             accepts_dead_letters: false,
             tier: TierConfig::default(),
         }

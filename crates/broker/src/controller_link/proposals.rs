@@ -8,7 +8,6 @@ use highwater_metadata::ClusterImage;
 use highwater_proto::PartitionKey;
 use highwater_proto::internal::AlterPartitionsRequest;
 use highwater_replication_core::{ProposalOutcome, isr_error_outcome};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, ErrorCode, Outcome, RequestError};
 use tokio::sync::mpsc;
 
@@ -145,9 +144,6 @@ fn is_transient(error: &RequestError) -> bool {
 /// Responds to the proposals whose partition has changed since, as the newest metadata shows.
 fn reject_outdated(image: &ClusterImage, me: BrokerId, batch: &mut Vec<QueuedProposal>) {
     let holds = |waiting: &QueuedProposal| {
-        if mutation::is_on(Mutation::IsrNotCompared) {
-            return true;
-        }
         let proposal = &waiting.proposal;
         image.partition(proposal.partition).is_some_and(|state| {
             state.leader == Some(me)

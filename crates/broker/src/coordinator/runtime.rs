@@ -11,7 +11,6 @@ use highwater_coordination::{ProducerIdentity, Shard, TopicInfo, Topics, partiti
 use highwater_metadata::{ClusterImage, TopicState};
 use highwater_replica::partition::{TransactionEnd, TransactionGuard};
 use highwater_replica::{Clock, Partitions};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TopicPartition, is_internal_topic};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -153,7 +152,7 @@ where
             .collect();
         let mut shards = self.lock();
         shards.retain(|tp, shard| {
-            let stays = mine.get(tp) == Some(&shard.epoch) || mutation::is_on(Mutation::CoordinatorNotFenced);
+            let stays = mine.get(tp) == Some(&shard.epoch);
             if !stays {
                 shard.unload.cancel();
             }

@@ -14,7 +14,6 @@ use highwater_replica::partition::{
     ChangedPartitions, OwnAppend, Partition, PartitionChange, PartitionError, Subscription, TransactionEnd,
     TransactionGuard,
 };
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -106,7 +105,6 @@ impl<S: Shard> ShardDriver<S> {
         phase: watch::Sender<ShardPhase>,
         unload: CancellationToken,
     ) -> Self {
-        let epoch = if mutation::is_on(Mutation::CoordinatorNotFenced) { LeaderEpoch::NONE } else { epoch };
         let changes = ChangedPartitions::new();
         let subscription = changes.subscription(partition.tp(), &[PartitionChange::POSITIONS, PartitionChange::ROLE]);
         partition.subscribe(Arc::clone(&subscription));
@@ -195,9 +193,6 @@ impl<S: Shard> ShardDriver<S> {
     /// the end of the log.
     async fn load(&self) -> Result<(S, Offset), LoadError> {
         let mut shard = (self.context.make)();
-        if mutation::is_on(Mutation::ServeBeforeLoaded) {
-            return Ok((shard, self.partition.leader_positions()?.log_end));
-        }
         let end = replay_log(&mut shard, &self.partition, self.epoch, self.context.decompressed_bytes_max).await?;
         loop {
             self.changes.take_changes();
@@ -394,8 +389,7 @@ impl<S: Shard> LoadedShard<S> {
     /// Rejects a call, because no record can be appended now. The shard does not see the call. Fails if the leader
     /// epoch has ended.
     fn reject_call<T>(&self, response: Response<T, S::Error>, error: &PartitionError) -> Result<(), MustDiscard> {
-        let is_over =
-            self.partition.check_leads(self.epoch).is_err() && !mutation::is_on(Mutation::CoordinatorNotFenced);
+        let is_over = self.partition.check_leads(self.epoch).is_err();
         let rejection = if is_over {
             CallError::NotCoordinator { partition: self.partition_id(), leader: self.current_leader() }
         } else {
@@ -472,16 +466,11 @@ impl<S: Shard> LoadedShard<S> {
     /// Sends the responses and actions whose records are committed. Fails if the leader epoch has ended.
     fn release_committed(&mut self) -> Result<(), MustDiscard> {
         // T38: a coordinator may respond only in the leader epoch in which it was loaded.
-        let positions = match self.partition.leader_positions() {
-            Err(_) if mutation::is_on(Mutation::CoordinatorNotFenced) => return Ok(()),
-            positions => positions.map_err(|_| MustDiscard)?,
-        };
-        if positions.leader_epoch != self.epoch && !mutation::is_on(Mutation::CoordinatorNotFenced) {
+        let positions = self.partition.leader_positions().map_err(|_| MustDiscard)?;
+        if positions.leader_epoch != self.epoch {
             return Err(MustDiscard);
         }
-        while let Some(held) = self.held.pop_front_if(|held| {
-            held.until <= positions.high_watermark || mutation::is_on(Mutation::RespondUncommitted)
-        }) {
+        while let Some(held) = self.held.pop_front_if(|held| held.until <= positions.high_watermark) {
             for (request_id, result) in held.replies {
                 if let Some(response) = self.waiting.remove(&request_id) {
                     // Sending fails if the caller no longer waits.

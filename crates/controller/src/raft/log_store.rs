@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_metadata::UnsupportedLevel;
-use highwater_types::mutation::{self, Mutation};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AnyError, OptionalSend, RaftLogReader};
 use serde::Serialize;
@@ -155,12 +154,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let bytes = encode(vote).map_err(StorageIOError::write)?;
         let ops = vec![MetaOp::Put(MetaKey::Vote, bytes)];
-        if mutation::is_on(Mutation::VoteNotSynced) {
-            self.store.write_lazily(ops)
-        } else {
-            let written = self.store.write(ops).await;
-            written.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
-        }
+        self.store.write(ops).await.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
         self.log().vote = Some(*vote);
         Ok(())
     }
@@ -197,11 +191,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let timeout = large_entries::time_for(added.iter().map(|(_, bytes)| bytes).sum());
         self.log().large_write_until = timeout.map(|timeout| Instant::now() + timeout);
-        if mutation::is_on(Mutation::EntriesNotSynced) {
-            self.store.write_lazily(ops)
-        } else {
-            self.store.write(ops).await.map_err(|error| write_error(&error))?
-        }
+        self.store.write(ops).await.map_err(|error| write_error(&error))?;
         self.log().large_write_until = None;
         self.log().entries.extend(added.into_iter().map(|entry| (entry.0.log_id.index, entry)));
         callback.log_io_completed(Ok(()));

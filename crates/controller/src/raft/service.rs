@@ -8,7 +8,6 @@ use highwater_env::Peer;
 use highwater_proto::internal::RaftMessage;
 use highwater_proto::internal::raft_server::Raft as RaftService;
 use highwater_proto::{status_from_error, v1};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ControllerId, ErrorCode, NodeName};
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest};
@@ -96,7 +95,7 @@ impl RaftCalls {
     /// Rejects messages of a leader that may have been replaced, while this controller lacks metadata; see
     /// [`ConfirmedLeadership`].
     async fn check_leader(&self, leader: u64, term: u64) -> Result<(), Status> {
-        if !self.eligibility.needs_confirmed_leader() || mutation::is_on(Mutation::EmptyControllerVotes) {
+        if !self.eligibility.needs_confirmed_leader() {
             return Ok(());
         }
         if self.leadership.confirm(&self.peers, leader, term, self.lease).await {

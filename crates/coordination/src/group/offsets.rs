@@ -33,7 +33,6 @@ impl GroupShard {
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(&id).unwrap_or(&nothing);
         match self.classic.get(&id).filter(|classic| classic.has_members()) {
-            _ if mutation::is_on(Mutation::CommitNotFenced) => {}
             Some(classic) => {
                 classic.check_commit(
                     &id,

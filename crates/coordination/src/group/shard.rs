@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{GroupId, LeaderEpoch, MemberChangeKind, MemberEpoch, MemberId, Offset};
 
@@ -114,9 +113,7 @@ impl GroupShard {
             (Change::Member(member, None), _) => _ = entry.group.members.remove(&member),
             (Change::Target(member, Some(value)), _) => _ = entry.group.target.insert(member, Arc::new(value)),
             (Change::Target(member, None), _) => _ = entry.group.target.remove(&member),
-            (Change::Offset(tp, Some(committed)), Some(producer))
-                if !mutation::is_on(Mutation::OffsetsCommittedAtOnce) =>
-            {
+            (Change::Offset(tp, Some(committed)), Some(producer)) => {
                 let pending = PendingOffset { committed, position };
                 entry.pending.entry(producer.id).or_default().insert(tp, pending);
             }

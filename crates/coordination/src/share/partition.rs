@@ -81,7 +81,7 @@ impl SharePartition {
         config: ShareConfig,
         now: Now,
     ) -> Self {
-        let is_truncated = common_end < stored.end && !mutation::is_on(Mutation::ShareStateNotTruncated);
+        let is_truncated = common_end < stored.end;
         if is_truncated {
             stored.records.split_off(&common_end);
             stored.end = common_end;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use highwater_record::TransactionResult;
 use highwater_types::invariant;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicPartition, TransactionalId};
 
@@ -206,13 +205,13 @@ impl TransactionShard {
                 reach::mark(Mark::InitRepeated);
                 Ok(Decision::Reply(Response::Producer(transaction.producer)))
             }
-            TransactionState::Ongoing if !mutation::is_on(Mutation::OpenTransactionInherited) => {
+            TransactionState::Ongoing => {
                 let end = if current.is_some() { EndReason::ProducerRestarted } else { EndReason::TakenOver };
                 reach::mark_if(current.is_some(), Mark::ProducerRestartsTransaction);
                 let ended = transaction.after_end(end, now.wall);
                 Ok(Decision::Write(id.clone(), ended, Err(Error::StillCompleting { id })))
             }
-            TransactionState::Empty | TransactionState::Complete(_) | TransactionState::Ongoing => {
+            TransactionState::Empty | TransactionState::Complete(_) => {
                 let next = transaction.after_init(current, fresh, timeout_ms, now.wall);
                 let producer = next.producer;
                 Ok(Decision::Write(id, next, Ok(Response::Producer(producer))))

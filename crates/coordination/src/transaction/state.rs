@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use highwater_record::TransactionResult;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ProducerEpoch, ProducerId, TimestampMs, TopicPartition, TransactionalId};
 
 use super::{Error, TransactionDescription};
@@ -194,7 +193,7 @@ impl Transaction {
 
     /// Checks that `found` is the current producer of the transactional id. The error says why it is not.
     pub(super) fn check_current(&self, id: &TransactionalId, found: ProducerIdentity) -> Result<(), Error> {
-        if found == self.producer || (found.id == self.producer.id && mutation::is_on(Mutation::OldProducerTaken)) {
+        if found == self.producer {
             return Ok(());
         }
         let id = id.clone();

@@ -112,9 +112,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         next.update_condition(broker, |condition| {
             condition.unsynced &= !was_clean;
             if storage_is_new && condition.lost.is_none() {
-                let is_gone = mutation::is_on(Mutation::MissingDiskIsGone);
-                let served_epoch = if is_gone { BrokerEpoch::NONE } else { state.served_epoch };
-                condition.lost = Some(LostStorage { served_epoch, found_in: state.broker_epoch });
+                condition.lost = Some(LostStorage { served_epoch: state.served_epoch, found_in: state.broker_epoch });
             }
             // The stored report is from the previous run. The new process reports corrupt data again before it is
             // unfenced.

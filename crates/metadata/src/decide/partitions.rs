@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, TopicPartition};
 
@@ -69,19 +68,18 @@ fn decide_proposal(
     })?;
     let asked = proposal.leader_epoch;
     let current = old.leader_epoch;
-    let compares = !mutation::is_on(Mutation::IsrNotCompared);
-    if asked < current && compares {
+    if asked < current {
         return Err(CommandError::FencedLeaderEpoch { partition, asked, current });
     }
     if asked > current {
         return Err(CommandError::UnknownLeaderEpoch { partition, asked, current });
     }
-    if old.leader != Some(broker) && compares {
+    if old.leader != Some(broker) {
         return Err(CommandError::NotLeader { partition, broker, leader: old.leader });
     }
     let asked = proposal.partition_epoch;
     let current = old.partition_epoch;
-    if asked != current && compares {
+    if asked != current {
         reach::mark(Mark::StaleIsrProposal);
         return Err(CommandError::StalePartitionEpoch { partition, asked, current });
     }
@@ -129,7 +127,7 @@ fn check_isr_member(
     let reject = |why| Err(CommandError::IneligibleReplica { partition, broker, why });
     let Some(state) = image.broker(broker).filter(|b| !b.fenced) else { return reject(Ineligible::Fenced) };
     let stated = member.broker_epoch != BrokerEpoch::NONE;
-    if stated && member.broker_epoch != state.broker_epoch && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
+    if stated && member.broker_epoch != state.broker_epoch {
         reach::mark(Mark::ProposedMemberRestarted);
         return reject(Ineligible::Restarted);
     }
@@ -217,7 +215,6 @@ pub(super) fn report_replicas(
             condition.availability = report.availability;
             condition.doubtful |= is_newly_doubtful;
             if is_newly_lost {
-                let may_return = may_return && !mutation::is_on(Mutation::MissingDiskIsGone);
                 let served_epoch = if may_return { state.served_epoch } else { BrokerEpoch::NONE };
                 condition.lost = Some(LostStorage { served_epoch, found_in: broker_epoch });
             } else if returns {

@@ -17,14 +17,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use super::topics::REPLICATION_FACTOR_MAX;
 use super::{Brokers, Decision};
 use crate::command::{CommandResponse, PlanBasis};
-use crate::election::{CopyChanges, with_new_partition_epoch};
+use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
@@ -69,15 +68,8 @@ pub(super) fn reassign_partitions(
             Ok((topic, old, next))
         });
         let result = planned.map(|(topic, old, next)| {
-            if target.is_none() && mutation::is_on(Mutation::CancelledMoveKeepsLeader) {
-                let state = with_new_partition_epoch(old, next);
-                records.extend(state.map(|state| Record::PartitionChanged { partition, state }));
-                return;
-            }
-            let counts_all = mutation::is_on(Mutation::OldReplicaGoesTooEarly);
-            let isr = if counts_all { next.replicas.clone() } else { old.isr.clone() };
             let config = topic.config();
-            let changed = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, &config);
+            let changed = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &config);
             records.extend(changed.map(|state| Record::PartitionChanged { partition, state }));
         });
         results.push((partition, result));
@@ -168,10 +160,8 @@ fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], r
     }
     let leader_epoch = old.leader_epoch;
     let added = target.iter().filter(|b| !old.replicas.contains(b)).filter_map(|b| image.broker(*b));
-    if !mutation::is_on(Mutation::OldCopyGoesOn) {
-        for broker in added {
-            next.update_condition(broker.id, |condition| condition.new_since = Some(leader_epoch));
-        }
+    for broker in added {
+        next.update_condition(broker.id, |condition| condition.new_since = Some(leader_epoch));
     }
     next
 }
@@ -187,8 +177,7 @@ fn cancel_move(image: &ClusterImage, topic: &TopicState, old: &PartitionState) -
         |b: &&BrokerId| old.isr.contains(b) && image.is_active(**b) && !old.is_unusable(**b) && !old.recovering;
     let in_sync = original.iter().filter(stays_in_sync).count();
     let needed = topic.config().min_insync_effective(old.replication_factor());
-    let has_copies = in_sync >= needed || mutation::is_on(Mutation::CancelledMoveLosesCopies);
-    if !has_copies && !old.adding.iter().all(|b| old.is_expendable(*b)) {
+    if in_sync < needed && !old.adding.iter().all(|b| old.is_expendable(*b)) {
         reach::mark(Mark::CancelRejected);
         return Err(format!(
             "{in_sync} of the replicas from before the move are in sync, and {needed} have to be, because the new \

@@ -21,7 +21,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, MoveReason, ProducerId, TopicPartition};
 
@@ -69,9 +68,6 @@ pub(super) fn find_new_restores(
     image: &ClusterImage,
     registration: &Registration,
 ) -> Result<Option<NewRestores>, CommandError> {
-    if mutation::is_on(Mutation::RestoreNotNoticed) {
-        return Ok(None);
-    }
     let remembered = match &registration.known_metadata {
         KnownMetadata::InUse(known) => match image.fork(known) {
             Some(restored_at) => {
@@ -133,9 +129,6 @@ pub(super) fn brokers_to_search(
     registration: &Registration,
     proves_restore: bool,
 ) -> BTreeSet<BrokerId> {
-    if mutation::is_on(Mutation::RestoreAsksOnlyNamedReplicas) {
-        return BTreeSet::new();
-    }
     let KnownMetadata::Remembered(remembered) = &registration.known_metadata else { return BTreeSet::new() };
     let lost_histories = remembered.iter().filter(|known| image.fork(known).is_some());
     let named = lost_histories.flat_map(|known| known.brokers.iter().copied().chain([registration.broker]));

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
     BrokerId, ConfigError, Durability, TOPIC_CONFIG_KEYS, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
     changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
@@ -145,7 +144,7 @@ pub(super) fn new_topic(
     };
     check_file_descriptors(image, &replicas)?;
     let partitions = new_partitions(image, disks, &name, replicas);
-    let mut topic = TopicState::new(new_topic_id(image, &name, seed), name, partitions, BTreeMap::new());
+    let mut topic = TopicState::new(new_topic_id(image, seed), name, partitions, BTreeMap::new());
     topic.set_configs(configs.clone(), &image.cluster_configs.topic_defaults());
     check_configs(&topic.configs).map(|()| topic)
 }
@@ -301,10 +300,7 @@ fn find_topic<'a>(image: &'a ClusterImage, name: &str) -> Result<&'a TopicState,
 
 /// Creates a topic id that was never used before. Its low half is different for each metadata version, and the version
 /// only grows (T21).
-fn new_topic_id(image: &ClusterImage, name: &TopicName, seed: u64) -> TopicId {
-    if mutation::is_on(Mutation::IdFromName) {
-        return TopicId::from_u128(name.as_str().bytes().fold(1, |id, byte| id.rotate_left(8) ^ u128::from(byte)));
-    }
+fn new_topic_id(image: &ClusterImage, seed: u64) -> TopicId {
     let version = image.version.get();
     let high = mix(seed ^ version).max(1);
     TopicId::from_u128(u128::from(high) << 64 | u128::from(mix(version)))

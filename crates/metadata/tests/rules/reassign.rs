@@ -1,6 +1,4 @@
 //! Moves of replicas to other brokers, and the removal of brokers.
-//!
-//! The public tests also run with deliberate bugs, which they must catch (`tests/mutations.rs` of the workspace).
 
 use std::collections::BTreeSet;
 
@@ -53,7 +51,7 @@ fn end_move_with(cluster: &mut Cluster, isr: &[u32]) {
 }
 
 #[test]
-pub fn the_old_replicas_stay_until_all_new_ones_are_in_sync() {
+fn the_old_replicas_stay_until_all_new_ones_are_in_sync() {
     let mut cluster = cluster(4, &[1, 2]);
     let before = cluster.partition().clone();
     reassign(&mut cluster, Some(&[3, 4])).unwrap();
@@ -92,7 +90,7 @@ fn a_replica_that_has_left_does_not_come_back_into_the_isr() {
 }
 
 #[test]
-pub fn a_replica_that_leaves_begins_a_new_leader_epoch_although_the_leader_stays() {
+fn a_replica_that_leaves_begins_a_new_leader_epoch_although_the_leader_stays() {
     let mut cluster = cluster(3, &[1, 2, 3]);
     let before = cluster.partition().leader_epoch;
     reassign(&mut cluster, Some(&[1, 2])).unwrap();
@@ -126,7 +124,7 @@ fn a_cancelled_move_leaves_the_replicas_from_before() {
 
 /// The new replica deletes its copy, so nobody could write to the partition any more.
 #[test]
-pub fn a_new_replica_that_leads_gives_way_when_the_move_is_cancelled() {
+fn a_new_replica_that_leads_gives_way_when_the_move_is_cancelled() {
     let mut cluster = cluster(4, &[1, 2]);
     reassign(&mut cluster, Some(&[3, 4])).unwrap();
     cluster.set_isr(&[1, 2, 3]);
@@ -142,7 +140,7 @@ pub fn a_new_replica_that_leads_gives_way_when_the_move_is_cancelled() {
 }
 
 #[test]
-pub fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
+fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
     let mut cluster = cluster(3, &[1, 2]);
     cluster.run(&AdminCommand::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
     reassign(&mut cluster, Some(&[3, 2])).unwrap();
@@ -284,7 +282,7 @@ fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broke
 }
 
 #[test]
-pub fn a_move_is_not_cancelled_while_too_few_of_the_old_replicas_have_the_committed_records() {
+fn a_move_is_not_cancelled_while_too_few_of_the_old_replicas_have_the_committed_records() {
     let mut cluster = cluster(4, &[1, 2]);
     reassign(&mut cluster, Some(&[3, 4])).unwrap();
     cluster.set_isr(&[1, 2, 3]);
@@ -312,7 +310,7 @@ fn a_move_that_replaces_another_keeps_those_of_its_replicas_that_are_in_sync() {
 
 /// The broker may still have a log from the first time. It must not go on with it.
 #[test]
-pub fn a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync() {
+fn a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync() {
     let mut cluster = cluster(3, &[1, 2]);
     assert_eq!(replicas_with(cluster.partition(), |condition| condition.new_since.is_some()), []);
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
@@ -350,7 +348,7 @@ fn a_partition_with_one_replica_works_as_before_while_it_moves() {
 }
 
 #[test]
-pub fn the_only_full_copy_leads_again_after_an_unclean_stop_and_not_the_new_replica() {
+fn the_only_full_copy_leads_again_after_an_unclean_stop_and_not_the_new_replica() {
     for policy in ["none", "balanced", "proactive"] {
         let mut cluster = Cluster::new(2);
         let configs = [("durability", "replicated"), ("unclean.leader.election", policy)];

@@ -10,7 +10,6 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
 use highwater_replication_core::AckOutcome;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
@@ -184,7 +183,6 @@ impl AckWaiter {
     pub fn complete(self, outcome: AckOutcome) {
         let result = match outcome {
             AckOutcome::Committed => Ok(self.produced),
-            AckOutcome::LeadershipLost if mutation::is_on(Mutation::SuccessWhenDeposed) => Ok(self.produced),
             other => Err(PartitionError::NotAcknowledged(other)),
         };
         self.request.complete(self.slot, result);

@@ -9,7 +9,6 @@ use highwater_record::BatchError;
 use highwater_replication_core::{AckOutcome, EpochEnd, FetchError};
 use highwater_storage::{AppendError, CorruptRange, LogError, ProducerStateError, ReadError};
 use highwater_tier::TierError;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
     BrokerId, CurrentLeader, ErrorCode, LeaderEpoch, Offset, Outcome, ProducerEpoch, RequestError, Sequence,
     TopicPartition,
@@ -185,9 +184,6 @@ impl PartitionError {
     /// error code alone leaves it open.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Self::NotAcknowledged(AckOutcome::LeadershipLost) if mutation::is_on(Mutation::RejectionWhenDeposed) => {
-                Outcome::NotApplied
-            }
             Self::NotAcknowledged(_) | Self::NotDeletedEverywhere { .. } => Outcome::Unknown,
             // The write failed half way, so some of the records may be on the disk.
             Self::Append(AppendError::Io(_)) => Outcome::Unknown,

@@ -231,7 +231,7 @@ impl LockedState {
         let last_stable = last_stable(log, high_watermark);
         let readable = match from.isolation {
             IsolationLevel::ReadCommitted => last_stable,
-            _ if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) => Offset::MAX,
+            IsolationLevel::ReadUncommitted if bounds.to_log_end => Offset::MAX,
             IsolationLevel::ReadUncommitted => high_watermark,
         };
         // No watch fires for a change of the log above the high watermark, or of the leader epochs in the tier.
@@ -316,8 +316,5 @@ impl LockedState {
 
 /// Returns the last stable offset: committed, and below it every transaction has ended.
 pub(super) fn last_stable(log: &Log, high_watermark: Offset) -> Offset {
-    let first_unstable = log.first_unstable_offset(high_watermark);
-    let first_unstable =
-        if mutation::is_on(Mutation::StableOffByOne) { first_unstable.map(Offset::next) } else { first_unstable };
-    first_unstable.map_or(high_watermark, |first| first.min(high_watermark))
+    log.first_unstable_offset(high_watermark).map_or(high_watermark, |first| first.min(high_watermark))
 }

@@ -8,7 +8,6 @@ use highwater_replication_core::{
     EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse,
 };
 use highwater_storage::{ReadError, ReadPlan};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
@@ -178,9 +177,7 @@ impl Partition {
 
     /// Returns what the log remembers of batches before `start`, for a follower that has to begin there.
     pub(crate) fn deleted_batches(&self, start: Offset) -> Vec<u8> {
-        let state = self.lock();
-        let forgets = state.tier.is_some() && mutation::is_on(Mutation::TierForgetsProducers);
-        state.log.open().filter(|_| !forgets).map(|log| log.batches_before(start)).unwrap_or_default()
+        self.lock().log.open().map(|log| log.batches_before(start)).unwrap_or_default()
     }
 
     /// Takes over the leader's [`Self::deleted_batches`], if this follower has begun an empty log at the leader's start.

@@ -15,7 +15,6 @@
 use std::time::Duration;
 
 use highwater_types::LeaderEpoch;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 
 use super::{DeferredWakeups, LockedState, Partition};
@@ -29,9 +28,6 @@ impl LockedState {
     pub(super) fn release_waiters_of_role(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         self.reject_unverified_appends(partition, wakeups);
         self.waiting.on_role_ended(wakeups);
-        if mutation::is_on(Mutation::SuccessWhenDeposed) || mutation::is_on(Mutation::RejectionWhenDeposed) {
-            return self.waiting.fail_all(wakeups);
-        }
         let was_leader = self.role.leader().is_some();
         if self.waiting.has_uncommitted() && (was_leader || self.waiting.outcome_deadline().is_none()) {
             self.waiting.set_outcome_deadline(Some(partition.context.clock.now() + OUTCOME_WAIT));

@@ -4,7 +4,6 @@ use std::io;
 use std::time::Duration;
 
 use highwater_storage::{Flushable, Log, LogError, SyncJob};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Durability, Offset, TimestampMs};
 use tokio::sync::oneshot;
 
@@ -32,9 +31,7 @@ impl Flushable for Partition {
             state.log.on_sync_ended();
             // If the partition was deleted meanwhile, the log is closed, and the result of the sync does not matter.
             let Some(log) = state.log.open_mut() else { return };
-            if let Err(error) = result
-                && !mutation::is_on(Mutation::FailedSyncForgotten)
-            {
+            if let Err(error) = result {
                 log.fail_sync(job, &error);
                 return wakeups.report_unusable();
             }

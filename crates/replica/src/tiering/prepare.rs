@@ -4,7 +4,6 @@ use bytes::Bytes;
 use highwater_metadata::{NewestObject, TierObject, TierState};
 use highwater_tier::{TierError, list_directory};
 use highwater_types::Offset;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 
 use super::task::{StepError, TierTask};
@@ -43,8 +42,7 @@ impl TierTask {
     /// A restored topic has none either. It has a new id, for which a running producer starts again at sequence number 0.
     /// With the source's states, those batches would be acknowledged as duplicates, and dropped.
     async fn read_producers(&self, view: &TierView) -> Result<Bytes, TierError> {
-        let adopts_any = mutation::is_on(Mutation::RestoreAdoptsProducers);
-        let own = view.objects().filter(|tier| tier.newest.key.directory == self.directory || adopts_any);
+        let own = view.objects().filter(|tier| tier.newest.key.directory == self.directory);
         let Some(tier) = own else { return Ok(Bytes::new()) };
         let _turn = self.tiering.calls.acquire().await;
         let read =

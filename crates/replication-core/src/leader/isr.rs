@@ -117,9 +117,6 @@ pub(super) struct IsrProposals {
 impl IsrProposals {
     /// Returns whether a proposal may have put the broker into the ISR.
     pub(super) fn may_have_added(&self, broker: BrokerId) -> bool {
-        if mutation::is_on(Mutation::ForgetMaximalIsr) {
-            return false;
-        }
         let in_state = match &self.state {
             ProposalState::Idle => false,
             ProposalState::InFlight { members, .. } | ProposalState::AwaitsMetadata(members) => {
@@ -237,9 +234,6 @@ impl Leader {
     fn may_join(&self, broker: BrokerId) -> bool {
         let Some(progress) = self.followers.get(&broker) else { return false };
         let Some(acknowledged) = progress.acknowledged(self.config.durability) else { return false };
-        if mutation::is_on(Mutation::JoinWithoutCatchingUp) {
-            return self.view.replicas.contains(&broker) && self.is_eligible(broker, progress);
-        }
         self.view.replicas.contains(&broker)
             && acknowledged >= self.high_watermark
             && acknowledged >= self.epoch_start

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_record::EpochHistory;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, PartitionEpoch};
 
@@ -169,7 +168,7 @@ impl Leader {
             // T8: a fetch from an earlier run of the follower's broker counts for nothing, because the broker may have
             // lost data since.
             let newest = progress.broker_epoch().max(leader.alive.get(&follower).copied().unwrap_or(BrokerEpoch::NONE));
-            if fetch.broker_epoch < newest && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
+            if fetch.broker_epoch < newest {
                 reach::mark(Mark::FetchFromEarlierRun);
                 return Err(FetchError::StaleBrokerEpoch { follower, asked: fetch.broker_epoch, current: newest });
             }
@@ -333,7 +332,7 @@ impl Leader {
     }
     /// Returns whether the ISR is large enough for `acks=all` writes (T15).
     pub fn has_min_isr(&self) -> bool {
-        self.view.isr.len() >= self.config.min_insync || mutation::is_on(Mutation::MinIsrNotChecked)
+        self.view.isr.len() >= self.config.min_insync
     }
     /// Returns whether `follower` can get old records slowly, because nobody waits for it: it is not in sync, and
     /// `acks=all` writes succeed without it.
@@ -422,11 +421,7 @@ impl Leader {
         self.followers.retain(|b, _| view.replicas.contains(b) || view.isr.contains(b));
         for &broker in view.replicas.iter().chain(&view.isr).filter(|b| **b != self.me) {
             let in_isr = view.isr.contains(&broker);
-            let progress =
-                self.followers.entry(broker).or_insert_with(|| FollowerProgress::new(in_isr.then_some(self.now)));
-            if in_isr && mutation::is_on(Mutation::TrustIsr) {
-                progress.assume_acknowledged(self.log.end);
-            }
+            self.followers.entry(broker).or_insert_with(|| FollowerProgress::new(in_isr.then_some(self.now)));
         }
     }
 
@@ -456,7 +451,7 @@ impl Leader {
     fn least_acknowledged_offset(&self) -> Option<Offset> {
         // T14: while the ISR is below `min.insync.replicas`, replicas that leave it stay eligible to lead (ELR). They
         // have every committed record only because nothing is committed without them.
-        if !self.has_min_isr() && !mutation::is_on(Mutation::CommitBelowMinIsr) {
+        if !self.has_min_isr() {
             return None;
         }
         let own = match self.config.durability {
@@ -482,9 +477,7 @@ impl Leader {
     /// behind. If the high watermark followed broker 1 only, broker 2 would never reach it, and never join. So the high
     /// watermark waits for it.
     fn is_about_to_join(&self, broker: BrokerId, progress: &FollowerProgress) -> bool {
-        !mutation::is_on(Mutation::ForgetMaximalIsr)
-            && self.is_eligible(broker, progress)
-            && progress.is_caught_up(self.log.end, self.config, self.now)
+        self.is_eligible(broker, progress) && progress.is_caught_up(self.log.end, self.config, self.now)
     }
 
     /// Returns whether the controller would take the replica into the ISR: its broker is unfenced and not shutting down
@@ -493,9 +486,6 @@ impl Leader {
     fn is_eligible(&self, broker: BrokerId, progress: &FollowerProgress) -> bool {
         if self.view.unusable.contains(&broker) {
             return false;
-        }
-        if mutation::is_on(Mutation::BrokerEpochNotChecked) {
-            return self.alive.contains_key(&broker);
         }
         progress.broker_epoch() != BrokerEpoch::NONE && self.alive.get(&broker) == Some(&progress.broker_epoch())
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, Offset};
 
 use super::LeaderConfig;
@@ -98,7 +97,7 @@ impl FollowerProgress {
     ) {
         if self.broker_epoch != fetch.broker_epoch {
             // The follower has restarted, and may have lost what it acknowledged before (T8).
-            if self.broker_epoch != BrokerEpoch::NONE && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
+            if self.broker_epoch != BrokerEpoch::NONE {
                 *self = Self::new(None);
             }
             self.broker_epoch = fetch.broker_epoch;
@@ -132,12 +131,6 @@ impl FollowerProgress {
             }
             self.mark = Some((end, now));
         }
-    }
-
-    /// Takes it for granted that the follower has everything, unless it has acknowledged something. Only
-    /// [`Mutation::TrustIsr`] does so.
-    pub(super) fn assume_acknowledged(&mut self, end: Offset) {
-        self.acknowledged.get_or_insert(Acknowledged { log_end: end, durable: end });
     }
 
     /// Returns whether the follower has stated after `since`, in this leader epoch, that its log ends at `offset` or

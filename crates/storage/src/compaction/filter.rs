@@ -193,10 +193,7 @@ impl<'a> BatchFilter<'a> {
             // A record without a key can never be replaced by a newer one, so it is removed. Producers can't write such
             // records to a compacted topic, but they may be older than the topic's policy.
             let Some(key) = &record.key else { return false };
-            let is_newest = match self.keys.newest(key) {
-                Some(newest) if mutation::is_on(Mutation::CompactionDropsNewest) => newest > record.offset,
-                newest => newest.is_none_or(|newest| newest <= record.offset),
-            };
+            let is_newest = self.keys.newest(key).is_none_or(|newest| newest <= record.offset);
             is_newest && !(record.value.is_none() && tombstones_go)
         };
         let mut keep = Vec::with_capacity(header.record_count.min(1 << 16) as usize);

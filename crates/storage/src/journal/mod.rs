@@ -43,7 +43,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use highwater_metrics::Counter;
 use highwater_types::TopicPartition;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -261,9 +260,8 @@ impl Journal {
         let pages = format::encode_group(group.header, &group.entries);
         self.counters.groups.inc();
         self.counters.bytes.add(pages.len() as u64);
-        let is_synced = !mutation::is_on(Mutation::JournalAckedBeforeSync);
         let must_grow = self.with_ring(|ring| ring.pages_to_allocate()).flatten().is_some();
-        if is_synced && !must_grow && pages.len() <= group.bytes_to_end {
+        if !must_grow && pages.len() <= group.bytes_to_end {
             return file.write_durably(group.position, pages).await;
         }
         let (before_end, wrapped) = pages.split_at(pages.len().min(group.bytes_to_end));
@@ -273,7 +271,7 @@ impl Journal {
             file.write_at(0, &[IoSlice::new(wrapped)])?;
         }
         self.extend(&*file)?;
-        if is_synced { file.sync().await } else { Ok(()) }
+        file.sync().await
     }
 
     /// Fails if somebody has shortened the file, and extends it if that is due: after a full disk no group does that. Does

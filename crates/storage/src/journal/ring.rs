@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{TopicPartition, invariant};
 
 use super::format::{self, ENTRY_HEADER_BYTES, EntryHeader, GroupHeader, JournalId, PAGE_BYTES};
@@ -82,7 +81,7 @@ impl Ring {
             return None;
         }
         format::encode_entry(&mut self.gathered, header, batches);
-        if !batches.is_empty() && !mutation::is_on(Mutation::JournalReusedEarly) {
+        if !batches.is_empty() {
             self.pins.entry(header.partition).or_insert_with(|| {
                 self.pins_by_page.insert((self.next, header.partition));
                 self.next

@@ -5,7 +5,6 @@ use std::io::IoSlice;
 
 use bytes::{Bytes, BytesMut};
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, HEADER_LEN, filler, set_append_time, stamp};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TimestampType};
 
@@ -197,9 +196,7 @@ impl Log {
         };
         self.roll_if_needed(total as u64, &headers, is_too_old)?;
         let appended = self.write_batches(&headers, pieces)?;
-        if !mutation::is_on(Mutation::FollowersLearnNoProducers) {
-            self.apply_to_producers(&headers, batches.iter().map(marker_of));
-        }
+        self.apply_to_producers(&headers, batches.iter().map(marker_of));
         Ok(appended)
     }
 

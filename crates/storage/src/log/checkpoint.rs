@@ -1,7 +1,6 @@
 //! Writes the log's checkpoint: the positions from which the next start recovers the log.
 
 use highwater_types::Offset;
-use highwater_types::mutation::{self, Mutation};
 
 use super::{Log, LogState};
 use crate::checkpoint::Checkpoint;
@@ -70,12 +69,12 @@ impl Log {
     }
 
     pub(super) fn state_to_checkpoint(&self) -> Checkpoint {
-        let synced = if mutation::is_on(Mutation::RecoveryPointPassesFlushed) { self.durable } else { self.flushed };
+        let committed = self.high_watermark.max(self.compaction.recovery_point_min());
         // The corrupt ranges are not stored. Without a scan at the next start, a log with gaps would count as intact.
         let needs_no_scan = self.state == LogState::Closed && self.corruption.is_empty();
         Checkpoint {
             start_offset: self.start,
-            recovery_point: synced.min(self.high_watermark.max(self.compaction.recovery_point_min())).max(self.start),
+            recovery_point: self.flushed.min(committed).max(self.start),
             high_watermark: self.high_watermark,
             closed_at: needs_no_scan.then_some(self.active.end),
             doubt: self.doubt,

@@ -16,12 +16,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Offset, TimestampMs, TopicPartition};
 
 use super::heal::copy_range;
 use super::{Log, remove_files};
-use crate::checkpoint;
 use crate::data_dir::{AdoptError, DataDir, DataDirError, remove_directory};
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::OpenError;
@@ -260,10 +258,8 @@ impl LogCopy {
     /// Copies everything of a closed log that the copy lacks, and syncs it.
     fn copy_rest(&mut self, source: &CopySource, from_dir: &Path) -> io::Result<()> {
         self.update(source);
-        let is_unfinished = mutation::is_on(Mutation::LastSegmentNotCopied);
-        for (index, segment) in source.segments.iter().enumerate() {
-            let is_left_out = is_unfinished && index + 1 == source.segments.len();
-            if !self.is_complete(segment) && !is_left_out {
+        for segment in &source.segments {
+            if !self.is_complete(segment) {
                 let start = self.bytes_of(segment).min(segment.len);
                 self.piece(source, segment, (start, segment.len), true).copy()?.sync_blocking()?;
                 self.note_copied(segment, segment.len, true);
@@ -271,8 +267,7 @@ impl LogCopy {
         }
         let to_disk = Arc::clone(self.to.disk());
         for entry in source.disk.read_dir(from_dir)? {
-            let is_left_out = is_unfinished && entry.name == checkpoint::FILE_NAME;
-            if !entry.is_dir && segment_of(&entry.name).is_none() && !is_left_out {
+            if !entry.is_dir && segment_of(&entry.name).is_none() {
                 let from = from_dir.join(&entry.name);
                 let to = self.dir.join(&entry.name);
                 copy_file(&*source.disk, &from, &*to_disk, &to)?.sync_blocking()?;

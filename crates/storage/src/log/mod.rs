@@ -47,7 +47,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use highwater_record::EpochHistory;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 use crate::cache::AppendCache;
@@ -171,9 +170,7 @@ impl Log {
         log.compaction =
             CompactionState::load(&*log.disk, &log.dir, &log.epochs, (log.end_offset(), report.recovery_point))
                 .map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
-        if !mutation::is_on(Mutation::ForgetProducersOnRestart) {
-            log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
-        }
+        log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_record::{Batch, BatchHeader, EpochHistory, HEADER_LEN};
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
@@ -213,8 +212,7 @@ impl FileRead {
         if header.total_len() > bytes.len() {
             return BatchCheck::Incomplete;
         }
-        let good =
-            mutation::is_on(Mutation::CrcNotChecked) || Batch::from_bytes(bytes.slice(..header.total_len())).is_ok();
+        let good = Batch::from_bytes(bytes.slice(..header.total_len())).is_ok();
         if good { BatchCheck::Batch(header) } else { BatchCheck::Bad }
     }
 

@@ -7,7 +7,6 @@ use std::io;
 use std::sync::Arc;
 
 use highwater_record::EpochHistory;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{Offset, TimestampMs};
 
@@ -180,9 +179,6 @@ impl Log {
             self.sealed.pop_front();
         }
         if self.sealed.len() < segments {
-            if mutation::is_on(Mutation::ForgetProducersOnRetention) {
-                self.producers.states = crate::producers::ProducerStates::default();
-            }
             // The removed records can't be read again, and the last snapshot of the producers may have failed (T30).
             self.write_producer_snapshot();
         }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use highwater_types::Offset;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use tokio::time::Instant;
 
@@ -165,7 +164,7 @@ impl Log {
             flagged.into_iter().filter(|(flag, _)| *flag).map(|(_, path)| (path.to_owned(), true)).collect();
         paths.extend(unsynced.closed_files.into_iter().map(|path| (path, false)));
         let mut dirs = Vec::new();
-        if unsynced.file_names && !mutation::is_on(Mutation::DirectoryNotSynced) {
+        if unsynced.file_names {
             dirs.push(self.dir.to_path_buf());
         }
         if let (true, Some(parent)) = (unsynced.directory_name, self.dir.parent()) {

@@ -5,7 +5,6 @@ use std::io;
 
 use highwater_record::EpochHistory;
 use highwater_types::Offset;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 
 use super::Log;
@@ -128,13 +127,8 @@ impl Log {
             !range.is_empty()
         });
         self.producers.is_outdated = true;
-        if !mutation::is_on(Mutation::EpochsNotTruncated) {
-            let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
-            self.check_io(trimmed)?;
-        }
-        if mutation::is_on(Mutation::ForgetProducersOnTruncation) {
-            return Ok(());
-        }
+        let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
+        self.check_io(trimmed)?;
         let learned = self.rebuild_producers();
         self.check_io(learned)
     }

@@ -228,7 +228,7 @@ impl ProducerStates {
             SequenceCheck::Append
         };
         let Some(producer) = self.state_for(header) else { return Ok(without_history) };
-        if epoch < producer.epoch && !mutation::is_on(Mutation::OldProducerTaken) {
+        if epoch < producer.epoch {
             reach::mark(Mark::BatchOfFencedProducer);
             return Err(ProducerStateError::Fenced { current: producer.epoch, found: epoch });
         }
@@ -248,12 +248,7 @@ impl ProducerStates {
         };
         let last = advance_sequence(found.get(), header.last_offset_delta);
         let same = |batch: &&StoredBatch| (batch.first_sequence, batch.last_sequence) == (found.get(), last);
-        let taken_for = if mutation::is_on(Mutation::DedupWindowOfOne) && last < newest.first_sequence {
-            Some(newest)
-        } else {
-            producer.batches.iter().find(same)
-        };
-        if let Some(stored) = taken_for {
+        if let Some(stored) = producer.batches.iter().find(same) {
             if mutation::is_on(Mutation::DuplicateStoredAgain) {
                 return Ok(SequenceCheck::Append);
             }
@@ -343,8 +338,7 @@ impl ProducerStates {
                 append_time: (header.attributes.timestamp_type() == TimestampType::LogAppendTime)
                     .then_some(header.max_timestamp),
             });
-            let kept = if mutation::is_on(Mutation::DedupWindowOfOne) { 1 } else { BATCHES_KEPT };
-            if producer.batches.len() > kept {
+            if producer.batches.len() > BATCHES_KEPT {
                 producer.batches.pop_front();
             }
         }

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use highwater_types::Offset;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 
 use super::epochs::correct_epochs;
@@ -82,10 +81,7 @@ impl Recovery<'_> {
                     }
                 }
                 Scanned::End => break,
-                Scanned::Bad(fault)
-                    if scanner.expected_offset() < recovery_point
-                        && !mutation::is_on(Mutation::CorruptionTruncatedSilently) =>
-                {
+                Scanned::Bad(fault) if scanner.expected_offset() < recovery_point => {
                     // If no intact batch follows below the recovery point, the caller notes the missing offsets.
                     if !self.skip_corruption(&segment, &mut scanner, &fault, synced_end.unwrap_or(recovery_point))? {
                         break;

@@ -48,11 +48,9 @@ impl GroupShard {
     pub(super) fn save_share_partition(&self, id: &GroupId, tp: TopicPartition, token: u64, save: Save) -> Handled {
         let not_owner = || Error::NotShareOwner { group: id.clone(), partition: tp };
         let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp)).ok_or_else(not_owner)?;
-        let owner = stored.owner.ok_or_else(not_owner)?;
+        let owner = stored.owner.filter(|owner| owner.token == token).ok_or_else(not_owner)?;
         let response = ShareResponse::Saved { usage: self.window_usage(id) };
         let (owner, change) = match save.change {
-            Some(change) if owner.token != token && mutation::is_on(Mutation::ShareOwnerNotChecked) => (owner, change),
-            _ if owner.token != token => return Err(not_owner()),
             _ if save.sequence <= owner.sequence => return Ok((response, Vec::new())),
             Some(change) if save.sequence == owner.sequence + 1 => (Owner { sequence: save.sequence, ..owner }, change),
             // This log has lost a save that was confirmed, by an unclean election. The leader starts over.

@@ -8,7 +8,6 @@
 //! update 1. Replay ignores update 2, because no snapshot precedes it, and applies B and the update after it.
 
 use bytes::Bytes;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::{GroupId, LeaderEpoch, TopicPartition};
 use prost::Message;
 
@@ -129,7 +128,7 @@ impl StoredSharePartition {
             window.apply(change);
             return Self::snapshot(Some(self), id, tp, owner, window);
         }
-        let number = if mutation::is_on(Mutation::ShareUpdateNumberReused) { 1 } else { self.updates + 1 };
+        let number = self.updates + 1;
         let numbers_used = self.numbers_used.max(number);
         record::share_state(id, tp, number, Some(ShareRecord { owner, numbers_used, change }.encode()))
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use highwater_metadata::{NewestObject, TierCommit, TierObject};
 use highwater_replication_core::last_epoch;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, MetadataVersion, Offset, TopicPartition};
 
@@ -131,9 +130,7 @@ impl Partition {
             wakeups.report_unusable();
             wakeups.request_flush();
             log.restart_at(end)?;
-            if !mutation::is_on(Mutation::TierForgetsProducers) {
-                log.adopt_deleted_batches(producers);
-            }
+            log.adopt_deleted_batches(producers);
             if let Some(assignment) = state.tier.as_mut().and_then(|tier| tier.postponed.take()) {
                 state.assign(self, &assignment, wakeups);
             }

@@ -102,8 +102,7 @@ impl ReplicaTier {
         let local_start = log.start_offset();
         let is_local = asked == LeaderEpoch::NONE
             || local.entries().first().is_some_and(|(first, _)| *first <= asked)
-            || local_start <= self.view.state.start
-            || mutation::is_on(Mutation::TierForgetsEpochs);
+            || local_start <= self.view.state.start;
         let Some(newest) = self.view.state.newest.as_ref().filter(|_| !is_local) else {
             return Some(Cow::Borrowed(local));
         };
@@ -163,7 +162,7 @@ impl LockedState {
         // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.
         let is_empty = |tier: &ReplicaTier| !tier.view.is_in_doubt && tier.view.state.newest.is_none();
         let has_expired = self.config.tier.is_paused && self.tier.as_deref().is_some_and(is_empty);
-        if !self.config.tier.is_enabled || has_expired || mutation::is_on(Mutation::TierDeletesBeforeCommit) {
+        if !self.config.tier.is_enabled || has_expired {
             return self.role.leader().map(|leader| leader.high_watermark());
         }
         let view = &self.tier.as_ref()?.view;
