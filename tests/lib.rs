@@ -1,4 +1,7 @@
-//! The network of `highwater-sim`. The package's other code is in that program and in its test programs.
+//! The network of `highwater-sim`, and the format of its results. The package's other code is in that program and in
+//! its test programs.
 
 #[path = "sim/net.rs"]
 pub mod net;
+#[path = "sim/summary.rs"]
+pub mod summary;

@@ -8,9 +8,10 @@
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
+use highwater_tests::summary::Summary;
 use highwater_types::mutation::Mutation;
 
 /// The number of runs at a time.
@@ -88,26 +89,20 @@ const fn setup_of(mutation: Mutation) -> Setup {
     }
 }
 
-/// How one run ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum End {
-    Passed,
-    /// The broken guarantees, each with the anomalies that were found.
-    Broke(BTreeMap<String, BTreeSet<String>>),
-    /// Something else went wrong.
-    Other(String),
-}
-
-fn run(mutation: Option<Mutation>, setup: Setup, seed: u64) -> (End, String) {
+/// Runs one seed, and returns its result with what the process has written to stderr, such as the place of a panic.
+fn run(mutation: Option<Mutation>, setup: Setup, seed: u64) -> (Summary, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_highwater-sim"));
-    command.args(flags(setup, seed)).arg("--no-shrink");
+    command.args(flags(setup, seed)).arg("--json");
     command.env_remove("HIGHWATER_MUTATION");
     if let Some(mutation) = mutation {
         command.args(["--mutation", mutation.name()]);
     }
     let output = command.output().expect("highwater-sim starts");
-    let text = text(&output);
-    (parse_end(&output, &text), text)
+    let summary = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
+        let failure = format!("highwater-sim has ended with {}, and without a result: {error}", output.status);
+        Summary { seed, failure: Some(failure), violations: Vec::new() }
+    });
+    (summary, String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 fn flags(Setup { faults, workloads, minutes, .. }: Setup, seed: u64) -> [String; 10] {
@@ -116,50 +111,13 @@ fn flags(Setup { faults, workloads, minutes, .. }: Setup, seed: u64) -> [String;
         .map(str::to_owned)
 }
 
-fn text(output: &Output) -> String {
-    [&output.stdout[..], &output.stderr[..]].map(String::from_utf8_lossy).concat()
-}
-
-/// Parses the oracle's report. It has a line for each broken guarantee. Below that is an indented line for each
-/// violation: `Anomaly (at ...): ...`.
-fn parse_end(output: &Output, text: &str) -> End {
-    if output.status.success() {
-        return End::Passed;
+/// Returns the guarantees that a run has broken, each with the anomalies that were found.
+fn broken_guarantees(summary: &Summary) -> BTreeMap<String, BTreeSet<String>> {
+    let mut broken: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for violation in &summary.violations {
+        broken.entry(violation.guarantee.clone()).or_default().insert(violation.anomaly.clone());
     }
-    let mut broke: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let mut promise = None;
-    for line in text.lines() {
-        let inner = line.trim_start();
-        let indent = line.len() - inner.len();
-        let word = inner.split([' ', '(']).next().unwrap_or_default();
-        match indent {
-            1 if matches!(word, "P1" | "P2" | "P3" | "P4" | "P5" | "P6" | "P7") => promise = Some(word),
-            1 if matches!(word, "Q1" | "Q2" | "Q3" | "Q4" | "Q5" | "Q6" | "Q7") => promise = Some(word),
-            1 if word == "liveness" => promise = Some("L"),
-            1 if word == "metadata" => promise = Some("M"),
-            2 if inner.contains(" (at ") => {
-                if let Some(promise) = promise {
-                    broke.entry(promise.to_owned()).or_default().insert(word.to_owned());
-                }
-            }
-            _ => promise = None,
-        }
-    }
-    // A workload has panicked because of an error that a retry can't help.
-    if text.contains("panicked at crates/testkit/src/workloads") {
-        broke.entry("L".to_owned()).or_default().insert("WorkloadGaveUp".to_owned());
-    }
-    // Assertions of openraft, which debug builds have. A leader contradicts what this controller has committed or
-    // written, so the controller can't go on.
-    let checks = ["Some(log_id) <= self.committed()", "Some(entries[0].get_log_id()) > self.state.log_ids.last()"];
-    if checks.iter().any(|check| text.contains(&format!("assertion failed: {check}"))) {
-        broke.entry("L".to_owned()).or_default().insert("ControllerGaveUp".to_owned());
-    }
-    if broke.is_empty() {
-        End::Other(text.lines().rev().take(30).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n"))
-    } else {
-        End::Broke(broke)
-    }
+    broken
 }
 
 /// How a bug was caught.
@@ -200,22 +158,23 @@ impl fmt::Display for Caught {
 fn run_until_caught(mutation: Mutation) -> Result<Caught, String> {
     let setup = setup_of(mutation);
     let began = Instant::now();
-    let mut ends = Vec::new();
+    let mut other_failures = Vec::new();
     let seeds = setup.seeds.iter().copied().chain((1..).filter(|seed| !setup.seeds.contains(seed)));
     for (runs, seed) in seeds.take(SEEDS_MAX).enumerate() {
-        let (end, _) = run(Some(mutation), setup, seed);
-        match end {
-            // It is not enough that anything fails. The run must break a guarantee that the bug is listed to break.
-            End::Broke(by) if by.keys().any(|promise| mutation.promises().split(' ').any(|one| one == promise)) => {
-                let caught = Caught { mutation, by, setup, seed, runs: runs + 1, took: began.elapsed() };
-                println!("{caught}");
-                return Ok(caught);
-            }
-            End::Passed => {}
-            end => ends.push(format!("seed {seed}: {end:?}")),
+        let (summary, _) = run(Some(mutation), setup, seed);
+        let by = broken_guarantees(&summary);
+        // It is not enough that anything fails. The run must break a guarantee that the bug is listed to break.
+        if mutation.promises().split(' ').any(|promise| by.contains_key(promise)) {
+            let caught = Caught { mutation, by, setup, seed, runs: runs + 1, took: began.elapsed() };
+            println!("{caught}");
+            return Ok(caught);
+        }
+        if let Some(failure) = summary.failure {
+            other_failures.push(format!("seed {seed}: {by:?}: {}", failure.lines().next().unwrap_or_default()));
         }
     }
-    Err(format!("{} ({}) was not caught by {SEEDS_MAX} seeds:\n{}", mutation.name(), mutation.what(), ends.join("\n")))
+    let other_failures = other_failures.join("\n");
+    Err(format!("{} ({}) was not caught by {SEEDS_MAX} seeds:\n{other_failures}", mutation.name(), mutation.what()))
 }
 
 /// The bugs that `HIGHWATER_MUTATION` names, or all of them.
@@ -254,8 +213,8 @@ fn the_simulation_catches_every_deliberate_bug() {
 fn assert_seeds_pass_without_bugs<'a>(caught: impl Iterator<Item = &'a Caught>) {
     let runs: BTreeSet<(Setup, u64)> = caught.map(|one| (Setup { seeds: ANY, ..one.setup }, one.seed)).collect();
     let ends = run_in_parallel(runs.into_iter().collect(), |(setup, seed)| {
-        let (end, text) = run(None, setup, seed);
-        (end != End::Passed).then(|| format!("{}:\n{text}", flags(setup, seed).join(" ")))
+        let (summary, stderr) = run(None, setup, seed);
+        summary.failure.map(|failure| format!("{}: {failure}\n{stderr}", flags(setup, seed).join(" ")))
     });
     let failed: Vec<String> = ends.into_iter().flatten().collect();
     assert!(failed.is_empty(), "{} runs fail without a bug: {}", failed.len(), failed.join("\n"));

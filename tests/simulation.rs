@@ -4,6 +4,7 @@
 
 use std::process::{Command, Output};
 
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 fn simulate(args: &[&str]) -> Output {
@@ -70,6 +71,14 @@ fn a_replica_that_starts_at_the_end_of_the_tier_recognizes_retries() {
 fn the_winner_of_an_unclean_election_continues_the_tier() {
     let run = ["--seed", "1", "--size", "large", "--workloads", "tiered,acks", "--minutes", "0.1"];
     assert_passed(&simulate(&[&run[..], &["--faults", "diverged-from-tier"]].concat()));
+}
+
+#[test]
+fn with_json_the_result_is_the_only_output() {
+    let output = simulate(&["--seed", "1", "--workloads", "none", "--faults", "none", "--minutes", "0.1", "--json"]);
+    assert_passed(&output);
+    let printed: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
+    assert_eq!(printed, json!({ "seed": 1, "failure": null, "violations": [] }));
 }
 
 /// A failure can only be studied if its seed gives the same history again.

@@ -78,6 +78,10 @@ pub struct Args {
     /// has reached.
     #[arg(long)]
     pub reach: bool,
+    /// Prints the result as one JSON object, and nothing else: the seed, its failure or null, and its violations. Does not
+    /// look for the fewest faults.
+    #[arg(long, conflicts_with_all = ["seeds", "for_time", "regressions", "plan", "reach"])]
+    pub json: bool,
     /// Writes what clients did and saw to this file, as one JSON object a line.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "for_time", "regressions"])]
     pub history: Option<PathBuf>,

@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use highwater_testkit::oracle::Violation;
+use highwater_tests::summary::Summary;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -31,17 +32,24 @@ pub fn run(args: &Args) -> io::Result<bool> {
     let result = run_watched(&task, args.log.clone(), &progress)?;
     let simulated = simulated_text(progress.simulated(), began.elapsed());
     let faults = task.plan.draw().chosen(task.only.as_ref()).count();
+    // A run without an acknowledged record proves nothing.
+    let result = result.and_then(|outcome| {
+        if outcome.report.acknowledged == 0 { Err("nothing was acknowledged".to_owned()) } else { Ok(outcome) }
+    });
+    if let (Ok(outcome), Some(file)) = (&result, &args.history) {
+        std::fs::write(file, &outcome.history)?;
+    }
+    if args.json {
+        let summary = summarize(seed, result.err(), &progress);
+        println!("{}", serde_json::to_string(&summary)?);
+        return Ok(summary.failure.is_none());
+    }
     let why = match result {
-        // A run without an acknowledged record proves nothing.
-        Ok(outcome) if outcome.report.acknowledged == 0 => "nothing was acknowledged".to_owned(),
         Ok(outcome) => {
             if !args.brief {
                 progress.event_log.print();
             }
             println!("seed {seed} passed: {}; {faults} faults; {simulated}", outcome.report);
-            if let Some(file) = &args.history {
-                std::fs::write(file, outcome.history)?;
-            }
             return Ok(true);
         }
         Err(why) => why,
@@ -58,6 +66,13 @@ pub fn run(args: &Args) -> io::Result<bool> {
         progress.event_log.print();
     }
     Ok(false)
+}
+
+fn summarize(seed: u64, failure: Option<String>, progress: &Progress) -> Summary {
+    let mut violations = if failure.is_some() { violations_so_far(progress) } else { Vec::new() };
+    violations.extend(progress.not_recovered());
+    violations.sort();
+    Summary { seed, failure, violations: violations.into_iter().map(Into::into).collect() }
 }
 
 /// Says in what way a run has failed, without the numbers that differ between two runs with the same cause.

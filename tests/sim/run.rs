@@ -47,6 +47,8 @@ pub struct Progress {
     pub history: History,
     /// The expectations of the last check. Set once the run has reached its end.
     expectations: Arc<OnceLock<Expectations>>,
+    /// Set if the run was given up because something did not work again. The history does not show that.
+    not_recovered: Arc<OnceLock<Violation>>,
     /// Simulated milliseconds.
     simulated: Arc<AtomicU64>,
 }
@@ -54,7 +56,13 @@ pub struct Progress {
 impl Default for Progress {
     fn default() -> Self {
         let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
-        Self { event_log: EventLog::default(), history, expectations: Arc::default(), simulated: Arc::default() }
+        Self {
+            event_log: EventLog::default(),
+            history,
+            expectations: Arc::default(),
+            not_recovered: Arc::default(),
+            simulated: Arc::default(),
+        }
     }
 }
 
@@ -62,6 +70,11 @@ impl Progress {
     /// The simulated time that has passed.
     pub fn simulated(&self) -> Duration {
         Duration::from_millis(self.simulated.load(Ordering::Relaxed))
+    }
+
+    /// Returns the violation for which the run was given up, if something did not work again after the faults.
+    pub fn not_recovered(&self) -> Option<Violation> {
+        self.not_recovered.get().cloned()
     }
 
     fn set_simulated(&self, elapsed: Duration) {
@@ -142,7 +155,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
                 // The checks of recovery begin now, so their time counts from here.
                 history.record_at(now, Event::Healed);
             } else if now > last_fault.max(start + task.plan.lasts) + 2 * RECOVERY {
-                give_up_recovery(&history, now, "the administrator can't complete a change of a topic");
+                give_up_recovery(progress, now, "the administrator can't complete a change of a topic");
             }
         }
         if step(&mut sim, progress, &history) {
@@ -178,7 +191,7 @@ fn run_restore(
         let lacks_backup = || (!restore.has_backup()).then(|| "the bucket lacks a catalog or a snapshot".to_owned());
         let Some(missing) = watch.borrow().tier_behind(&log_ends).or_else(lacks_backup) else { break };
         if sim.elapsed() > deadline {
-            give_up_recovery(history, sim.elapsed(), &missing);
+            give_up_recovery(progress, sim.elapsed(), &missing);
         }
         step(sim, progress, history);
     }
@@ -242,32 +255,38 @@ fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> b
     progress.set_simulated(sim.elapsed());
     match catch_unwind(AssertUnwindSafe(|| sim.step())) {
         Ok(Ok(is_over)) => is_over,
-        Ok(Err(error)) => give_up_recovery(history, sim.elapsed(), &error.to_string()),
+        Ok(Err(error)) => give_up_recovery(progress, sim.elapsed(), &error.to_string()),
         // The panic's place and message are printed already.
         Err(_) => give_up(history, &format!("at {:?}: a panic", sim.elapsed()), ""),
     }
 }
 
 /// Ends a run in which something does not work again after the faults.
-fn give_up_recovery(history: &History, at: Duration, why: &str) -> ! {
-    let at = at.as_secs_f64();
-    give_up(history, &format!("at {at:.3} s: {why}"), &format!("\n liveness\n  NotRecovered (at {at:.3} s): {why}"))
+fn give_up_recovery(progress: &Progress, at: Duration, why: &str) -> ! {
+    let anomaly = Anomaly::NotRecovered;
+    let promise = anomaly.promise();
+    let violation = progress.not_recovered.get_or_init(|| Violation { promise, anomaly, at, what: why.to_owned() });
+    give_up(&progress.history, &format!("at {:.3} s: {why}", at.as_secs_f64()), &format!("\n {promise}\n  {violation}"))
 }
 
 /// Ends a run that could not be finished. The panic has the violations that the history shows so far, because they
 /// may tell why.
 fn give_up(history: &History, why: &str, also: &str) -> ! {
-    let report = report_so_far(history, &Expectations::default());
+    let report = report_so_far(history);
     panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
 }
 
 /// The violations that the history of a run shows, even if the run was cut off. The gravest is the first.
 pub fn violations_so_far(progress: &Progress) -> Vec<Violation> {
-    report_so_far(&progress.history, progress.expectations.get().unwrap_or(&Expectations::default())).violations
+    match progress.expectations.get() {
+        Some(expectations) => oracle::check(&progress.history.events(), expectations).violations,
+        None => report_so_far(&progress.history).violations,
+    }
 }
 
-fn report_so_far(history: &History, expectations: &Expectations) -> Report {
-    let mut report = oracle::check(&history.events(), expectations);
+/// Checks the history of a run that was cut off.
+fn report_so_far(history: &History) -> Report {
+    let mut report = oracle::check(&history.events(), &Expectations::default());
     // Requests were cut off with the run, so missing responses are not a violation.
     report.violations.retain(|violation| violation.anomaly != Anomaly::AwaitingResponse);
     report

@@ -9,8 +9,7 @@
 //! most one bug, for all of its life.
 
 /// Declares the bugs. Each row has the variant, its name on the command line, the number of its trap in
-/// `docs/internals/traps.md`, the promises of which it breaks at least one (L: liveness; M: a rule of the committed metadata),
-/// and what it does.
+/// `docs/internals/traps.md`, the promises of which it breaks at least one, and what it does.
 macro_rules! mutations {
     ($($variant:ident = $name:literal, $trap:literal, $promises:literal, $what:literal;)*) => {
         /// A deliberate bug; see the module.
@@ -32,7 +31,7 @@ macro_rules! mutations {
             pub const fn trap(self) -> &'static str {
                 match self { $(Self::$variant => $trap,)* }
             }
-            /// The promises of which the bug breaks at least one. L is liveness.
+            /// The promises of which the bug breaks at least one, by their names in `highwater-sim --json`.
             pub const fn promises(self) -> &'static str {
                 match self { $(Self::$variant => $promises,)* }
             }
@@ -47,7 +46,7 @@ macro_rules! mutations {
 mutations! {
     TruncateByHighWatermark = "truncate-by-high-watermark", "T1", "P1 P2",
         "a new follower truncates its log at its own high watermark, and the leader does not compare leader epochs";
-    BrokerRemovedWithReplicas = "broker-removed-with-replicas", "T23", "L M",
+    BrokerRemovedWithReplicas = "broker-removed-with-replicas", "T23", "liveness metadata",
         "a broker that is down can be removed from the cluster although partitions still have replicas on it";
     DuplicateStoredAgain = "duplicate-stored-again", "T29", "P3",
         "a batch that a producer sends again is appended again";
@@ -55,7 +54,7 @@ mutations! {
         "a batch that a producer sends again gets the end of the log, not with its offset";
     AbortedNotListed = "aborted-not-listed", "T32", "P4",
         "readers of committed records are not told which transactions were aborted";
-    MarkerForgotten = "marker-forgotten", "T33", "P4 L",
+    MarkerForgotten = "marker-forgotten", "T33", "P4 liveness",
         "the last partition of a transaction gets no transaction marker";
     PartitionGivenTwice = "partition-given-twice", "T40", "P5",
         "a partition is assigned to its next member before the previous one has given it up";
@@ -65,11 +64,11 @@ mutations! {
         "compaction removes a tombstone that a replica may not have received yet";
     OldDiskIsNewest = "old-disk-is-newest", "T53", "P1 P2",
         "an older copy of a data dir counts as the one that was last in use";
-    RemovedFilesUnnoticed = "removed-files-unnoticed", "T52", "P1 P2 L",
+    RemovedFilesUnnoticed = "removed-files-unnoticed", "T52", "P1 P2 liveness",
         "a broker does not notice that somebody removes the files of its partitions";
-    SilentControllersAreEmpty = "silent-controllers-are-empty", "T52", "P1 P2 L",
+    SilentControllersAreEmpty = "silent-controllers-are-empty", "T52", "P1 P2 liveness",
         "controllers without metadata bootstrap a new cluster although another controller has not responded yet";
-    AbortOutlivesItsMarker = "abort-outlives-its-marker", "T54", "P2 P4 L",
+    AbortOutlivesItsMarker = "abort-outlives-its-marker", "T54", "P2 P4 liveness",
         "readers are told of an aborted transaction whose marker compaction has removed";
     ExpiryByOwnClock = "expiry-by-own-clock", "T53", "P2",
         "retention goes by the clock of a single broker";
@@ -77,9 +76,9 @@ mutations! {
         "brokers decide by the ACLs that they had when they decided first";
     EmptyMemberIdUnfenced = "empty-member-id-unfenced", "T40", "P4 P5",
         "an offset commit with a generation and an empty member id is not fenced";
-    FollowerEpochsForConsumers = "follower-epochs-for-consumers", "T41", "P1 P2 P4 P5 L",
+    FollowerEpochsForConsumers = "follower-epochs-for-consumers", "T41", "P1 P2 P4 P5 liveness",
         "consumers get no end for a leader epoch that is older than the log, and the log's end for a future one";
-    LaterBatchOvertakes = "later-batch-overtakes", "T29", "P1 P3 P6 L",
+    LaterBatchOvertakes = "later-batch-overtakes", "T29", "P1 P3 P6 liveness",
         "a producer that a partition does not know may begin with any sequence number, unless the log ends at 0";
     OldDiskContinuesItsLog = "old-disk-continues-its-log", "T53", "P1 P2 P4",
         "a replica continues the log of an older disk, although compaction has removed tombstones and markers since";

@@ -29,9 +29,15 @@ pub enum Promise {
     Metadata,
 }
 
-impl fmt::Display for Promise {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+impl Promise {
+    /// Returns `P1` to `P7`, `Q1` to `Q7`, `liveness` or `metadata`.
+    pub fn name(self) -> &'static str {
+        let text = self.name_and_meaning();
+        text.split_once(' ').map_or(text, |(name, _)| name)
+    }
+
+    const fn name_and_meaning(self) -> &'static str {
+        match self {
             Self::P1Durable => "P1 (durable: acknowledged records are not lost)",
             Self::P2Immutable => "P2 (immutable: what readers were given does not change)",
             Self::P3OrderedOnce => "P3 (ordered and once: no record is out of order or duplicated)",
@@ -48,7 +54,13 @@ impl fmt::Display for Promise {
             Self::Q7Counts => "Q7 (counts: delivery counts grow, up to their limit)",
             Self::Liveness => "liveness",
             Self::Metadata => "metadata (the controllers' decisions about replicas keep their rules)",
-        })
+        }
+    }
+}
+
+impl fmt::Display for Promise {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name_and_meaning())
     }
 }
 

@@ -1,0 +1,38 @@
+//! The result of one seed, as `highwater-sim --json` prints it.
+
+use highwater_testkit::oracle::Violation;
+use serde::{Deserialize, Serialize};
+
+/// The result of one seed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Summary {
+    pub seed: u64,
+    /// Why the run has failed, as text for people. `None` if it has passed.
+    pub failure: Option<String>,
+    /// The broken guarantees, the gravest first. A run that ends with a panic or hangs may have failed without any.
+    pub violations: Vec<ViolationSummary>,
+}
+
+/// One [`Violation`] of a guarantee.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ViolationSummary {
+    /// `P1` to `P7`, `Q1` to `Q7`, `liveness` or `metadata`.
+    pub guarantee: String,
+    /// The name of the oracle's anomaly, such as `Lost`.
+    pub anomaly: String,
+    /// The earliest simulated time at which the violation could be seen.
+    pub at_seconds: f64,
+    /// What was seen, as text for people.
+    pub what: String,
+}
+
+impl From<Violation> for ViolationSummary {
+    fn from(violation: Violation) -> Self {
+        Self {
+            guarantee: violation.promise.name().to_owned(),
+            anomaly: format!("{:?}", violation.anomaly),
+            at_seconds: violation.at.as_secs_f64(),
+            what: violation.what,
+        }
+    }
+}
