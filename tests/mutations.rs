@@ -81,7 +81,7 @@ const fn setup_of(mutation: Mutation) -> Setup {
         M::ShareLocksNotSaved => Setup { seeds: &[5], ..setup("moves,restart", QUEUES) },
         M::ShareStartNotStored => Setup { seeds: &[13], ..setup("moves,restart", QUEUES) },
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
-        M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
+        M::AbortedRecordsShared | M::RedeliveryNotCounted => scenario("none", QUEUES, ANY),
         M::TierUploadsUncommitted | M::RestoreKeepsLaterOffsets => setup("all", "drawn-tiered"),
         M::TierSizeCountedTwice => Setup { seeds: &[2], ..setup("all", "drawn-tiered") },
         // Too few random seeds show this bug for a search.

@@ -102,6 +102,8 @@ mutations! {
         "a new leader does not know the back-off or the delivery time of a queue's records";
     FinishedBeforeDeadLetter = "finished-before-dead-letter", "T71", "Q6",
         "a rejected record is finished although its dead letter could not be written";
+    RedeliveryNotCounted = "redelivery-not-counted", "T71", "Q7",
+        "each delivery of a queue's record counts as its first, so it never reaches the delivery limit";
     AbortedRecordsShared = "aborted-records-shared", "T32", "P4",
         "a queue with share.isolation.level=read_committed delivers records of aborted transactions";
     TierUploadsUncommitted = "tier-uploads-uncommitted", "T73", "P1 P2 P4",

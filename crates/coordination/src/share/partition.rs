@@ -285,7 +285,8 @@ impl SharePartition {
             debug_assert!(self.window.ready().contains(&offset), "offset {offset} is not ready");
             let entry = self.entry(offset);
             self.revoked.retain(|(holder, revoked)| (holder, *revoked) != (member, offset));
-            let delivery_count = entry.delivery_count + 1;
+            let delivery_count =
+                if mutation::is_on(Mutation::RedeliveryNotCounted) { 1 } else { entry.delivery_count + 1 };
             debug_assert!(delivery_count <= self.config.delivery_count_limit);
             self.put(offset, Entry { delivery_count, status: Status::Locked(lock), ..entry });
             match ranges.last_mut() {
