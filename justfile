@@ -81,6 +81,14 @@ simulation:
     cargo test --workspace --locked --test simulation --no-run
     "{{ target }}/debug/highwater-sim" --seeds 4 --seed {{ first_seed }}
 
+# Check that tests notice mutations of what has changed in the pure crates since `base`; needs cargo-mutants; not in CI
+[group("debug build")]
+mutants base="main":
+    mkdir -p "{{ target }}/mutants"
+    git diff --no-ext-diff --no-color --src-prefix=a/ --dst-prefix=b/ --merge-base "{{ base }}" -- crates > "{{ target }}/mutants/changes.diff"
+    cargo mutants --in-diff "{{ target }}/mutants/changes.diff" --output "{{ target }}/mutants" --gitignore=true \
+      --package=highwater-{types,settings,metrics,security,record,replication-core,metadata,diagnostics,coordination}
+
 # Test the client of object stores with a real server: minio or seaweedfs
 [group("debug build")]
 s3 server="minio":
