@@ -85,7 +85,7 @@ simulation:
 [group("debug build")]
 mutants base="main":
     mkdir -p "{{ target }}/mutants"
-    git diff --no-ext-diff --no-color --src-prefix=a/ --dst-prefix=b/ --merge-base "{{ base }}" -- crates > "{{ target }}/mutants/changes.diff"
+    git diff --no-ext-diff --no-color --src-prefix=a/ --dst-prefix=b/ --merge-base "{{ base }}" -- '*.rs' > "{{ target }}/mutants/changes.diff"
     cargo mutants --in-diff "{{ target }}/mutants/changes.diff" --output "{{ target }}/mutants" --gitignore=true \
       --package=highwater-{types,settings,metrics,security,record,replication-core,metadata,diagnostics,coordination}
 
