@@ -227,6 +227,13 @@ simulator:
 regressions: simulator
     "{{ simulator }}" --regressions tests/sim/seeds.txt
 
+# Simulate the scenarios that neither random seeds nor the deliberate bugs run
+[group("before a release")]
+scenarios seeds="2": simulator
+    for faults in left-behind rejoin stale shrink stale-epoch-cache deposed controllers-restart double-vote bit-rot returned wiped; do \
+      "{{ simulator }}" --seeds {{ seeds }} --seed 1 --size large --minutes 0.1 --faults "$faults" --workloads table,acks,hasty,transactions; \
+    done
+
 # Simulate random seeds. They follow from `first_seed`, so a second attempt runs the one that has failed
 [group("before a release")]
 simulation-long seeds="300": simulator

@@ -103,7 +103,7 @@ install_for() { # step
 hash_inputs() { # step
   local product=(.cargo Cargo.toml Cargo.lock justfile crates proto) paths
   case $1 in
-    simulation-long | regressions) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
+    simulation-long | regressions | scenarios) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
     deliberate-bugs) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs}) ;;
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
