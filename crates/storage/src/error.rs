@@ -109,6 +109,20 @@ impl ReadError {
     }
 }
 
+/// Why a corrupt range can't be given up now. The log is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum GiveUpError {
+    #[error("the leader epoch of offset {0} is not known")]
+    UnknownEpoch(Offset),
+    #[error(
+        "{0} are too few to abort each transaction whose marker they may have had; if that does not pass, delete the \
+         records up to their end"
+    )]
+    TooManyInDoubt(CorruptRange),
+    #[error("reading the log failed: {0}")]
+    Io(#[from] io::Error),
+}
+
 /// Why a change of a log other than an append failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {

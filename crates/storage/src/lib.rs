@@ -63,13 +63,13 @@ pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode, RealDisk, is_disk_full,
     is_out_of_descriptors, is_shortage, read_small_file, replace_file, run_on, sim,
 };
-pub use error::{AppendError, CorruptRange, HealError, LogError, OpenError, ReadError};
+pub use error::{AppendError, CorruptRange, GiveUpError, HealError, LogError, OpenError, ReadError};
 pub use flusher::{FlushHandle, Flushable, Flusher};
 pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
-    Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, HealJob, Healed, Log,
-    LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RestoredFiles, SyncJob, TimestampFound,
-    TimestampSearch, find_in_batch,
+    Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, GiveUpJob, HealJob, Healed,
+    Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, Replacement, RestoredFiles, SyncJob,
+    TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

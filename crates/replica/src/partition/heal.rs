@@ -4,9 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_record::Batch;
-use highwater_storage::{CorruptRange, FileRead, HealJob, Healed, Log};
-use highwater_types::reach::{self, Mark};
+use highwater_storage::{CorruptRange, FileRead, GiveUpError, GiveUpJob, HealJob, Healed, Log};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, UncleanElection};
 
 use super::{Partition, PartitionError};
@@ -28,9 +26,8 @@ impl Partition {
         Some((state.log.open()?.corruption()?, leader.leader_epoch(), self.context.clock.now()))
     }
 
-    /// Returns the empty batches (fillers) that replace a corrupt range which no replica can repair. `None` unless
-    /// this broker leads in `epoch`, and every other replica has shown after the time `noted` that its log ends before
-    /// the range.
+    /// Returns whether no replica can repair a corrupt range: this broker leads in `epoch`, and every other replica has
+    /// shown after the time `noted` that its log ends before the range.
     ///
     /// Example: broker 1 leads, and offsets 10 to 19 of its log are corrupt.
     /// 1. Followers 2 and 3 have the offsets below 10. Both ask for offset 10, and get an error: the partition is
@@ -42,15 +39,16 @@ impl Partition {
     ///
     /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
     /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
-    pub fn fillers_if_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> Option<Vec<Batch>> {
+    pub fn has_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> bool {
         let state = self.lock();
         let waits_for_disks = state.config.unclean_election != UncleanElection::Proactive;
-        let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch)?;
-        if !leader.is_only_copy_from(range.start, noted, waits_for_disks) {
-            return None;
-        }
-        reach::mark(Mark::CorruptRecordsGivenUp);
-        Some(state.log.open()?.fillers_for(range)).filter(|fillers| !fillers.is_empty())
+        let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch);
+        leader.is_some_and(|leader| leader.is_only_copy_from(range.start, noted, waits_for_disks))
+    }
+
+    /// See [`highwater_storage::Log::begin_give_up`]. Returns `None` if the log is not open.
+    pub(crate) fn begin_give_up(&self, range: CorruptRange) -> Option<Result<GiveUpJob, GiveUpError>> {
+        Some(self.lock().log.open()?.begin_give_up(range))
     }
 
     /// Plans a read of the log's files that verifies committed records in `offsets`, in any role. Returns `None` if

@@ -10,7 +10,7 @@
 //!
 //! A leader may have the only copy of records, and that copy may be corrupt. Its followers can't get past them. If the
 //! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
-//! batches, and logs it ([`Partition::fillers_if_only_copy`]).
+//! batches, and logs it ([`Partition::has_only_copy`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -105,22 +105,43 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOf
             return;
         }
     };
-    let Some(fillers) = partition.fillers_if_only_copy(range, epoch, since) else { return };
-    match write_range(partition, range, fillers).await {
-        Ok(()) => {
-            tracing::error!(
-                partition = %tp, %range,
-                "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty \
-                 batches"
-            )
-        }
-        Err(why) => {
-            tracing::warn!(
-                partition = %tp, %range, why,
-                "corrupt records without another copy could not be replaced by empty batches yet; trying again"
-            )
-        }
+    let may_give_up = || {
+        let is_allowed = partition.corruption_to_give_up().is_some_and(|(first, ..)| first == range);
+        is_allowed && partition.has_only_copy(range, epoch, since)
+    };
+    if let Err(why) = replace_lost_range(partition, range, may_give_up).await {
+        tracing::warn!(
+            partition = %tp, %range, why,
+            "corrupt records without another copy could not be replaced by empty batches yet; trying again"
+        );
     }
+}
+
+/// Writes empty batches and transaction markers in the place of a corrupt range. Does nothing unless `may_give_up`, both
+/// before and after the log is searched for the markers, which can take minutes.
+async fn replace_lost_range(
+    partition: &Arc<Partition>,
+    range: CorruptRange,
+    may_give_up: impl Fn() -> bool,
+) -> Result<(), String> {
+    let Some(job) = may_give_up().then(|| partition.begin_give_up(range)).flatten() else { return Ok(()) };
+    let replacement = async { job?.run().await }.await.map_err(|error| error.to_string())?;
+    if !may_give_up() {
+        return Ok(());
+    }
+    reach::mark(Mark::CorruptRecordsGivenUp);
+    write_range(partition, range, replacement.batches).await?;
+    tracing::error!(
+        partition = %partition.tp(), %range,
+        "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty batches"
+    );
+    for aborted in replacement.aborted_in_doubt {
+        tracing::error!(
+            partition = %partition.tp(), %range, producer = %aborted.producer_id, first_offset = %aborted.first_offset,
+            "the outcome of this transaction is lost with the corrupt records: its records before them count as aborted"
+        );
+    }
+    Ok(())
 }
 
 /// Repairs a corrupt range, or the first part of it, with records from the leader.

@@ -3,7 +3,7 @@
 //! All replicas have the same bytes, except where compaction has changed them. So the leader's batches usually fit
 //! exactly where the corrupt ones are. If they don't, the segment is rewritten to a new file, which is then renamed.
 //!
-//! If no replica has the batches any more, empty batches take their place ([`Log::fillers_for`]).
+//! If no replica has the batches any more, empty batches take their place ([`Log::begin_give_up`]).
 //!
 //! **Invariants**
 //! - Offsets never change, and neither does anything outside the range.
@@ -16,9 +16,9 @@ use std::io::{self, IoSlice};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use highwater_record::{Batch, EndTransactionMarker, EpochHistory, TransactionResult, control_batch, filler, stamp};
+use highwater_record::{Batch, EpochHistory, filler};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use highwater_types::{LeaderEpoch, Offset, TimestampMs};
 
 use super::Log;
 use super::append::rest_of_batch;
@@ -285,7 +285,7 @@ fn clip_fillers(batches: &[Batch], place: &CorruptionLocation) -> Vec<Batch> {
 }
 
 /// Returns empty batches for the offsets `base..end`: usually one, more if they are too many for one.
-fn fillers(mut base: Offset, end: Offset, epoch: LeaderEpoch) -> Vec<Batch> {
+pub(super) fn fillers(mut base: Offset, end: Offset, epoch: LeaderEpoch) -> Vec<Batch> {
     let mut all = Vec::new();
     while base < end
         && let Ok(batch) = Batch::from_bytes(filler(base, end, epoch))
@@ -294,16 +294,6 @@ fn fillers(mut base: Offset, end: Offset, epoch: LeaderEpoch) -> Vec<Batch> {
         all.push(batch);
     }
     all
-}
-
-/// Returns an abort marker for `offset`. The epochs of the lost one are not known, so it has the lowest, which fence
-/// nobody.
-fn rebuild_abort_marker(producer: ProducerId, offset: Offset, epoch: LeaderEpoch) -> Batch {
-    let marker = EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch: 0 };
-    let built = control_batch(marker, producer, ProducerEpoch::new(0), TimestampMs::NONE);
-    let mut bytes = Vec::from(built.expect("a marker fits into a batch"));
-    stamp(&mut bytes, offset, epoch);
-    Batch::from_bytes(bytes.into()).expect("a marker that was just built is valid")
 }
 
 fn write_batches(file: &dyn DiskFile, position: u64, batches: &[Batch]) -> io::Result<u64> {
@@ -360,31 +350,6 @@ impl Log {
                 may_write,
             })
         })
-    }
-
-    /// Returns the batches that heal a corrupt range of which no replica has another copy. Returns none if the leader
-    /// epochs of these offsets are not known.
-    ///
-    /// The batches are empty, except for abort markers, which are rebuilt from the list of aborted transactions. Without
-    /// its marker, an aborted transaction would end with the producer's next commit, and its records would be visible.
-    pub fn fillers_for(&self, range: CorruptRange) -> Vec<Batch> {
-        let mut all = Vec::new();
-        let mut markers = self.producers.states.abort_markers(range.start, range.end).peekable();
-        let mut base = range.start;
-        while base < range.end {
-            let Some(epoch) = self.epochs.epoch_at(base) else { return Vec::new() };
-            if let Some((producer, offset)) = markers.next_if(|(_, offset)| *offset == base) {
-                reach::mark(Mark::AbortMarkerRebuilt);
-                all.push(rebuild_abort_marker(producer, offset, epoch));
-                base = offset.next();
-                continue;
-            }
-            let limit = markers.peek().map_or(range.end, |(_, offset)| *offset);
-            let end = self.epochs.end_of(epoch, range.end).map_or(limit, |(_, end)| end.min(limit));
-            all.extend(fillers(base, end, epoch));
-            base = end;
-        }
-        all
     }
 
     /// Takes the result of a heal job. Returns `false` if the log was truncated there meanwhile: then the result means

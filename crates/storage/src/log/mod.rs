@@ -18,6 +18,7 @@ mod compact;
 mod copy;
 mod creation;
 mod failure;
+mod give_up;
 mod heal;
 mod invariants;
 mod journaling;
@@ -33,6 +34,7 @@ mod upload;
 
 pub use append::Appended;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
+pub use give_up::{GiveUpJob, Replacement};
 pub(crate) use heal::copy_range;
 pub use heal::{HealJob, Healed};
 pub use newest::NewestSearch;

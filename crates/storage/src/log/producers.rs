@@ -3,7 +3,7 @@
 
 use std::io;
 
-use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory};
+use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory, HEADER_LEN};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TimestampType};
 
@@ -12,20 +12,23 @@ use crate::disk::{Disk, OpenMode};
 use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
 use crate::producers::{
-    AbortedTransaction, OngoingTransaction, ProducerDescription, ProducerStateError, ProducerStates, SequenceCheck,
-    Snapshots, marker_of,
+    AbortedTransaction, Gap, OngoingTransaction, ProducerDescription, ProducerStateError, ProducerStates,
+    SequenceCheck, Snapshots, marker_of,
 };
 use crate::scan::{Scanned, Scanner};
 use crate::segment::SealedSegment;
+
+/// No transaction marker is larger than this, also after compaction has given it a delete horizon.
+const MARKER_BYTES_MAX: usize = 96;
 
 #[derive(Debug, Default)]
 /// The producer states of a log, and their snapshots on the disk.
 pub(super) struct LogProducers {
     pub(super) states: ProducerStates,
     snapshots: Option<Snapshots>,
-    /// Some batches could not be read because they are corrupt. The states are then not written to snapshots, and are
-    /// rebuilt once the corruption is healed.
-    has_gaps: bool,
+    /// The batches that could not be read because they are corrupt. While there are any, the states are not written to
+    /// snapshots. They are rebuilt once the corruption is healed.
+    pub(super) gaps: Vec<Gap>,
     /// The log was truncated, and the states could not be rebuilt since, because files were removed.
     pub(super) is_outdated: bool,
     /// The offset of the last transaction marker that the current compaction pass has removed.
@@ -39,7 +42,20 @@ impl LogProducers {
     }
 
     pub(super) fn has_gaps(&self) -> bool {
-        self.has_gaps
+        !self.gaps.is_empty()
+    }
+
+    /// Forgets the aborted transactions and the gaps before the log start offset `start`.
+    pub(super) fn on_start_moved(&mut self, start: Offset) {
+        self.states.on_start_moved(start);
+        self.gaps.retain(|gap| gap.range.end > start);
+    }
+
+    fn apply(&mut self, header: &BatchHeader, marker: Option<EndTransactionMarker>) {
+        if header.producer_id != ProducerId::NONE {
+            self.states.apply(header, marker);
+            self.gaps.iter_mut().for_each(|gap| gap.observe(header, marker));
+        }
     }
 }
 
@@ -55,11 +71,13 @@ impl Log {
         self.producers.states.ongoing_transaction(producer)
     }
 
-    /// Returns the first offset of the oldest transaction that is open, or whose marker is not below `high_watermark`
-    /// (T32). It is never before the log's start, although retention or delete-records may have removed the beginning
-    /// of that transaction.
+    /// Returns the first offset of the oldest transaction that is open, whose marker is not below `high_watermark` (T32),
+    /// or whose marker may be corrupt and was never read. It is never before the log's start, although retention or
+    /// delete-records may have removed the beginning of that transaction.
     pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
-        self.producers.states.first_unstable_offset(high_watermark).map(|first| first.max(self.start))
+        let in_doubt = self.producers.gaps.iter().filter_map(Gap::first_in_doubt);
+        let first = in_doubt.chain(self.producers.states.first_unstable_offset(high_watermark)).min()?;
+        Some(first.max(self.start))
     }
 
     /// Returns the first offset of the oldest open transaction. It may lie before the log's start.
@@ -141,9 +159,7 @@ impl Log {
         markers: impl IntoIterator<Item = Option<EndTransactionMarker>>,
     ) {
         for (header, marker) in headers.iter().zip(markers) {
-            if header.producer_id != ProducerId::NONE {
-                self.producers.states.apply(header, marker);
-            }
+            self.producers.apply(header, marker);
         }
     }
 
@@ -151,9 +167,10 @@ impl Log {
     pub(super) fn write_producer_snapshot(&mut self) {
         let end = self.end_offset();
         let epoch = epoch_before(&self.epochs, end);
-        let LogProducers { states, snapshots: Some(snapshots), has_gaps: false, .. } = &mut self.producers else {
+        let LogProducers { states, snapshots: Some(snapshots), gaps, .. } = &mut self.producers else { return };
+        if !gaps.is_empty() {
             return;
-        };
+        }
         match snapshots.write(&*self.disk, &self.dir, (end, epoch), states) {
             Ok(path) => {
                 self.unsynced.closed_files.push(path);
@@ -177,30 +194,36 @@ impl Log {
             Some(snapshots) => snapshots,
             None => Snapshots::open(&*self.disk, &self.dir)?,
         };
-        let (mut from, mut states) = {
+        let (from, mut states) = {
             let epochs = &self.epochs;
             let newest = snapshots.newest(&*self.disk, &self.dir, end, |offset| epoch_before(epochs, offset))?;
             newest.unwrap_or_default()
         };
         self.drop_aborted_without_marker(&mut states, Offset::ZERO, from)?;
-        let mut gaps = Vec::new();
-        let active = self.segment_at(end);
-        for sealed in self.sealed.iter().chain(std::iter::once(&active)) {
-            if sealed.end <= from {
-                continue;
-            }
-            apply_segment(&*self.disk, sealed, from, &mut states, &mut gaps)?;
-            from = sealed.end;
-        }
-        states.on_start_moved(self.start);
-        states.on_high_watermark(self.high_watermark);
-        states.check_all_producers();
-        let snapshots = Some(snapshots);
-        let has_gaps = !gaps.is_empty();
-        reach::mark_if(has_gaps, Mark::ProducersRebuiltWithGaps);
         let last_removed_marker = self.producers.last_removed_marker;
-        self.producers = LogProducers { states, snapshots, has_gaps, is_outdated: false, last_removed_marker };
-        gaps.into_iter().for_each(|gap| self.note_corruption(gap));
+        let mut rebuilt =
+            LogProducers { states, snapshots: Some(snapshots), last_removed_marker, ..LogProducers::default() };
+        let mut corrupt = Vec::new();
+        let active = self.segment_at(end);
+        for sealed in self.sealed.iter().chain(std::iter::once(&active)).filter(|sealed| sealed.end > from) {
+            walk_segment(&*self.disk, sealed, |walked| match walked {
+                Walked::Batch(header, marker) if header.base_offset >= from => rebuilt.apply(&header, marker),
+                Walked::Batch(..) => {}
+                Walked::Corrupt { range, may_have_markers } => {
+                    corrupt.push(range);
+                    let unknown = CorruptRange { start: range.start.max(from), ..range };
+                    if !unknown.is_empty() {
+                        rebuilt.gaps.push(Gap::new(unknown, may_have_markers, &rebuilt.states));
+                    }
+                }
+            })?;
+        }
+        rebuilt.on_start_moved(self.start);
+        rebuilt.states.on_high_watermark(self.high_watermark);
+        rebuilt.states.check_all_producers();
+        reach::mark_if(!corrupt.is_empty(), Mark::ProducersRebuiltWithGaps);
+        self.producers = rebuilt;
+        corrupt.into_iter().for_each(|range| self.note_corruption(range));
         Ok(())
     }
 
@@ -208,7 +231,7 @@ impl Log {
     /// there again. Transaction markers that compaction has removed from the peer's log are now missing from this one,
     /// too.
     pub(super) fn update_healed_producers(&mut self, start: Offset, end: Offset) -> io::Result<()> {
-        if self.producers.has_gaps {
+        if self.producers.has_gaps() {
             return self.rebuild_producers();
         }
         let mut states = std::mem::take(&mut self.producers.states);
@@ -281,7 +304,7 @@ impl Log {
 
     pub(super) fn clear_producers(&mut self) -> io::Result<()> {
         self.producers.states = ProducerStates::default();
-        self.producers.has_gaps = false;
+        self.producers.gaps.clear();
         match &mut self.producers.snapshots {
             Some(snapshots) => snapshots.remove_all(&*self.disk, &self.dir),
             None => Ok(()),
@@ -334,14 +357,16 @@ fn missing_markers(
     Ok(missing)
 }
 
-/// Applies the batches of a segment to `states`, from offset `from` on. Ranges that can't be read are added to `gaps`.
-fn apply_segment(
-    disk: &dyn Disk,
-    sealed: &SealedSegment,
-    from: Offset,
-    states: &mut ProducerStates,
-    gaps: &mut Vec<CorruptRange>,
-) -> io::Result<()> {
+/// A part of a segment.
+pub(super) enum Walked {
+    /// An intact batch, with the transaction marker in it.
+    Batch(BatchHeader, Option<EndTransactionMarker>),
+    /// Offsets that can't be read. `may_have_markers` is false if they are one batch that is too large for a marker.
+    Corrupt { range: CorruptRange, may_have_markers: bool },
+}
+
+/// Passes all parts of a segment to `visit`, in order.
+pub(super) fn walk_segment(disk: &dyn Disk, sealed: &SealedSegment, mut visit: impl FnMut(Walked)) -> io::Result<()> {
     let file = disk.open(&sealed.segment.log_path(), OpenMode::Read)?;
     // CRCs are checked here. Otherwise a corrupt header could be applied, or good batches beside it be taken for
     // corrupt.
@@ -349,29 +374,28 @@ fn apply_segment(
     loop {
         match scanner.next()? {
             Scanned::Batch { header, position } => {
-                if header.base_offset < from || header.producer_id == ProducerId::NONE {
-                    continue;
-                }
                 let marker = if header.attributes.is_control() {
                     Batch::from_bytes(scanner.batch_bytes(position, &header)?).ok().as_ref().and_then(marker_of)
                 } else {
                     None
                 };
-                states.apply(&header, marker);
+                visit(Walked::Batch(header, marker));
             }
             Scanned::End if scanner.expected_offset() == sealed.end => return Ok(()),
-            Scanned::End => {
-                gaps.push(CorruptRange { start: scanner.expected_offset(), end: sealed.end });
-                return Ok(());
-            }
-            Scanned::Bad(_) => {
-                let start = scanner.expected_offset();
+            Scanned::End | Scanned::Bad(_) => {
                 let next = scanner.find_next_good_batch(sealed.end)?;
-                gaps.push(CorruptRange { start, end: next.map_or(sealed.end, |(_, offset)| offset) });
-                match next {
-                    Some((position, offset)) => scanner.seek(position, offset),
-                    None => return Ok(()),
-                }
+                let (position, end) = next.unwrap_or((sealed.len, sealed.end));
+                let range = CorruptRange { start: scanner.expected_offset(), end };
+                let bytes = position - scanner.position();
+                // The header has no valid CRC. It is believed only if the next good batch confirms both of its lengths.
+                let is_one_data_batch = |header: BatchHeader| {
+                    (header.base_offset, header.next_offset(), header.total_len() as u64) == (range.start, end, bytes)
+                        && (header.last_offset_delta > 0 || header.total_len() > MARKER_BYTES_MAX)
+                };
+                let head = file.read_at(scanner.position(), HEADER_LEN)?;
+                let may_have_markers = !BatchHeader::parse(&head).is_ok_and(is_one_data_batch);
+                visit(Walked::Corrupt { range, may_have_markers });
+                scanner.seek(position, end);
             }
         }
     }

@@ -173,7 +173,7 @@ impl Log {
         );
         self.start = start;
         self.high_watermark = self.high_watermark.max(start);
-        self.producers.states.on_start_moved(start);
+        self.producers.on_start_moved(start);
         let segments = self.sealed.len();
         while let Some(first) = self.sealed.front().filter(|sealed| sealed.end <= start) {
             self.removals.add(first.segment.paths());

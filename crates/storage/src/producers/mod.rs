@@ -24,11 +24,15 @@
 //!   the start of a listed transaction to the next abort marker.
 
 mod deleted;
+mod gap;
 mod invariants;
+mod lost_markers;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use gap::Gap;
+pub(crate) use lost_markers::{LostMarkers, Markers};
 pub(crate) use snapshot::Snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

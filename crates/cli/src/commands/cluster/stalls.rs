@@ -161,8 +161,7 @@ fn explain(cause: StallCause, moves: &[&MovingPartition]) -> String {
              The log of the broker ({}) names the corrupt offsets. {choose}\n\
              - repair the disk, or start a broker that has another replica\n\
              - give up only the corrupt records: `highwater topic alter {topic} --config \
-             unclean.leader.election=balanced`, and set that back after the move. If a transaction's \
-             marker is among them, the transaction may get the outcome of its producer's next one\n\
+             unclean.leader.election=balanced`, and set that back after the move\n\
              - give up all records up to the end of the corruption: `highwater topic delete-records {topic} --partition \
              {partition} --before OFFSET`",
             brokers(|moving| moving.isr.clone())

@@ -124,7 +124,7 @@ async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
         let found = partition.corruption_to_give_up();
         assert_eq!(found.is_some(), goes_on, "{policy}");
         if let Some((range, epoch, noted)) = found {
-            assert!(partition.fillers_if_only_copy(range, epoch, noted).is_none(), "2 has not said what it has");
+            assert!(!partition.has_only_copy(range, epoch, noted), "2 has not said what it has");
         }
     }
 }

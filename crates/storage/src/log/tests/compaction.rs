@@ -93,7 +93,7 @@ fn outcomes(batches: &[Batch]) -> BTreeMap<i64, bool> {
 }
 
 /// Returns the records that a reader of committed transactions is shown.
-fn committed(batches: &[Batch]) -> Vec<Record> {
+pub(super) fn committed(batches: &[Batch]) -> Vec<Record> {
     let outcomes = outcomes(batches);
     let shown = |batch: &&Batch| {
         let header = batch.header();
@@ -104,7 +104,7 @@ fn committed(batches: &[Batch]) -> Vec<Record> {
 
 /// Returns the records that a Kafka client shows to a `read_committed` reader. The client skips a producer's records
 /// from the start of a listed transaction to the producer's next abort marker.
-fn shown_to_clients(f: &Fixture) -> Vec<Record> {
+pub(super) fn shown_to_clients(f: &Fixture) -> Vec<Record> {
     let stable_to = f.log.first_unstable_offset(Offset::MAX).unwrap_or(Offset::MAX);
     let mut listed = f.log.aborted_in(Offset::ZERO, stable_to);
     listed.sort_by_key(|one| std::cmp::Reverse(one.first_offset));

@@ -16,7 +16,7 @@ pub(super) fn numbered(id: i64, epoch: i16, sequence: i32, records: usize, trans
     split(builder.build().unwrap()).unwrap().remove(0)
 }
 
-fn end_of(id: i64, epoch: i16, commit: bool) -> Batch {
+pub(super) fn end_of(id: i64, epoch: i16, commit: bool) -> Batch {
     let result = if commit { TransactionResult::Commit } else { TransactionResult::Abort };
     let marker = EndTransactionMarker { result, coordinator_epoch: 1 };
     let bytes = control_batch(marker, ProducerId::new(id), ProducerEpoch::new(epoch), ms(1)).unwrap();
@@ -245,22 +245,4 @@ fn a_marker_raises_the_producer_epoch_so_late_records_are_rejected() {
     assert!(f.log.check_producer(numbered(1, 0, 1, 1, true).header()).is_err());
     let late = f.log.append_marker(&end_of(1, 0, false), EPOCH, ms(0));
     assert!(matches!(late, Err(AppendError::Producer(_))), "{late:?}");
-}
-
-#[test]
-fn an_aborted_transaction_stays_aborted_if_its_marker_is_given_up() {
-    let mut f = Fixture::small();
-    f.append(numbered(1, 3, 0, 2, true));
-    f.append(end_of(1, 3, false));
-    f.append(numbered(1, 3, 2, 2, true));
-    f.append(end_of(1, 3, true));
-    f.commit();
-    let marker_position = f.all()[0].bytes().len() as u64;
-    f.hardware.flip_bit(&f.path(0, "log"), marker_position + 30, 3).unwrap();
-    f.log.note_corruption(range(2, 3));
-    f.heal_all(&f.log.fillers_for(range(2, 3)));
-    f.drop_cache();
-    let aborted = by_reading(&f).aborted_in(offset(0), offset(6));
-    let extents: Vec<_> = aborted.iter().map(|one| (one.first_offset.get(), one.last_offset.get())).collect();
-    assert_eq!(extents, [(0, 2)], "a follower that copies the log must find the same transaction");
 }
