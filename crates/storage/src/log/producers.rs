@@ -343,8 +343,10 @@ fn missing_markers(
         loop {
             match scanner.peek()? {
                 Scanned::Batch { header, .. } if header.next_offset() <= *offset => _ = scanner.next()?,
-                Scanned::Batch { header, .. } => {
-                    if !header.attributes.is_control() || header.producer_id != *producer {
+                Scanned::Batch { header, position } => {
+                    let is_other = !header.attributes.is_control() || header.producer_id != *producer;
+                    // A corrupt header must not pass for a removed marker, so the batch's CRC has to confirm it.
+                    if is_other && Batch::from_bytes(scanner.batch_bytes(position, &header)?).is_ok() {
                         missing.push(*offset);
                     }
                     break;

@@ -408,6 +408,19 @@ fn an_aborted_transaction_is_listed_no_longer_than_its_marker_is_there() {
 }
 
 #[test]
+fn a_corrupt_abort_marker_does_not_count_as_removed() {
+    let mut f = fixture(10_000);
+    f.append(from(Some((7, 0, 0, true)), &[("a", "aborted")]));
+    f.append(end_of(7, 0, false));
+    f.roll_and_commit();
+    // The producer id is in the bytes 43 to 50 of a header.
+    let producer_id = f.all()[0].bytes().len() as u64 + 50;
+    f.hardware.flip_bit(&f.path(0, "log"), producer_id, 0).unwrap();
+    f.restart_in_order();
+    assert_eq!(f.log.aborted_in(Offset::ZERO, Offset::MAX).len(), 1);
+}
+
+#[test]
 fn a_marker_stays_as_long_as_a_record_of_its_transaction() {
     let mut f = fixture(10_000);
     for n in 0..3_i16 {
