@@ -431,6 +431,9 @@ impl ReplicaFetchSession {
     fn build_response(&mut self) -> Option<VectoredMessage> {
         let mut response = ResponseBuilder::default();
         response.add_results(&mut self.results);
+        if !response.has_room_for_records() {
+            return Some(response.message);
+        }
         for read in std::mem::take(&mut self.finished_reads) {
             self.add_cold_read(read, &mut response);
         }

@@ -75,7 +75,7 @@ struct ProducerState {
     batches: VecDeque<StoredBatch>,
     /// The first offset of its open transaction.
     transaction_start: Option<Offset>,
-    /// The offset of its last transaction marker.
+    /// The offset of its last transaction marker. Below the log start, it may be another offset of the producer.
     last_marker: Option<Offset>,
 }
 

@@ -252,3 +252,62 @@ proptest! {
         prop_assert_eq!(decoded(&bytes), None);
     }
 }
+
+#[test]
+fn all_producers_of_deleted_batches_are_passed_on_in_a_bounded_size() {
+    let count = (PRODUCERS_MAX + PRODUCERS_SLACK) as i64;
+    let first = header(0, 0, 0, 1, false);
+    let nth = |id: i64, n: i64| BatchHeader {
+        producer_id: ProducerId::new(id),
+        base_offset: Offset::new(id * BATCHES_KEPT as i64 + n),
+        base_sequence: Sequence::new(n as i32),
+        ..first
+    };
+    let mut leader = ProducerStates::default();
+    (0..count).for_each(|id| (0..BATCHES_KEPT as i64).for_each(|n| leader.apply(&nth(id, n), None)));
+    let start = nth(count, 0).base_offset;
+    let bytes = leader.encode_deleted(start);
+    assert!(bytes.len() < 15_000_000, "{}", bytes.len());
+    let mut replica = ProducerStates::default();
+    assert!(replica.adopt_deleted(start, &bytes));
+    assert_eq!(replica.producers.len(), count as usize);
+    assert!(replica == leader);
+}
+
+proptest! {
+    /// A step is a batch, or a marker with its result and with whether it raises the epoch.
+    #[test]
+    fn a_replica_that_begins_at_any_offset_gets_the_state_of_a_transactional_producer(
+        steps in proptest::collection::vec(proptest::option::weighted(0.3, any::<(bool, bool)>()), 1..20),
+        start in any::<proptest::sample::Index>(),
+    ) {
+        let start = start.index(steps.len() + 1);
+        let mut leader = ProducerStates::default();
+        let mut log = Vec::new();
+        let mut epoch = 0;
+        let mut sequence = 0;
+        for (base, step) in (0..).zip(steps) {
+            let mut next = header(base, epoch, sequence, 1, true);
+            sequence += i32::from(step.is_none());
+            if let Some((_, raises_epoch)) = step {
+                epoch += i16::from(raises_epoch);
+                sequence = if raises_epoch { 0 } else { sequence };
+                next.attributes = next.attributes.control();
+                next.producer_epoch = ProducerEpoch::new(epoch);
+            }
+            let result = |commits| if commits { TransactionResult::Commit } else { TransactionResult::Abort };
+            let ends = step.map(|(commits, _)| marker(result(commits), 3));
+            leader.apply(&next, ends);
+            log.push((next, ends));
+        }
+        let mut replica = ProducerStates::default();
+        replica.adopt_deleted(Offset::new(start as i64), &leader.encode_deleted(Offset::new(start as i64)));
+        log[start..].iter().for_each(|(header, ends)| replica.apply(header, *ends));
+        for (retried, _) in log.iter().filter(|(_, ends)| ends.is_none()) {
+            prop_assert_eq!(replica.check(retried), leader.check(retried));
+        }
+        prop_assert_eq!(replica.epoch_of(ID), leader.epoch_of(ID));
+        prop_assert_eq!(replica.ongoing_transaction(ID), leader.ongoing_transaction(ID));
+        prop_assert_eq!(replica.oldest_open(), leader.oldest_open());
+    }
+}

@@ -160,6 +160,24 @@ fn a_new_replica_recognizes_retries_of_batches_that_the_leader_has_deleted() {
 }
 
 #[test]
+fn a_new_replica_knows_an_open_transaction_whose_records_the_leader_has_deleted() {
+    let mut leader = Fixture::small();
+    leader.append(numbered(1, 0, 0, 2, true));
+    leader.commit();
+    leader.log.advance_start(offset(2)).unwrap();
+
+    let mut f = Fixture::small();
+    f.log.restart_at(offset(2)).unwrap();
+    f.log.adopt_deleted_batches(&leader.log.deleted_batches());
+    f.sync();
+    f.reopen(Crash::PowerLosingAll);
+    assert_eq!(f.log.producers(), leader.log.producers());
+    assert_eq!(f.log.first_unstable_offset(offset(2)), Some(offset(2)));
+    f.log.append_marker(&end_of(1, 0, false), EPOCH, ms(0)).unwrap();
+    assert_eq!(f.log.first_unstable_offset(offset(3)), None);
+}
+
+#[test]
 fn retention_writes_a_producer_snapshot_before_it_removes_records() {
     let mut f = Fixture::small();
     f.append(numbered(2, 0, 0, 2, false));
