@@ -383,7 +383,7 @@ impl Leader {
     /// Returns whether this leader certainly has the only copy of everything from `offset` on.
     ///
     /// That is so if every other replica has fetched after `since`, in this epoch, and stated a log end of at most
-    /// `offset`. Returns false for a partition with a single replica.
+    /// `offset`. A partition with a single replica has no other copy.
     ///
     /// A fetch says nothing about a data dir that is missing. With `waits_for_disks`, such a dir counts as a possible
     /// copy. A broker is unfenced only after it has reported its missing logs, so the fetch must be from a process that
@@ -394,7 +394,7 @@ impl Leader {
                 && !(waits_for_disks && self.view.missing.contains(broker))
                 && progress.has_nothing_from(offset, since)
         };
-        !self.followers.is_empty() && self.followers.iter().all(has_no_copy)
+        self.followers.iter().all(has_no_copy)
     }
     /// Returns the progress of each replica, this leader included.
     pub fn progress(&self) -> Vec<ReplicaProgress> {

@@ -111,6 +111,23 @@ async fn a_leader_replaces_corruption_that_nobody_has_a_copy_of_if_the_policy_al
 }
 
 #[tokio::test]
+async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_range_if_the_policy_allows_loss() {
+    let mut cluster = Cluster::start(1).await;
+    let mut partitions = Vec::new();
+    for policy in ["none", "balanced"] {
+        let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
+        let tp = tp(cluster.create_topic(1, &[1], &configs).await, 0);
+        cluster.commit(1, tp, large(1, 3_000)).await;
+        let partition = cluster.partition(1, tp);
+        partition.note_corruption(highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) });
+        assert_eq!(cluster.commit(1, tp, large(2, 100)).await, 1, "{policy}");
+        partitions.push(partition);
+    }
+    eventually(|| partitions[1].unusable_because().is_none()).await;
+    assert!(partitions[0].unusable_because().is_some());
+}
+
+#[tokio::test]
 async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
     let mut cluster = Cluster::start(1).await;
     for (policy, goes_on) in [("none", false), ("balanced", true)] {
