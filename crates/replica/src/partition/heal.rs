@@ -74,13 +74,8 @@ impl Partition {
     pub(crate) fn finish_heal(&self, healed: Healed) -> bool {
         self.with_state(|state, wakeups| {
             let Some(log) = state.log.open_mut() else { return false };
-            let range = healed.range();
             let mattered = log.finish_heal(healed);
             if mattered {
-                tracing::info!(
-                    partition = %self.tp, %range,
-                    "repaired corrupt records with a copy from another replica, or with empty batches if there was none"
-                );
                 wakeups.report_unusable();
             }
             mattered

@@ -73,9 +73,13 @@ async fn heal_from_tier(context: &FollowerContext, partition: &Arc<Partition>) -
             let read = read.map_err(|_| "the bucket has not responded yet")?.map_err(|error| error.to_string())?;
             write_range(partition, range, split_prefix(read.batches).map_err(|error| error.to_string())?).await
         };
-        if let Err(why) = heal.await {
-            tracing::warn!(partition = %partition.tp(), %range, why, "corrupt records are not repaired from the bucket yet");
-            return true;
+        let tp = partition.tp();
+        match heal.await {
+            Ok(range) => tracing::info!(partition = %tp, %range, "fetched corrupt records again from the bucket"),
+            Err(why) => {
+                tracing::warn!(partition = %tp, %range, why, "corrupt records are not repaired from the bucket yet");
+                return true;
+            }
         }
         reach::mark(Mark::HealedFromTier);
     }
@@ -130,7 +134,7 @@ async fn replace_lost_range(
         return Ok(());
     }
     reach::mark(Mark::CorruptRecordsGivenUp);
-    write_range(partition, range, replacement.batches).await?;
+    let range = write_range(partition, range, replacement.batches).await?;
     tracing::error!(
         partition = %partition.tp(), %range,
         "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty batches"
@@ -153,20 +157,23 @@ async fn heal_from_leader(
     leader_epoch: LeaderEpoch,
 ) -> Result<(), String> {
     let batches = fetch_range(context, partition, range, leader, leader_epoch).await?;
-    write_range(partition, range, batches).await
+    let range = write_range(partition, range, batches).await?;
+    tracing::info!(partition = %partition.tp(), %range, %leader, "fetched corrupt records again from the leader");
+    Ok(())
 }
 
-/// Writes `batches` in the place of a corrupt range.
-async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: Vec<Batch>) -> Result<(), String> {
+/// Writes `batches` in the place of a corrupt range. Returns the part of the range that they have replaced.
+async fn write_range(
+    partition: &Arc<Partition>,
+    range: CorruptRange,
+    batches: Vec<Batch>,
+) -> Result<CorruptRange, String> {
     let _files = partition.lock_files().await;
     let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
     match job.run(batches).await {
         Ok(healed) => {
-            if partition.finish_heal(healed) {
-                Ok(())
-            } else {
-                Err("the log was truncated meanwhile".to_owned())
-            }
+            let replaced = healed.range();
+            if partition.finish_heal(healed) { Ok(replaced) } else { Err("the log was truncated meanwhile".to_owned()) }
         }
         Err(error) => {
             partition.abandon_heal();
