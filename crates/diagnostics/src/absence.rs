@@ -19,6 +19,8 @@ pub(crate) enum Absence {
     Down,
     DiskOffline,
     DiskFull,
+    /// The copy has corrupt records.
+    Corrupt,
     /// The broker reports that it can't use its copy, although its disks are fine.
     Unusable,
     /// The copy is not on the disks that the broker has now.
@@ -41,6 +43,7 @@ impl Absence {
             Self::Down => ("is down", "are down"),
             Self::DiskOffline => ("can't use its disk", "can't use their disks"),
             Self::DiskFull => ("has a full disk", "have full disks"),
+            Self::Corrupt => ("has corrupt records", "have corrupt records"),
             Self::Unusable => ("can't use its replica", "can't use their replicas"),
             Self::Lost => ("has lost its replica", "have lost their replicas"),
             Self::InDoubt => ("may have lost records in a crash", "may have lost records in a crash"),
@@ -74,6 +77,8 @@ impl Scan<'_> {
                 Absence::DiskOffline
             } else if report.data_dirs.iter().any(|dir| dir.is_full) {
                 Absence::DiskFull
+            } else if self.corruption(partition, broker).is_some() {
+                Absence::Corrupt
             } else {
                 Absence::Unusable
             };
@@ -131,6 +136,7 @@ impl Causes {
             Absence::Down => "Start them again.".to_owned(),
             Absence::DiskOffline => format!("Repair the disk of {who}, and start it again."),
             Absence::DiskFull => format!("Free some disk space on {who}."),
+            Absence::Corrupt => format!("Check the disk of {who}."),
             Absence::Unresponsive => format!("See whether {who} still runs, and look at its log."),
             Absence::CatchingUp | Absence::Starting | Absence::ShuttingDown => format!("Wait for {who}."),
             Absence::FallingBehind => format!("Look for what slows {who} down."),

@@ -180,7 +180,8 @@ mod tests {
     #[test]
     fn fields_that_an_earlier_release_lacks_have_defaults() {
         let mut json = serde_json::to_value(broker_report()).unwrap();
-        let added = ["clients", "produce_median", "links", "coordinated_transactions", "limits", "clock_offset_ms"];
+        let added =
+            ["clients", "produce_median", "links", "coordinated_transactions", "limits", "clock_offset_ms", "corrupt"];
         added.iter().for_each(|field| drop(json.as_object_mut().unwrap().remove(*field).unwrap()));
         let expected = BrokerReport { links: BTreeMap::new(), ..broker_report() };
         assert_eq!(BrokerReport::from_json(json.to_string().as_bytes()).unwrap(), expected);

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use highwater_metadata::{PartitionState, TopicState};
 use highwater_types::{BrokerId, PartitionId, TopicPartition};
 
-use crate::report::{ClusterReport, LaggingReplica};
+use crate::absence::Absence;
+use crate::report::{ClusterReport, CorruptReplica, LaggingReplica};
 
 /// A partition, with its topic.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +45,8 @@ pub(crate) struct Scan<'a> {
     /// Partitions that lack an in-sync replica, without an effect on clients.
     pub under_replicated: Vec<PartitionOfTopic<'a>>,
     pub moving: Vec<PartitionOfTopic<'a>>,
+    /// Partitions whose leader has corrupt records. It still takes writes, and serves the other records.
+    pub corrupt: Vec<PartitionOfTopic<'a>>,
     /// The leaders' reports about replicas that are not in sync.
     pub lagging: BTreeMap<(TopicPartition, BrokerId), &'a LaggingReplica>,
 }
@@ -56,6 +59,7 @@ impl<'a> Scan<'a> {
             rejecting: Vec::new(),
             under_replicated: Vec::new(),
             moving: Vec::new(),
+            corrupt: Vec::new(),
             lagging: BTreeMap::new(),
         };
         for topic in report.image.topics.values() {
@@ -76,17 +80,28 @@ impl<'a> Scan<'a> {
         scan
     }
 
+    /// Returns the corruption that `broker` reports for its replica of the partition.
+    pub fn corruption(&self, partition: &PartitionOfTopic<'_>, broker: BrokerId) -> Option<CorruptReplica> {
+        let reported = &self.report.brokers.get(&broker)?.corrupt;
+        reported.iter().find(|replica| replica.partition == partition.id_with_topic()).copied()
+    }
+
     fn add(&mut self, partition: PartitionOfTopic<'a>, min_insync: impl Fn() -> usize) {
         let state = partition.state;
         if state.is_moving() {
             self.moving.push(partition);
         }
+        let unusable_leader = state.leader.filter(|leader| state.is_unusable(*leader));
+        if unusable_leader.is_some_and(|leader| self.corruption(&partition, leader).is_some()) {
+            self.corrupt.push(partition);
+        }
+        let cannot_write = unusable_leader.is_some_and(|leader| self.absence(&partition, leader) != Absence::Corrupt);
         let is_under_replicated = state.is_under_replicated();
         match state.leader {
             None => self.unavailable.push(partition),
             Some(leader) if state.is_unopened(leader) => self.unavailable.push(partition),
             // A broker that can't write leads only if no other replica can.
-            Some(leader) if state.is_unusable(leader) => self.rejecting.push(partition),
+            Some(_) if cannot_write => self.rejecting.push(partition),
             Some(_) if is_under_replicated && state.isr.len() < min_insync() => self.rejecting.push(partition),
             Some(_) if is_under_replicated => self.under_replicated.push(partition),
             Some(_) => {}

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_diagnostics::{
-    BrokerReport, ClientErrorReport, CoordinatedGroups, DataDirReport, Inspected, Inspection, LaggingReplica, LimitUse,
-    OpenTransaction, TopicActivity,
+    BrokerReport, ClientErrorReport, CoordinatedGroups, CorruptReplica, DataDirReport, Inspected, Inspection,
+    LaggingReplica, LimitUse, OpenTransaction, TopicActivity,
 };
 use highwater_env::Net;
 use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
@@ -26,6 +26,8 @@ use crate::requests::SelfReport;
 const LAGGING_MAX: usize = 1_000;
 /// A report has at most this many transactions, those that hold up the most records.
 const TRANSACTIONS_MAX: usize = 100;
+/// A report has at most this many replicas with corrupt records.
+const CORRUPT_MAX: usize = 1_000;
 /// A client that needs an internal topic asks for it again and again. If nobody has asked for this time, the last failure
 /// says nothing about the current state.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);
@@ -77,6 +79,7 @@ pub(super) struct ReplicaSurvey {
     sizes: BTreeMap<TopicId, TopicActivity>,
     /// The tiered partitions that this broker leads.
     tiers: Vec<(TopicPartition, TierStatus)>,
+    corrupt: Vec<CorruptReplica>,
     pub lagging: Vec<(TopicPartition, LaggingFollower)>,
     pub transactions: Vec<(TopicPartition, OldestTransaction)>,
 }
@@ -87,6 +90,9 @@ impl ReplicaSurvey {
         let delays = partition.delays();
         let sizes = self.sizes.entry(tp.topic).or_default();
         sizes.replica_bytes += delays.size_bytes;
+        if let Some(range) = delays.corruption.filter(|_| self.corrupt.len() < CORRUPT_MAX) {
+            self.corrupt.push(CorruptReplica { partition: tp, start: range.start, end: range.end });
+        }
         if let Some(status) = partition.tier_status() {
             sizes.bucket_only_bytes += status.total_bytes().saturating_sub(status.local_bytes);
             self.tiers.push((tp, status));
@@ -132,6 +138,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
         kept_logs: observer.partitions.kept_logs_without_leader(),
+        corrupt: replicas.corrupt.clone(),
         logs_being_created: observer.partitions.logs_being_created() as u64,
         open_transactions: open_transactions(observer, &replicas, &samples, now),
         client_errors: client_errors(observer),

@@ -94,6 +94,9 @@ pub struct BrokerReport {
     pub lagging: Vec<LaggingReplica>,
     /// Partitions without a leader that have moved away from this broker, and of which it still has a log.
     pub kept_logs: Vec<TopicPartition>,
+    /// The broker's replicas that have corrupt records.
+    #[serde(default)]
+    pub corrupt: Vec<CorruptReplica>,
     /// The number of new logs that the broker is creating. It serves none of them before all exist.
     #[serde(default)]
     pub logs_being_created: u64,
@@ -258,6 +261,16 @@ pub struct LaggingReplica {
     pub catch_up_rate: Option<f64>,
     /// The time for which the replica has lacked records. `None`: since this leader was elected.
     pub behind_for: Option<Duration>,
+}
+
+/// A replica with corrupt records. Its own broker reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorruptReplica {
+    pub partition: TopicPartition,
+    /// The first offset of the first corrupt range.
+    pub start: Offset,
+    /// The offset after that range.
+    pub end: Offset,
 }
 
 /// A transaction that keeps `read_committed` consumers from reading further.

@@ -81,7 +81,7 @@ fn unreadable_leader(scan: &Scan<'_>, partition: &PartitionOfTopic<'_>) -> Optio
         lagging.and_then(|lagging| lagging.catch_up_rate).is_some_and(|records| records > 0.0)
     };
     let absence = scan.absence(partition, leader);
-    let is_unreadable = matches!(absence, Absence::Unusable | Absence::DiskOffline);
+    let is_unreadable = matches!(absence, Absence::Corrupt | Absence::Unusable | Absence::DiskOffline);
     (is_unreadable && !partition.state.adding.iter().any(catches_up)).then_some((absence, leader))
 }
 

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_metadata::{EventKind, LeaderCause, TopicState};
-use highwater_types::{BrokerId, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicName};
+use highwater_types::{BrokerId, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicName, UncleanElection};
 
 use super::{DAY_MS, ago, describe_first};
 use crate::absence::{Absence, Causes};
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
-    FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, REPLICAS_LOST, TRANSACTIONS_UNAVAILABLE, UNCLEAN_ELECTION,
-    WRITES_REJECTED,
+    FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, RECORDS_CORRUPT, REPLICAS_LOST, TRANSACTIONS_UNAVAILABLE,
+    UNCLEAN_ELECTION, WRITES_REJECTED,
 };
 use crate::report::{BrokerReport, ClusterReport};
 use crate::scan::{PartitionOfTopic, Scan};
@@ -19,6 +19,8 @@ use crate::words::{brokers, by_number, list, partitions_of};
 
 /// The number of brokers that a finding suggests to look at.
 const BROKERS_TO_EXPLAIN_MAX: usize = 2;
+/// The number of corrupt ranges that a finding lists.
+const CORRUPT_RANGES_LISTED_MAX: usize = 5;
 
 /// The partitions of one topic that have the same problem.
 struct AffectedTopic<'s, 'a> {
@@ -62,6 +64,7 @@ pub(super) fn find(scan: &Scan<'_>) -> Vec<Finding> {
     let mut found = describe_topics(&recoverable, |affected| unavailable(scan, affected));
     found.extend(describe_topics(&lost, |affected| replicas_lost(scan, affected)));
     found.extend(describe_topics(&scan.rejecting, |affected| writes_rejected(scan, affected)));
+    found.extend(describe_topics(&scan.corrupt, |affected| records_corrupt(scan, affected)));
     found.extend(unclean_election(scan.report));
     found
 }
@@ -217,6 +220,41 @@ fn leader_without_disk(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Fin
     let problem = format!("writes are rejected on {}", affected.number());
     let advice = causes.advice(false);
     Finding { why, advice, ..affected.finding(WRITES_REJECTED, &problem, &causes) }
+}
+
+/// Describes partitions whose leader has corrupt records.
+fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+    let leaders = affected.partitions.iter().filter_map(|partition| Some((partition, partition.state.leader?)));
+    let causes: Causes = leaders.clone().map(|(_, leader)| (Absence::Corrupt, leader)).collect();
+    let ranges = leaders.filter_map(|(partition, leader)| scan.corruption(partition, leader));
+    let ranges = ranges.take(CORRUPT_RANGES_LISTED_MAX).map(|corrupt| {
+        format!(
+            "the offsets {} to {} of partition {}",
+            corrupt.start,
+            corrupt.end.get() - 1,
+            corrupt.partition.partition
+        )
+    });
+    let problem = format!("some records can't be read on {}", affected.number());
+    let mut finding = affected.finding(RECORDS_CORRUPT, &problem, &causes);
+    finding.why = format!(
+        "No other replica can lead {}, and {}. Consumers stop at {}.",
+        affected.pick("it", "them"),
+        causes.text(),
+        list(ranges)
+    );
+    finding.advice = causes.advice(false);
+    if affected.partitions.iter().any(|partition| partition.state.replicas.len() > 1) {
+        finding.advice += " Start the brokers of the other replicas, with their disks.";
+    }
+    if affected.topic.config().unclean_election == UncleanElection::None {
+        finding.advice += " If no other copy exists, the last command gives up the corrupt records: they are \
+                           permanently lost. Set the config back afterwards.";
+        finding.commands.push(commands::allow_unclean_elections(&affected.topic.name));
+    } else {
+        finding.advice += " The leader gives up the corrupt records once it knows that no other copy exists.";
+    }
+    finding
 }
 
 /// Returns the smallest and the largest number, as in `1 to 3`, or one number if all are the same.

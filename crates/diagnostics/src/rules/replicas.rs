@@ -37,6 +37,8 @@ struct Missing<'a> {
     joining: usize,
     /// The number of copies that the broker can't use, although its disks are fine.
     unusable: usize,
+    /// The number of those that have corrupt records.
+    corrupt: usize,
     /// The number of copies that are missing for no known reason.
     unexplained: usize,
 }
@@ -109,7 +111,11 @@ fn missing_by_broker<'a>(scan: &Scan<'a>) -> BTreeMap<BrokerId, Missing<'a>> {
                     let replica = scan.lagging.get(&(partition.id_with_topic(), broker)).copied();
                     by_broker.entry(broker).or_default().behind.extend(replica);
                 }
-                Absence::Unusable => by_broker.entry(broker).or_default().unusable += 1,
+                absence @ (Absence::Corrupt | Absence::Unusable) => {
+                    let missing = by_broker.entry(broker).or_default();
+                    missing.unusable += 1;
+                    missing.corrupt += usize::from(absence == Absence::Corrupt);
+                }
                 Absence::Unknown if is_settled => by_broker.entry(broker).or_default().unexplained += 1,
                 Absence::Unknown => by_broker.entry(broker).or_default().joining += 1,
                 // Other rules report brokers that are fenced, and disks.
@@ -158,6 +164,7 @@ fn time_left(behind: &[&LaggingReplica]) -> Option<Duration> {
 fn describe_unexplained(broker: BrokerId, missing: &Missing<'_>) -> Finding {
     let number = missing.unusable + missing.unexplained;
     let why = match missing.unexplained {
+        0 if missing.corrupt == number => "The broker has found corrupt records, and fetches them again.",
         0 => "The broker reports that it can't use what it has.",
         _ => "The cause is not known: the broker is online, and no leader says that it lacks records.",
     };

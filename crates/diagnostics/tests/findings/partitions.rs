@@ -137,6 +137,45 @@ fn a_full_disk_of_the_only_possible_leader_is_the_cause_of_rejected_writes() {
     );
 }
 
+fn corrupt(fixture: &mut Fixture, broker: u32) {
+    fixture.topic("logs").partitions[0]
+        .update_condition(b(broker), |condition| condition.availability = Availability::Unusable);
+    let partition = fixture.partition_id("logs", 0);
+    fixture.broker(broker).corrupt = vec![CorruptReplica { partition, start: Offset::new(10), end: Offset::new(20) }];
+}
+
+#[test]
+fn a_corrupt_leader_is_reported_with_the_offsets_and_not_as_rejecting_writes() {
+    let mut fixture = Fixture::new(3, &[("logs", &[&[2]])]);
+    corrupt(&mut fixture, 2);
+    fixture.assert_finds(
+        "records_corrupt: `logs`: some records can't be read on its only partition. No other replica can lead it, and \
+         broker 2 has corrupt records. Consumers stop at the offsets 10 to 19 of partition 0. Check the disk of broker \
+         2. If no other copy exists, the last command gives up the corrupt records: they are permanently lost. Set the \
+         config back afterwards.\n  highwater explain broker 2\n  highwater topic describe logs\n  highwater topic \
+         alter logs --config unclean.leader.election=balanced",
+    );
+    fixture.topic("logs").configs.insert("unclean.leader.election".to_owned(), "balanced".to_owned());
+    fixture.assert_says("The leader gives up the corrupt records once it knows that no other copy exists.");
+}
+
+#[test]
+fn a_corrupt_leader_rejects_writes_if_it_lacks_in_sync_replicas() {
+    let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2]])]);
+    fixture.fence(2, FenceCause::ConnectionClosed, ago(60));
+    corrupt(&mut fixture, 1);
+    let codes: Vec<_> = find(&fixture.report).iter().map(|finding| finding.code).collect();
+    assert_eq!(codes, ["writes_rejected", "records_corrupt"]);
+}
+
+#[test]
+fn a_follower_that_is_missing_because_of_corrupt_records_is_reported_with_that_cause() {
+    let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2, 3]])]);
+    leave_isr(&mut fixture.topic("logs").partitions[0], 3, ago(60));
+    corrupt(&mut fixture, 3);
+    fixture.assert_says("The broker has found corrupt records, and fetches them again.");
+}
+
 #[test]
 fn a_problem_of_an_internal_topic_is_reported_as_what_does_not_work() {
     let mut fixture = Fixture::new(3, &[(GROUPS_TOPIC, &[&[1, 2, 3], &[2, 3, 1]])]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_replication_core::Leader;
-use highwater_storage::Log;
+use highwater_storage::{CorruptRange, Log};
 use highwater_types::{BrokerId, Offset};
 
 use super::Partition;
@@ -16,6 +16,8 @@ const LAGS_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaDelays {
     pub size_bytes: u64,
+    /// The first corrupt range of the replica's log.
+    pub corruption: Option<CorruptRange>,
     /// `None`: this broker does not lead the partition.
     pub led: Option<PartitionDelays>,
 }
@@ -58,7 +60,7 @@ impl Partition {
                 }
             }),
         });
-        ReplicaDelays { size_bytes: log.size_bytes(), led }
+        ReplicaDelays { size_bytes: log.size_bytes(), corruption: log.corruption(), led }
     }
 
     fn lagging_followers(&self, leader: &Leader, log: &Log) -> Vec<LaggingFollower> {

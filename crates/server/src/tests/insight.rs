@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_broker::requests::Caller;
-use highwater_diagnostics::ClusterReport;
+use highwater_diagnostics::{ClusterReport, CorruptReplica};
 use highwater_metadata::NodeCommand;
 use highwater_proto::error_from_status;
 use highwater_proto::v1::explain_request::Subject;
 use highwater_proto::v1::insight_client::InsightClient;
 use highwater_proto::v1::{self, BrokerStatus};
+use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
-use highwater_types::{ControllerId, ErrorCode};
+use highwater_types::{ControllerId, ErrorCode, Offset};
 use tonic::transport::Channel;
 
 use super::harness::{broker, eventually, soon};
@@ -62,6 +63,19 @@ async fn a_report_has_every_broker_that_responds_and_works_without_a_controller(
     })
     .await;
     assert!(report(&one).await.brokers.contains_key(&broker(2)), "the brokers respond all the same");
+}
+
+#[tokio::test]
+async fn a_report_names_the_corrupt_offsets_of_a_replica() {
+    let fake = Fake::start(1).await;
+    let one = start(&fake, 1, SimDisk::new(1)).await;
+    let partition = fake.create_topic("orders", &[1], &[]);
+    eventually(|| one.leads(partition)).await;
+    assert_eq!(one.produce(partition, "a").await.error, None);
+    let start = Offset::new(0);
+    let end = Offset::new(1);
+    one.handle.api().partitions.find(partition).unwrap().note_corruption(CorruptRange { start, end });
+    assert_eq!(report(&one).await.brokers[&broker(1)].corrupt, [CorruptReplica { partition, start, end }]);
 }
 
 #[tokio::test]
