@@ -10,7 +10,7 @@
 //!
 //! A leader may have the only copy of records, and that copy may be corrupt. Its followers can't get past them. If the
 //! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
-//! batches, and logs it ([`Partition::fillers_if_only_copy`]).
+//! batches, and logs it ([`Partition::has_only_copy`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,9 +73,13 @@ async fn heal_from_tier(context: &FollowerContext, partition: &Arc<Partition>) -
             let read = read.map_err(|_| "the bucket has not responded yet")?.map_err(|error| error.to_string())?;
             write_range(partition, range, split_prefix(read.batches).map_err(|error| error.to_string())?).await
         };
-        if let Err(why) = heal.await {
-            tracing::warn!(partition = %partition.tp(), %range, why, "corrupt records are not repaired from the bucket yet");
-            return true;
+        let tp = partition.tp();
+        match heal.await {
+            Ok(range) => tracing::info!(partition = %tp, %range, "fetched corrupt records again from the bucket"),
+            Err(why) => {
+                tracing::warn!(partition = %tp, %range, why, "corrupt records are not repaired from the bucket yet");
+                return true;
+            }
         }
         reach::mark(Mark::HealedFromTier);
     }
@@ -105,22 +109,43 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOf
             return;
         }
     };
-    let Some(fillers) = partition.fillers_if_only_copy(range, epoch, since) else { return };
-    match write_range(partition, range, fillers).await {
-        Ok(()) => {
-            tracing::error!(
-                partition = %tp, %range,
-                "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty \
-                 batches"
-            )
-        }
-        Err(why) => {
-            tracing::warn!(
-                partition = %tp, %range, why,
-                "corrupt records without another copy could not be replaced by empty batches yet; trying again"
-            )
-        }
+    let may_give_up = || {
+        let is_allowed = partition.corruption_to_give_up().is_some_and(|(first, ..)| first == range);
+        is_allowed && partition.has_only_copy(range, epoch, since)
+    };
+    if let Err(why) = replace_lost_range(partition, range, may_give_up).await {
+        tracing::warn!(
+            partition = %tp, %range, why,
+            "corrupt records without another copy could not be replaced by empty batches yet; trying again"
+        );
     }
+}
+
+/// Writes empty batches and transaction markers in the place of a corrupt range. Does nothing unless `may_give_up`, both
+/// before and after the log is searched for the markers, which can take minutes.
+async fn replace_lost_range(
+    partition: &Arc<Partition>,
+    range: CorruptRange,
+    may_give_up: impl Fn() -> bool,
+) -> Result<(), String> {
+    let Some(job) = may_give_up().then(|| partition.begin_give_up(range)).flatten() else { return Ok(()) };
+    let replacement = async { job?.run().await }.await.map_err(|error| error.to_string())?;
+    if !may_give_up() {
+        return Ok(());
+    }
+    reach::mark(Mark::CorruptRecordsGivenUp);
+    let range = write_range(partition, range, replacement.batches).await?;
+    tracing::error!(
+        partition = %partition.tp(), %range,
+        "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty batches"
+    );
+    for aborted in replacement.aborted_in_doubt {
+        tracing::error!(
+            partition = %partition.tp(), %range, producer = %aborted.producer_id, first_offset = %aborted.first_offset,
+            "the outcome of this transaction is lost with the corrupt records: its records before them count as aborted"
+        );
+    }
+    Ok(())
 }
 
 /// Repairs a corrupt range, or the first part of it, with records from the leader.
@@ -132,20 +157,23 @@ async fn heal_from_leader(
     leader_epoch: LeaderEpoch,
 ) -> Result<(), String> {
     let batches = fetch_range(context, partition, range, leader, leader_epoch).await?;
-    write_range(partition, range, batches).await
+    let range = write_range(partition, range, batches).await?;
+    tracing::info!(partition = %partition.tp(), %range, %leader, "fetched corrupt records again from the leader");
+    Ok(())
 }
 
-/// Writes `batches` in the place of a corrupt range.
-async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: Vec<Batch>) -> Result<(), String> {
+/// Writes `batches` in the place of a corrupt range. Returns the part of the range that they have replaced.
+async fn write_range(
+    partition: &Arc<Partition>,
+    range: CorruptRange,
+    batches: Vec<Batch>,
+) -> Result<CorruptRange, String> {
     let _files = partition.lock_files().await;
     let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
     match job.run(batches).await {
         Ok(healed) => {
-            if partition.finish_heal(healed) {
-                Ok(())
-            } else {
-                Err("the log was truncated meanwhile".to_owned())
-            }
+            let replaced = healed.range();
+            if partition.finish_heal(healed) { Ok(replaced) } else { Err("the log was truncated meanwhile".to_owned()) }
         }
         Err(error) => {
             partition.abandon_heal();

@@ -24,11 +24,15 @@
 //!   the start of a listed transaction to the next abort marker.
 
 mod deleted;
+mod gap;
 mod invariants;
+mod lost_markers;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use gap::Gap;
+pub(crate) use lost_markers::{LostMarkers, Markers};
 pub(crate) use snapshot::Snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -71,7 +75,7 @@ struct ProducerState {
     batches: VecDeque<StoredBatch>,
     /// The first offset of its open transaction.
     transaction_start: Option<Offset>,
-    /// The offset of its last transaction marker.
+    /// The offset of its last transaction marker. Below the log start, it may be another offset of the producer.
     last_marker: Option<Offset>,
 }
 

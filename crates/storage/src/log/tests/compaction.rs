@@ -93,7 +93,7 @@ fn outcomes(batches: &[Batch]) -> BTreeMap<i64, bool> {
 }
 
 /// Returns the records that a reader of committed transactions is shown.
-fn committed(batches: &[Batch]) -> Vec<Record> {
+pub(super) fn committed(batches: &[Batch]) -> Vec<Record> {
     let outcomes = outcomes(batches);
     let shown = |batch: &&Batch| {
         let header = batch.header();
@@ -104,7 +104,7 @@ fn committed(batches: &[Batch]) -> Vec<Record> {
 
 /// Returns the records that a Kafka client shows to a `read_committed` reader. The client skips a producer's records
 /// from the start of a listed transaction to the producer's next abort marker.
-fn shown_to_clients(f: &Fixture) -> Vec<Record> {
+pub(super) fn shown_to_clients(f: &Fixture) -> Vec<Record> {
     let stable_to = f.log.first_unstable_offset(Offset::MAX).unwrap_or(Offset::MAX);
     let mut listed = f.log.aborted_in(Offset::ZERO, stable_to);
     listed.sort_by_key(|one| std::cmp::Reverse(one.first_offset));
@@ -405,6 +405,19 @@ fn an_aborted_transaction_is_listed_no_longer_than_its_marker_is_there() {
     }
     (f.log, f.report) = open(&f.hardware, &f.config, false);
     assert_eq!((f.log.aborted_in(Offset::ZERO, Offset::MAX), shown(&f)), (vec![], committed.to_vec()));
+}
+
+#[test]
+fn a_corrupt_abort_marker_does_not_count_as_removed() {
+    let mut f = fixture(10_000);
+    f.append(from(Some((7, 0, 0, true)), &[("a", "aborted")]));
+    f.append(end_of(7, 0, false));
+    f.roll_and_commit();
+    // The producer id is in the bytes 43 to 50 of a header.
+    let producer_id = f.all()[0].bytes().len() as u64 + 50;
+    f.hardware.flip_bit(&f.path(0, "log"), producer_id, 0).unwrap();
+    f.restart_in_order();
+    assert_eq!(f.log.aborted_in(Offset::ZERO, Offset::MAX).len(), 1);
 }
 
 #[test]

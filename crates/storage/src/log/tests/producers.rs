@@ -16,7 +16,7 @@ pub(super) fn numbered(id: i64, epoch: i16, sequence: i32, records: usize, trans
     split(builder.build().unwrap()).unwrap().remove(0)
 }
 
-fn end_of(id: i64, epoch: i16, commit: bool) -> Batch {
+pub(super) fn end_of(id: i64, epoch: i16, commit: bool) -> Batch {
     let result = if commit { TransactionResult::Commit } else { TransactionResult::Abort };
     let marker = EndTransactionMarker { result, coordinator_epoch: 1 };
     let bytes = control_batch(marker, ProducerId::new(id), ProducerEpoch::new(epoch), ms(1)).unwrap();
@@ -160,6 +160,24 @@ fn a_new_replica_recognizes_retries_of_batches_that_the_leader_has_deleted() {
 }
 
 #[test]
+fn a_new_replica_knows_an_open_transaction_whose_records_the_leader_has_deleted() {
+    let mut leader = Fixture::small();
+    leader.append(numbered(1, 0, 0, 2, true));
+    leader.commit();
+    leader.log.advance_start(offset(2)).unwrap();
+
+    let mut f = Fixture::small();
+    f.log.restart_at(offset(2)).unwrap();
+    f.log.adopt_deleted_batches(&leader.log.deleted_batches());
+    f.sync();
+    f.reopen(Crash::PowerLosingAll);
+    assert_eq!(f.log.producers(), leader.log.producers());
+    assert_eq!(f.log.first_unstable_offset(offset(2)), Some(offset(2)));
+    f.log.append_marker(&end_of(1, 0, false), EPOCH, ms(0)).unwrap();
+    assert_eq!(f.log.first_unstable_offset(offset(3)), None);
+}
+
+#[test]
 fn retention_writes_a_producer_snapshot_before_it_removes_records() {
     let mut f = Fixture::small();
     f.append(numbered(2, 0, 0, 2, false));
@@ -245,22 +263,4 @@ fn a_marker_raises_the_producer_epoch_so_late_records_are_rejected() {
     assert!(f.log.check_producer(numbered(1, 0, 1, 1, true).header()).is_err());
     let late = f.log.append_marker(&end_of(1, 0, false), EPOCH, ms(0));
     assert!(matches!(late, Err(AppendError::Producer(_))), "{late:?}");
-}
-
-#[test]
-fn an_aborted_transaction_stays_aborted_if_its_marker_is_given_up() {
-    let mut f = Fixture::small();
-    f.append(numbered(1, 3, 0, 2, true));
-    f.append(end_of(1, 3, false));
-    f.append(numbered(1, 3, 2, 2, true));
-    f.append(end_of(1, 3, true));
-    f.commit();
-    let marker_position = f.all()[0].bytes().len() as u64;
-    f.hardware.flip_bit(&f.path(0, "log"), marker_position + 30, 3).unwrap();
-    f.log.note_corruption(range(2, 3));
-    f.heal_all(&f.log.fillers_for(range(2, 3)));
-    f.drop_cache();
-    let aborted = by_reading(&f).aborted_in(offset(0), offset(6));
-    let extents: Vec<_> = aborted.iter().map(|one| (one.first_offset.get(), one.last_offset.get())).collect();
-    assert_eq!(extents, [(0, 2)], "a follower that copies the log must find the same transaction");
 }
