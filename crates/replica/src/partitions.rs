@@ -1,6 +1,7 @@
 //! The partitions of this broker: finds them by topic id, and opens, assigns and deletes them as the metadata says.
 //!
 //! **Invariants**
+//! - The state of each log is one `LocalReplica` (`local_replica.rs`). Requests never take its lock.
 //! - A partition is identified by its topic id, never by the topic's name (T21).
 //! - Metadata images are applied one after the other. Roles change before new logs are opened, so that a failover does
 //!   not wait for a disk. For the same reason, a newer image interrupts the creation of many logs (`assigned.rs`).
@@ -16,6 +17,7 @@ mod faults;
 mod files;
 mod known_metadata;
 mod last_run;
+mod local_replica;
 mod log_moves;
 mod moved;
 mod open;
@@ -38,9 +40,9 @@ use highwater_metrics::Histogram;
 use highwater_replication_core::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
-    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenedDataDir, finish_interrupted_copies,
-    run_on,
+    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, OpenedDataDir, finish_interrupted_copies, run_on,
 };
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, MetadataVersion, PartitionId, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -52,13 +54,11 @@ pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
 
-use assigned::LogCreation;
 use assignment::assignment;
-use copies::{CopyReport, FoundAtStart};
 use known_metadata::MetadataMemory;
+use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
-use stray::KeptLog;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
@@ -74,34 +74,18 @@ pub struct Partitions {
     dirs: Vec<DirWithFlusher>,
     log_config: LogConfig,
     open_parallel_max: usize,
+    /// Fewer logs are not created in bulk.
+    bulk_logs_min: usize,
     /// Every produce request reads this. With a sharded lock, the threads that do so write to different cache lines.
     map: ShardedLock<Arc<PartitionMap>>,
     /// The newest metadata image that all open partitions have applied.
     image: watch::Sender<Arc<ClusterImage>>,
-    /// The logs that were on the disks at the start. `None` once they were compared with the first metadata image.
-    found_at_start: Mutex<Option<FoundAtStart>>,
-    copies: Mutex<CopyReport>,
-    /// Partitions whose log may lack records that it has acknowledged, until the controllers do not count it as a full
-    /// copy any more.
-    doubtful: Mutex<BTreeSet<TopicPartition>>,
-    /// Partitions whose log could not be opened for lack of disk space or file descriptors, or because an earlier copy
-    /// is being deleted.
-    to_reopen: Mutex<BTreeSet<TopicPartition>>,
-    /// Partitions whose missing files were restored, and which need their role (leader or follower) again.
-    awaiting_assignment: Mutex<BTreeSet<TopicPartition>>,
+    /// The state of each partition's logs. `map` has the partitions that requests may use.
+    local: Arc<Mutex<LocalReplicas>>,
     /// Work on the directories of partitions, such as deletions. It ends before the logs are closed.
     directory_work: TaskTracker,
-    /// Partitions that were moved away, and whose directories are not deleted yet.
-    being_deleted: Arc<Mutex<BTreeSet<TopicPartition>>>,
-    /// Outdated logs that were renamed, and are deleted later.
-    replaced: Arc<Mutex<Vec<moved::ReplacedLog>>>,
-    /// When each log in `map` was created. Logs that wait to be opened again may have no entry.
-    origins: Mutex<BTreeMap<TopicPartition, LogOrigin>>,
-    /// The closed logs of partitions of which this broker is not a replica.
-    kept: Mutex<BTreeMap<TopicPartition, KeptLog>>,
     known_metadata: Arc<MetadataMemory>,
     log_moves: LogMoves,
-    creation: Mutex<LogCreation>,
 }
 
 /// A data dir, and the flusher that syncs its logs.
@@ -163,26 +147,19 @@ impl Partitions {
             dirs,
             log_config,
             open_parallel_max: settings.recovery_parallel_max.max(1),
+            bulk_logs_min: settings.bulk_creation_logs_min,
             map: ShardedLock::default(),
             image: watch::Sender::default(),
-            found_at_start: Mutex::new(Some(FoundAtStart { second_directories, ..FoundAtStart::default() })),
-            copies: Mutex::default(),
-            doubtful: Mutex::default(),
-            to_reopen: Mutex::default(),
-            awaiting_assignment: Mutex::default(),
+            local: Arc::default(),
             directory_work: TaskTracker::new(),
-            being_deleted: Arc::default(),
-            replaced: Arc::default(),
-            origins: Mutex::default(),
-            kept: Mutex::default(),
             known_metadata,
             log_moves: LogMoves::default(),
-            creation: Mutex::new(LogCreation::new(settings.bulk_creation_logs_min)),
         };
-        this.open_found(found).await;
-        if this.found_at_start.lock().as_ref().is_some_and(|found| found.may_have_lost_writes) {
+        let found = this.open_found(found, second_directories).await;
+        if found.may_have_lost_writes {
             last_run.kept_page_cache = None;
         }
+        this.local.lock().found_at_start = Some(found);
         for dir in this.data_dirs() {
             let target = Arc::clone(dir);
             let bytes = settings.journal_bytes;
@@ -195,6 +172,14 @@ impl Partitions {
     /// Copies the map only if somebody holds the result of [`all`](Self::all).
     fn change_map(&self, change: impl FnOnce(&mut PartitionMap)) {
         change(Arc::make_mut(&mut self.map.write().unwrap_or_else(PoisonError::into_inner)));
+    }
+
+    fn read_local<T>(&self, tp: TopicPartition, read: impl FnOnce(&LocalReplica) -> T) -> T {
+        self.local.lock().read(tp, read)
+    }
+
+    fn update_local<T>(&self, tp: TopicPartition, change: impl FnOnce(&mut LocalReplica) -> T) -> T {
+        self.local.lock().update(tp, change)
     }
 
     /// Returns all partitions, as they are now.
@@ -296,7 +281,7 @@ impl Partitions {
         let brokers_changed = !changes.brokers.is_empty();
         let mut topics = changes.topics;
         topics.extend(image.tiers.changed_since(&before.tiers).chain(image.backups.changed_since(&before.backups)));
-        topics.extend(self.creation.lock().postponed_topics());
+        topics.extend(self.local.lock().needing(Work::Create).map(|(tp, _)| tp.topic));
         if is_first || brokers_changed {
             // The set of brokers that may join an ISR has changed, which concerns every partition.
             topics.extend(map.keys().map(|tp| tp.topic));
@@ -352,7 +337,15 @@ impl Partitions {
         }
         let mut removed = Vec::new();
         self.change_map(|map| removed.extend(gone.iter().filter_map(|tp| map.remove(tp))));
-        gone.iter().for_each(|tp| _ = self.origins.lock().remove(tp));
+        removed.retain(|partition| {
+            let has_log = self.update_local(partition.tp(), LocalReplica::release);
+            if !has_log {
+                // The partition came back and is gone again, before the directory of its earlier log was removed.
+                reach::mark(Mark::MovedAwayTwice);
+                partition.retire(true);
+            }
+            has_log
+        });
         let topics: BTreeSet<TopicId> = gone.iter().map(|tp| tp.topic).collect();
         let deleted: BTreeSet<TopicId> = topics.into_iter().filter(|topic| image.was_deleted(*topic)).collect();
         let (deleted, others): (Vec<_>, Vec<_>) =
@@ -365,10 +358,6 @@ impl Partitions {
         for partition in deleted {
             let tp = partition.tp();
             partition.retire(true);
-            if self.is_being_deleted(tp) {
-                // The only directory is that of an earlier copy, whose log may still be open. Its deletion goes on.
-                continue;
-            }
             self.directory_work.spawn(async move {
                 // The log may be moving to another data dir, and then its directory is there.
                 let _files = partition.lock_files().await;

@@ -8,43 +8,22 @@
 //!
 //! [`DataDir::create_logs`]: highwater_storage::DataDir::create_logs
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use highwater_metadata::ClusterImage;
 use highwater_storage::NewLog;
-use highwater_types::{TopicId, TopicPartition};
+use highwater_types::TopicPartition;
 
 use super::dir_choice::dir_for_new_log;
+use super::local_replica::{LocalReplica, Work};
 use super::{DirWithFlusher, Partitions, Turn};
 use crate::partition::{Assignment, Partition};
 
 /// The number of logs that are opened before a newer image gets its turn. So a stream of images can't stop the creation.
 const LOGS_PER_TURN: usize = 128;
-
-/// The logs that the metadata assigns to this broker, and that are not open yet or have no files yet.
-#[derive(Default)]
-pub(super) struct LogCreation {
-    /// Fewer logs are not created in bulk.
-    bulk_logs_min: usize,
-    logs: usize,
-    /// The logs that were left to the next image. They have no directory.
-    postponed: BTreeSet<TopicPartition>,
-    /// When each log was created that may still have a placeholder.
-    with_placeholder: BTreeMap<TopicPartition, Duration>,
-}
-
-impl LogCreation {
-    pub(super) fn new(bulk_logs_min: usize) -> Self {
-        Self { bulk_logs_min, ..Self::default() }
-    }
-
-    pub(super) fn postponed_topics(&self) -> impl Iterator<Item = TopicId> {
-        self.postponed.iter().map(|tp| tp.topic)
-    }
-}
 
 /// A partition whose log is to be opened or created.
 type Assigned = (TopicPartition, Assignment);
@@ -57,14 +36,15 @@ impl Partitions {
         to_open: Vec<Assigned>,
         must_hurry: impl Fn() -> bool + Sync,
     ) {
-        let (postponed_before, is_bulk) = {
-            let creation = &mut *self.creation.lock();
-            creation.logs = to_open.len();
-            (std::mem::take(&mut creation.postponed), to_open.len() >= creation.bulk_logs_min)
+        let postponed_before = {
+            let mut local = self.local.lock();
+            local.logs_being_created = to_open.len();
+            local.update_needing(Work::Create, |_, replica| replica.end_postponement())
         };
         if to_open.is_empty() {
             return;
         }
+        let is_bulk = to_open.len() >= self.bulk_logs_min;
         let mut dirs = self.dir_states(image);
         let mut opened = Vec::new();
         for (turn, logs) in to_open.chunks(LOGS_PER_TURN).enumerate() {
@@ -75,13 +55,12 @@ impl Partitions {
                 let find_directory = || self.dirs.iter().position(|dir| dir.data_dir.has_partition(*tp));
                 let has = if postponed_before.contains(tp) { None } else { find_directory() };
                 // Coordinators expect their logs with the image.
-                if is_late && has.is_none() && !assignment.internal {
-                    self.creation.lock().postponed.insert(*tp);
+                if is_late && has.is_none() && !assignment.internal && self.update_local(*tp, LocalReplica::postpone) {
                     continue;
                 }
                 let index = has.or_else(|| dir_for_new_log(&dirs)).unwrap_or(0);
                 dirs[index].logs += 1;
-                if is_bulk && has.is_none() && !self.is_being_deleted(*tp) && !self.is_undecided(*tp) {
+                if is_bulk && has.is_none() && self.read_local(*tp, LocalReplica::is_vacant) {
                     in_bulk.entry(index).or_default().push(assigned);
                 } else {
                     one_by_one.push((index, assigned));
@@ -104,7 +83,7 @@ impl Partitions {
             turn.count_partition().await;
             partition.assign(assignment);
         }
-        self.creation.lock().logs -= opened.len();
+        self.local.lock().logs_being_created -= opened.len();
         self.add_partitions(opened.into_iter().map(|(partition, _)| partition).collect());
     }
 
@@ -112,9 +91,11 @@ impl Partitions {
     pub(super) fn add_partitions(&self, opened: Vec<Arc<Partition>>) {
         let now = self.context.clock.now();
         let with_placeholder = opened.iter().filter(|partition| partition.may_have_placeholder());
-        let with_placeholder: Vec<_> = with_placeholder.map(|partition| (partition.tp(), now)).collect();
+        let with_placeholder: Vec<_> = with_placeholder.map(|partition| partition.tp()).collect();
         self.change_map(|map| map.extend(opened.into_iter().map(|partition| (partition.tp(), partition))));
-        self.creation.lock().with_placeholder.extend(with_placeholder);
+        for tp in with_placeholder {
+            self.update_local(tp, |replica| replica.set_placeholder_since(Some(now)));
+        }
     }
 
     /// Returns `None` if the data dir can't create logs in bulk now.
@@ -132,16 +113,26 @@ impl Partitions {
     /// Returns the logs that were created in bulk at least `age` ago, and whose files are not durable yet.
     pub(crate) fn logs_with_placeholders(&self, age: Duration) -> Vec<TopicPartition> {
         let now = self.context.clock.now();
-        let with_placeholder = &mut self.creation.lock().with_placeholder;
+        let since_of = |(tp, replica): (TopicPartition, &LocalReplica)| Some((tp, replica.placeholder_since()?));
+        let all: Vec<_> = self.local.lock().needing(Work::FlushPlaceholder).filter_map(since_of).collect();
         let map = self.all();
-        let is_due = |created_at: &Duration| now >= *created_at + age;
-        with_placeholder.retain(|tp, at| !is_due(at) || map.get(tp).is_some_and(|one| one.may_have_placeholder()));
-        with_placeholder.iter().filter(|(_, at)| is_due(at)).map(|(tp, _)| *tp).collect()
+        let mut due = Vec::new();
+        for (tp, since) in all.into_iter().filter(|(_, since)| now >= *since + age) {
+            if map.get(&tp).is_some_and(|partition| partition.may_have_placeholder()) {
+                due.push(tp);
+                continue;
+            }
+            self.update_local(tp, |replica| {
+                // A newer log may have taken the place of this one meanwhile.
+                replica.set_placeholder_since(replica.placeholder_since().filter(|current| *current != since));
+            });
+        }
+        due
     }
 
     /// Returns the number of logs that the metadata assigns to this broker, and that it does not serve yet.
     pub fn logs_being_created(&self) -> usize {
-        self.creation.lock().logs
+        self.local.lock().logs_being_created
     }
 }
 
@@ -152,7 +143,7 @@ mod tests {
 
     use highwater_metadata::{PartitionState, Record, TopicState};
     use highwater_storage::JOURNAL_FILE;
-    use highwater_types::TimestampMs;
+    use highwater_types::{TimestampMs, TopicId};
 
     use super::*;
     use crate::partition::{Acks, PartitionError};

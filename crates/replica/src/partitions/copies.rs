@@ -11,62 +11,41 @@ use highwater_metadata::{
     ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LogPresence, LostStorage, PartitionState, ReplicaReport,
     last_possibly_served,
 };
-use highwater_storage::{DataDir, DataDirError, LogOrigin, ServiceRun, run_on};
+use highwater_storage::{DataDir, DataDirError, ServiceRun, run_on};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::closing::close_in_order;
+use super::local_replica::{LocalReplica, Work};
+use super::open::FoundLog;
 use super::{DirWithFlusher, Partitions, ReplicaFaults};
 use crate::partition::Partition;
 
-type FoundLogs = BTreeMap<TopicPartition, Option<BrokerEpoch>>;
+type FoundLogs = BTreeMap<TopicPartition, FoundLog>;
 
 /// The copies that the data dirs had when this process started. Needed until the first metadata image arrives.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FoundAtStart {
-    /// The logs that were there, each with the broker epoch in which it was created. Logs without their files are left
-    /// out.
+    /// Logs without their files are left out.
     pub(super) logs: FoundLogs,
     /// Partitions with a directory in a second data dir, and the index of that data dir. These directories are not
     /// open.
     pub(super) second_directories: Vec<(TopicPartition, usize)>,
-    /// A log could not be checked, or had a fault that no crash of a process leaves: that only cuts a write short.
+    /// A log contradicts a page cache that has outlived the previous process.
     pub(super) may_have_lost_writes: bool,
 }
 
-/// Changes to the copies on this broker that it still has to report to the controllers.
-#[derive(Debug, Default)]
-pub(super) struct CopyReport {
-    /// Partitions whose log was here and is gone.
-    pub(super) lost: BTreeSet<TopicPartition>,
-    /// True if a data dir is missing that may have the lost logs.
-    pub(super) may_return: bool,
-    /// Partitions that the controllers count as lost, and whose log is back.
-    pub(super) returned: BTreeSet<TopicPartition>,
-}
-
 impl Partitions {
-    /// Notes that a log was on the disk at the start, whether it could be opened or not.
-    pub(super) fn note_log_at_start(&self, tp: TopicPartition, origin: Option<LogOrigin>) {
-        if let Some(found) = &mut *self.found_at_start.lock() {
-            found.logs.insert(tp, origin.map(|origin| origin.run));
-        }
-    }
-
-    pub(super) fn note_possibly_lost_writes(&self) {
-        self.found_at_start.lock().iter_mut().for_each(|found| found.may_have_lost_writes = true);
-    }
-
     /// Compares the copies with those that the controllers count on, and writes down that the data dirs are in
     /// use. Call it with the first metadata image, before a partition gets its role.
     pub(super) async fn begin_run(&self, image: &ClusterImage) {
         let Some(me) = image.broker(self.context.me) else { return };
+        let Some(mut found) = self.local.lock().found_at_start.take() else { return };
         let served_max = last_possibly_served(me.served_epoch, me.broker_epoch);
         let (served, dirs) = self.dirs_found(me.served_epoch, served_max);
-        self.choose_among_two(image, dirs, &served).await;
-        let Some(found) = self.found_at_start.lock().take() else { return };
-        *self.copies.lock() = self.judge_copies(image, dirs, &served, &found.logs);
+        self.choose_among_two(image, dirs, &served, &mut found).await;
+        self.judge_copies(image, dirs, &served, &found.logs);
         self.note_run(me.broker_epoch, served_max).await;
     }
 
@@ -79,48 +58,44 @@ impl Partitions {
         (served, DataDirsFound { broker_served, served_max, are_complete })
     }
 
-    /// Compares each copy that the metadata assigns to this broker with what is on its disks.
-    fn judge_copies(
-        &self,
-        image: &ClusterImage,
-        dirs: DataDirsFound,
-        served: &[ServiceRun],
-        logs: &FoundLogs,
-    ) -> CopyReport {
+    /// Compares each copy that the metadata assigns to this broker with what is on its disks, and notes what to report.
+    fn judge_copies(&self, image: &ClusterImage, dirs: DataDirsFound, served: &[ServiceRun], logs: &FoundLogs) {
         let map = self.all();
-        let mut report = CopyReport { may_return: !dirs.are_complete, ..CopyReport::default() };
         for (tp, state) in image.partitions_of(self.context.me) {
             let copy = map.get(&tp).map_or(CopyFound::Nothing, |partition| self.copy_found(partition, served, logs));
-            match dirs.judge(self.context.me, state, copy) {
-                CopyVerdict::AsKnown => {}
-                CopyVerdict::Lost => _ = report.lost.insert(tp),
-                CopyVerdict::Returned => _ = report.returned.insert(tp),
-            }
+            let presence = match dirs.judge(self.context.me, state, copy) {
+                CopyVerdict::AsKnown => continue,
+                CopyVerdict::Lost if dirs.are_complete => LogPresence::Gone,
+                CopyVerdict::Lost => LogPresence::Missing,
+                CopyVerdict::Returned => LogPresence::Returned,
+            };
+            self.update_local(tp, |replica| replica.presence = presence);
         }
-        if !report.lost.is_empty() {
+        let lost = self.lost();
+        if let Some(first) = lost.first() {
             reach::mark(Mark::CopyLostAtStart);
             tracing::error!(
-                partitions = report.lost.len(), first = ?report.lost.first(), data_dir_missing = report.may_return,
+                partitions = lost.len(), %first, data_dir_missing = !dirs.are_complete,
                 "the data dirs lack records that this broker had when it was last online. It does not lead these \
                  partitions, and fetches them from other replicas. If a disk is not mounted, or an older copy of a \
                  data dir was put back, stop the broker and put the right one in its place"
             );
         }
-        if !report.returned.is_empty() {
+        let returned = self.returned();
+        if !returned.is_empty() {
             reach::mark(Mark::CopyReturnedAtStart);
             tracing::info!(
-                partitions = report.returned.len(),
+                partitions = returned.len(),
                 "a data dir that was missing is back, with the records of these partitions"
             );
         }
-        report
     }
 
     /// Describes the open log of a partition, as it was when this process started.
     fn copy_found(&self, partition: &Partition, served: &[ServiceRun], logs: &FoundLogs) -> CopyFound {
         match (logs.get(&partition.tp()), self.index_of(&partition.dir())) {
-            (Some(created_in), Some(index)) => {
-                CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in: *created_in }
+            (Some(log), Some(index)) => {
+                CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in: log.created_in }
             }
             _ => CopyFound::Nothing,
         }
@@ -146,21 +121,21 @@ impl Partitions {
     ///
     /// Example: data dir A is missing for one run, and the partition is fetched again into data dir B. At the next
     /// start A is back, so both have a directory.
-    async fn choose_among_two(&self, image: &ClusterImage, dirs: DataDirsFound, served: &[ServiceRun]) {
-        let found = |change: &mut dyn FnMut(&mut FoundAtStart)| {
-            self.found_at_start.lock().as_mut().into_iter().for_each(change);
-        };
-        let mut second_directories = Vec::new();
-        found(&mut |found| second_directories = std::mem::take(&mut found.second_directories));
-        for (tp, index) in second_directories {
+    async fn choose_among_two(
+        &self,
+        image: &ClusterImage,
+        dirs: DataDirsFound,
+        served: &[ServiceRun],
+        found: &mut FoundAtStart,
+    ) {
+        for (tp, index) in std::mem::take(&mut found.second_directories) {
             // A topic that is missing from this metadata may have been deleted, or may return with newer metadata.
             // Both directories stay.
             let (Some(state), Some(open)) = (image.partition(tp), self.all().get(&tp).cloned()) else { continue };
             let dir = &self.dirs[index];
             let created_in = dir.data_dir.origin_at_start(tp).map(|origin| origin.run);
             let second = CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in };
-            let mut first = CopyFound::Nothing;
-            found(&mut |found| first = self.copy_found(&open, served, &found.logs));
+            let first = self.copy_found(&open, served, &found.logs);
             if dirs.rank(self.context.me, state, second) <= dirs.rank(self.context.me, state, first) {
                 set_aside(&dir.data_dir, tp).await;
                 continue;
@@ -169,9 +144,10 @@ impl Partitions {
             open.retire(false);
             close_in_order(&open).await;
             set_aside(&open.dir(), tp).await;
-            found(&mut |found| _ = found.logs.remove(&tp));
+            found.logs.remove(&tp);
             let chosen = self.open_log(tp, dir, &TopicConfig::default(), LeaderEpoch::NONE).await;
-            self.add_partitions(vec![chosen]);
+            found.logs.extend(chosen.found.map(|log| (tp, log)));
+            self.add_partitions(vec![chosen.partition]);
         }
     }
 
@@ -188,9 +164,9 @@ impl Partitions {
             return false;
         }
         let (Some(me), Some(state)) = (image.broker(self.context.me), image.partition(tp)) else { return false };
-        let report = self.copies.lock();
-        let is_being_reported = me.fenced && report.lost.contains(&tp) && created_in < me.broker_epoch;
-        is_being_reported || (state.predates_loss(me.id, created_in) && !report.returned.contains(&tp))
+        let presence = self.read_local(tp, |replica| replica.presence);
+        let is_being_reported = me.fenced && presence.is_lost() && created_in < me.broker_epoch;
+        is_being_reported || (state.predates_loss(me.id, created_in) && presence != LogPresence::Returned)
     }
 
     /// Removes from the reports what the controllers know already, as `image` shows.
@@ -199,26 +175,23 @@ impl Partitions {
     /// It becomes one by catching up and joining the ISR.
     pub(super) fn drop_reported_copies(&self, image: &ClusterImage) {
         let me = self.context.me;
-        {
-            let CopyReport { lost, may_return, returned } = &mut *self.copies.lock();
-            let is_heard = |state: &PartitionState| {
-                let is_known = |lost: LostStorage| *may_return || lost.served_epoch == BrokerEpoch::NONE;
-                !state.replicas.contains(&me) || state.lost_storage(me).is_some_and(is_known)
-            };
-            lost.retain(|tp| !image.partition(*tp).is_none_or(is_heard));
-            returned.retain(|tp| image.partition(*tp).is_some_and(|state| state.lost_storage(me).is_some()));
-        }
         let map = self.all();
-        let returned = self.returned();
-        self.doubtful.lock().retain(|tp| {
-            // Partitions that are not in the metadata keep their doubt on the disk.
-            let (Some(partition), Some(state)) = (map.get(tp), image.partition(*tp)) else { return false };
-            let counts = state.elr.contains(&me) || returned.contains(tp);
-            if !counts {
-                partition.clear_doubt();
+        let mut no_longer_counted = Vec::new();
+        self.local.lock().update_needing(Work::Report, |tp, replica| {
+            let state = image.partition(tp);
+            if state.is_none_or(|state| is_known(replica.presence, me, state)) {
+                replica.presence = LogPresence::AsKnown;
             }
-            counts
+            let counts = |state: &PartitionState| state.elr.contains(&me) || replica.presence == LogPresence::Returned;
+            match map.get(&tp).zip(state).filter(|_| replica.is_doubtful) {
+                Some((_, state)) if counts(state) => return,
+                Some((partition, _)) => no_longer_counted.push(partition),
+                // Partitions that are not in the metadata keep their doubt on the disk.
+                None => {}
+            }
+            replica.is_doubtful = false;
         });
+        no_longer_counted.into_iter().for_each(|partition| partition.clear_doubt());
     }
 
     /// Returns a report for each replica that can't be served, or whose log is not what the controllers expect.
@@ -227,38 +200,49 @@ impl Partitions {
         for (tp, availability) in &faults.unavailable {
             reports.entry(*tp).or_default().availability = *availability;
         }
-        for tp in self.returned() {
-            reports.entry(tp).or_default().presence = LogPresence::Returned;
-        }
-        let lost = if self.lost_may_return() { LogPresence::Missing } else { LogPresence::Gone };
-        for tp in self.lost() {
-            reports.entry(tp).or_default().presence = lost;
-        }
-        for tp in self.doubtful() {
-            reports.entry(tp).or_default().doubtful = true;
+        for (tp, replica) in self.local.lock().needing(Work::Report) {
+            let report = reports.entry(tp).or_default();
+            report.presence = replica.presence;
+            report.doubtful = replica.is_doubtful;
         }
         reports
     }
 
+    fn reported_where(&self, is_selected: impl Fn(&LocalReplica) -> bool) -> BTreeSet<TopicPartition> {
+        self.local.lock().needing(Work::Report).filter(|(_, replica)| is_selected(replica)).map(|(tp, _)| tp).collect()
+    }
+
     /// Returns the partitions whose log was here and is gone, as far as the controllers do not know it yet.
     pub fn lost(&self) -> BTreeSet<TopicPartition> {
-        self.copies.lock().lost.clone()
+        self.reported_where(|replica| replica.presence.is_lost())
     }
 
     /// Returns whether a data dir is missing that may have the lost logs.
     pub fn lost_may_return(&self) -> bool {
-        self.copies.lock().may_return
+        !self.reported_where(|replica| replica.presence == LogPresence::Missing).is_empty()
     }
 
     /// Returns the partitions that the controllers count as lost here, and whose log is back.
     pub fn returned(&self) -> BTreeSet<TopicPartition> {
-        self.copies.lock().returned.clone()
+        self.reported_where(|replica| replica.presence == LogPresence::Returned)
     }
 
     /// Returns the partitions whose log here may lack acknowledged records, and which the controllers still count as
     /// full copies.
     pub fn doubtful(&self) -> BTreeSet<TopicPartition> {
-        self.doubtful.lock().clone()
+        self.reported_where(|replica| replica.is_doubtful)
+    }
+}
+
+/// Returns whether `state` shows what the broker `me` reports of its log, or does not need that report any more.
+fn is_known(presence: LogPresence, me: BrokerId, state: &PartitionState) -> bool {
+    let lost = state.lost_storage(me);
+    let is_gone = |lost: LostStorage| lost.served_epoch == BrokerEpoch::NONE;
+    match presence {
+        LogPresence::AsKnown => true,
+        LogPresence::Missing => !state.replicas.contains(&me) || lost.is_some(),
+        LogPresence::Gone => !state.replicas.contains(&me) || lost.is_some_and(is_gone),
+        LogPresence::Returned => lost.is_none(),
     }
 }
 

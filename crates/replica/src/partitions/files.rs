@@ -56,7 +56,7 @@ impl Partitions {
             }
         }
         partition.give_log_back(log);
-        self.awaiting_assignment.lock().insert(tp);
+        self.update_local(tp, |replica| replica.set_needs_role(true));
         self.unusable_changed().notify_one();
     }
 }

@@ -29,8 +29,6 @@ pub(super) struct LogMoves {
     moves: Mutex<BTreeMap<TopicPartition, LogMove>>,
     /// Notified when a log was added.
     added: Notify,
-    /// Partitions of which either data dir may have the copy that counts, until the next start of the broker.
-    undecided: Mutex<BTreeSet<TopicPartition>>,
 }
 
 #[derive(Clone)]
@@ -195,12 +193,6 @@ impl Partitions {
         self.directory_work.spawn(work)
     }
 
-    /// Returns whether either of two data dirs may have the copy of the partition that counts. No log of the partition
-    /// may be opened then. The next start of the broker keeps the copy that was moved, and would delete a newer log.
-    pub(super) fn is_undecided(&self, tp: TopicPartition) -> bool {
-        self.log_moves.undecided.lock().contains(&tp)
-    }
-
     /// Completes a copy that is nearly complete, and replaces the log by it. The log was taken from the partition by
     /// [`Partition::take_log_to_move`], and the caller still holds [`Partition::lock_files`].
     pub(crate) async fn finish_log_move(
@@ -251,7 +243,10 @@ impl Partitions {
 
     fn leave_undecided(&self, partition: &Partition, error: &dyn std::fmt::Display) {
         reach::mark(Mark::LogMoveUndecided);
-        self.log_moves.undecided.lock().insert(partition.tp());
+        self.update_local(partition.tp(), |replica| {
+            replica.is_undecided = true;
+            replica.on_failed(false);
+        });
         let why = format!("{UNDECIDED}: {error}");
         tracing::error!(partition = %partition.tp(), why, "this replica is offline");
         partition.fail_move(&why);
@@ -261,7 +256,7 @@ impl Partitions {
         match log {
             Ok(log) => {
                 partition.end_move(log);
-                self.awaiting_assignment.lock().insert(partition.tp());
+                self.update_local(partition.tp(), |replica| replica.set_needs_role(true));
                 self.unusable_changed().notify_one();
             }
             Err(error) => {
@@ -269,10 +264,9 @@ impl Partitions {
                     partition = %partition.tp(), %error,
                     "a log can't be opened after its move, so this replica is offline"
                 );
-                if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
-                    self.reopen_later(partition.tp());
-                }
                 partition.fail_move(&error.to_string());
+                let will_retry = matches!(&error, OpenError::Io { source, .. } if is_shortage(source));
+                self.update_local(partition.tp(), |replica| replica.on_failed(will_retry));
             }
         }
     }

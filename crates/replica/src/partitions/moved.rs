@@ -21,6 +21,7 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 
 use super::closing::close_in_order;
+use super::local_replica::{LocalReplica, Work};
 use super::{DirWithFlusher, Partitions};
 use crate::partition::{Assignment, Partition};
 
@@ -87,7 +88,7 @@ impl Partitions {
     pub(super) fn must_begin_empty(&self, tp: TopicPartition, image: &ClusterImage) -> bool {
         let me = self.context.me;
         let Some(state) = image.partition(tp) else { return false };
-        let Some(origin) = self.origins.lock().get(&tp).copied() else { return false };
+        let Some(origin) = self.read_local(tp, LocalReplica::origin) else { return false };
         state.leader.is_some_and(|leader| leader != me)
             && (state.predates_replica(me, origin.leader_epoch) || self.is_from_older_disk(tp, origin.run, image))
     }
@@ -95,13 +96,12 @@ impl Partitions {
     /// Returns whether the partition has lost its leader before the log that replaces one from an older disk got a record.
     pub(super) fn must_revert(&self, partition: &Partition, state: &PartitionState) -> bool {
         let me = self.context.me;
-        let is_replaced =
-            |old: &ReplacedLog| old.log.partition == partition.tp() && Arc::ptr_eq(&old.dir, &partition.dir());
+        let is_in_same_dir = |old: &ReplacedLog| Arc::ptr_eq(&old.dir, &partition.dir());
         state.leader.is_none()
             && state.lost_storage(me).is_some()
             && !state.elr.contains(&me)
             && partition.positions().is_ok_and(|(offsets, _)| offsets.end == Offset::ZERO)
-            && self.replaced.lock().iter().any(is_replaced)
+            && self.read_local(partition.tp(), |replica| replica.replaced.iter().any(is_in_same_dir))
     }
 
     /// Opens or creates the log of a replica. An outdated log is set aside: its directory is only there because the
@@ -115,7 +115,7 @@ impl Partitions {
     ) -> Arc<Partition> {
         let open = || self.open_log(tp, dir, &assignment.config, assignment.view.leader_epoch);
         let is_left_over = dir.data_dir.has_partition(tp);
-        let partition = open().await;
+        let partition = open().await.partition;
         if !is_left_over || !self.must_begin_empty(tp, image) {
             return partition;
         }
@@ -126,22 +126,21 @@ impl Partitions {
         };
         reach::mark(Mark::LeftoverLogReplaced);
         self.remove_logs(vec![(partition, disposal)]);
-        open().await
-    }
-
-    /// Returns whether an earlier copy of the partition is being deleted. No log can take its place until that is done.
-    pub(super) fn is_being_deleted(&self, tp: TopicPartition) -> bool {
-        self.being_deleted.lock().contains(&tp)
+        open().await.partition
     }
 
     /// Deletes the outdated logs that need no confirmation any more: those of deleted topics. Call it regularly.
     pub(crate) fn delete_replaced_logs(&self) {
         let image = self.image();
-        self.delete_replaced_logs_where(|log| log.fate(&image, None) == Fate::Delete);
+        let mut unneeded = Vec::new();
+        self.local.lock().update_needing(Work::ReviewReplaced, |_, replica| {
+            unneeded.extend(replica.replaced.extract_if(.., |old| old.log.fate(&image, None) == Fate::Delete));
+        });
+        self.delete_renamed_directories(unneeded);
     }
 
-    pub(super) fn delete_replaced_logs_where(&self, is_unneeded: impl Fn(&RetiredLog) -> bool) {
-        for ReplacedLog { log, dir, path } in self.replaced.lock().extract_if(.., |old| is_unneeded(&old.log)) {
+    pub(super) fn delete_renamed_directories(&self, logs: Vec<ReplacedLog>) {
+        for ReplacedLog { log, dir, path } in logs {
             self.directory_work.spawn(async move {
                 if let Err(error) = dir.delete_set_aside(path.clone()).await {
                     let partition = log.partition;
@@ -159,40 +158,35 @@ impl Partitions {
         }
         self.change_map(|map| logs.iter().for_each(|(partition, _)| _ = map.remove(&partition.tp())));
         for (partition, disposal) in logs {
-            let tp = partition.tp();
             partition.retire(false);
-            self.to_reopen.lock().remove(&tp);
-            self.origins.lock().remove(&tp);
-            if !self.being_deleted.lock().insert(tp) {
-                reach::mark(Mark::MovedAwayTwice);
-                // The partition came back and was moved away again, before its first directory was gone. It has no
-                // other.
-                continue;
-            }
-            let being_deleted = Arc::clone(&self.being_deleted);
-            let replaced = Arc::clone(&self.replaced);
-            let context = Arc::clone(&self.context);
-            self.directory_work.spawn(async move {
-                // Work that still writes to the old directory must not go on in a new one of the same name.
-                let _files = partition.lock_files().await;
-                if !partition.is_unopened() {
-                    close_in_order(&partition).await;
-                }
-                if let Some(renamed) = remove_directory(&partition, disposal).await {
-                    replaced.lock().extend(renamed);
-                    let reverted = replaced
-                        .lock()
-                        .extract_if(.., |old| disposal == Disposal::Revert && old.log.partition == tp)
-                        .next();
-                    if let Some(log) = reverted {
-                        log.put_back().await;
-                    }
-                    being_deleted.lock().remove(&tp);
-                    // If this broker is a replica, its new log can be opened now.
-                    context.unusable.notify_one();
-                }
-            });
+            self.update_local(partition.tp(), LocalReplica::begin_removal);
+            self.spawn_removal(partition, disposal);
         }
+    }
+
+    /// Removes the directory of a retired partition in the background, after [`LocalReplica::begin_removal`].
+    pub(super) fn spawn_removal(&self, partition: Arc<Partition>, disposal: Disposal) {
+        let tp = partition.tp();
+        let local = Arc::clone(&self.local);
+        let context = Arc::clone(&self.context);
+        self.directory_work.spawn(async move {
+            // Work that still writes to the old directory must not go on in a new one of the same name.
+            let _files = partition.lock_files().await;
+            if !partition.is_unopened() {
+                close_in_order(&partition).await;
+            }
+            let Some(renamed) = remove_directory(&partition, disposal).await else { return };
+            let reverted = local.lock().update(tp, |replica| {
+                replica.replaced.extend(renamed);
+                (disposal == Disposal::Revert && !replica.replaced.is_empty()).then(|| replica.replaced.remove(0))
+            });
+            if let Some(log) = reverted {
+                log.put_back().await;
+            }
+            local.lock().update(tp, LocalReplica::end_removal);
+            // If this broker is a replica, its new log can be opened now.
+            context.unusable.notify_one();
+        });
     }
 }
 

@@ -5,24 +5,51 @@ use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
 use highwater_storage::{Fault, Log, LogOrigin, OpenError, is_shortage};
-use highwater_types::{LeaderEpoch, TopicConfig, TopicPartition};
+use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
 
+use super::copies::FoundAtStart;
+use super::local_replica::LocalReplica;
 use super::log_moves::UNDECIDED;
 use super::recovery_report::log_recovery_report;
 use super::{DirWithFlusher, Partitions};
 use crate::partition::Partition;
 
+/// The result of an attempt to open a log.
+pub(super) struct OpenedLog {
+    /// Unusable if the attempt has failed.
+    pub(super) partition: Arc<Partition>,
+    pub(super) found: Option<FoundLog>,
+}
+
+/// A log that was on the disk, whether it could be opened or not.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FoundLog {
+    /// The run that has created the log. `None`: not known.
+    pub(super) created_in: Option<BrokerEpoch>,
+    /// The log could not be checked, or had a fault that no crash of a process leaves: that only cuts a write short.
+    may_have_lost_writes: bool,
+}
+
 impl Partitions {
-    pub(super) async fn open_found(&self, found: BTreeMap<TopicPartition, usize>) {
+    /// Opens the logs in `found`, which has the index of each one's data dir.
+    pub(super) async fn open_found(
+        &self,
+        found: BTreeMap<TopicPartition, usize>,
+        second_directories: Vec<(TopicPartition, usize)>,
+    ) -> FoundAtStart {
         let count = found.len();
         // The topics' configurations come with the first metadata image.
         let config = TopicConfig::default();
         let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config, LeaderEpoch::NONE));
-        let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
-        self.add_partitions(opened);
+        let opened: Vec<OpenedLog> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
+        let logs: BTreeMap<TopicPartition, FoundLog> =
+            opened.iter().filter_map(|log| Some((log.partition.tp(), log.found?))).collect();
+        self.add_partitions(opened.into_iter().map(|log| log.partition).collect());
         if count > 0 {
             tracing::info!(partitions = count, "all logs on this broker's disks are open");
         }
+        let may_have_lost_writes = logs.values().any(|log| log.may_have_lost_writes);
+        FoundAtStart { logs, second_directories, may_have_lost_writes }
     }
 
     /// Opens a partition's log, or creates it in `leader_epoch`.
@@ -32,18 +59,18 @@ impl Partitions {
         dir: &DirWithFlusher,
         config: &TopicConfig,
         leader_epoch: LeaderEpoch,
-    ) -> Arc<Partition> {
+    ) -> OpenedLog {
         let unusable = |why: &str| Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
-        if self.is_being_deleted(tp) {
-            self.reopen_later(tp);
-            return unusable("an earlier copy of the partition is being deleted");
+        if self.update_local(tp, LocalReplica::await_removal) {
+            return OpenedLog { partition: unusable("an earlier copy of the partition is being deleted"), found: None };
         }
-        if self.is_undecided(tp) {
-            return unusable(UNDECIDED);
+        if self.read_local(tp, |replica| replica.is_undecided) {
+            self.update_local(tp, |replica| replica.on_open_failed(None, false));
+            return OpenedLog { partition: unusable(UNDECIDED), found: None };
         }
         let log_config = self.log_config.clone().with_topic(config);
         // The new log's origin must be durable: it is the only evidence of a loss until the controllers know of it.
-        let is_lost = self.copies.lock().lost.contains(&tp);
+        let is_lost = self.read_local(tp, |replica| replica.presence.is_lost());
         let claimed = if is_lost { dir.data_dir.claim_durably(tp, leader_epoch).await } else { Ok(()) };
         let opened = match claimed {
             Ok(()) => {
@@ -54,29 +81,24 @@ impl Partitions {
         match opened {
             Ok((log, report)) => {
                 log_recovery_report(tp, &report);
-                if report.good_after_cut || report.cut_because.as_ref().is_some_and(|fault| *fault != Fault::Cut) {
-                    self.note_possibly_lost_writes();
-                }
-                if !report.created {
-                    self.note_log_at_start(tp, report.origin);
-                }
-                self.partition_for(log, dir)
+                let found = FoundLog {
+                    created_in: report.origin.map(|origin| origin.run),
+                    may_have_lost_writes: report.good_after_cut
+                        || report.cut_because.as_ref().is_some_and(|fault| *fault != Fault::Cut),
+                };
+                OpenedLog { partition: self.partition_for(log, dir), found: (!report.created).then_some(found) }
             }
             Err(error) => {
                 tracing::error!(
                     partition = %tp, %error,
                     "the log of this partition can't be opened, so this replica is offline"
                 );
-                self.note_possibly_lost_writes();
-                let mut origin = dir.data_dir.origin(tp);
-                self.note_log_at_start(tp, dir.data_dir.origin_at_start(tp));
-                if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
-                    self.reopen_later(tp);
-                } else {
-                    origin.get_or_insert(LogOrigin::OLDEST);
-                }
-                self.origins.lock().extend(origin.map(|origin| (tp, origin)));
-                unusable(&error.to_string())
+                let will_retry = matches!(&error, OpenError::Io { source, .. } if is_shortage(source));
+                let origin = dir.data_dir.origin(tp).or((!will_retry).then_some(LogOrigin::OLDEST));
+                self.update_local(tp, |replica| replica.on_open_failed(origin, will_retry));
+                let created_in = dir.data_dir.origin_at_start(tp).map(|origin| origin.run);
+                let found = FoundLog { created_in, may_have_lost_writes: true };
+                OpenedLog { partition: unusable(&error.to_string()), found: Some(found) }
             }
         }
     }
@@ -87,12 +109,11 @@ impl Partitions {
         let context = Arc::clone(&self.context);
         let data_dir = Arc::clone(&dir.data_dir);
         let Some(flusher) = &*dir.flusher.lock() else {
+            self.update_local(tp, |replica| replica.on_open_failed(None, false));
             return Partition::unusable(tp, context, data_dir, "the broker is shutting down");
         };
-        self.origins.lock().insert(tp, log.origin().unwrap_or(LogOrigin::OLDEST));
-        if log.doubt().is_some() {
-            self.doubtful.lock().insert(tp);
-        }
+        let origin = log.origin().unwrap_or(LogOrigin::OLDEST);
+        self.update_local(tp, |replica| replica.on_opened(origin, log.doubt().is_some()));
         Partition::new(tp, context, log, data_dir, flusher)
     }
 }

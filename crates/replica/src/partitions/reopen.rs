@@ -4,42 +4,39 @@
 
 use std::sync::Arc;
 
-use highwater_types::TopicPartition;
-
 use super::Partitions;
 use super::assignment::assignment_of;
+use super::local_replica::Work;
 
 impl Partitions {
-    pub(super) fn reopen_later(&self, tp: TopicPartition) {
-        self.to_reopen.lock().insert(tp);
-    }
-
     /// Returns whether [`reopen`](Self::reopen) has something to do.
     pub fn may_reopen(&self) -> bool {
-        if !self.awaiting_assignment.lock().is_empty() {
+        if self.local.lock().needing(Work::AssignRole).next().is_some() {
             return true;
         }
-        let waiting = self.to_reopen.lock().clone();
+        let waiting = self.local.lock().partitions_needing(Work::Reopen);
         let map = self.all();
         waiting.iter().filter_map(|tp| map.get(tp)).any(|partition| !partition.dir().status().is_full())
     }
 
     /// Opens the logs that can be opened now. Must not run while a metadata image is applied.
     pub async fn reopen(&self) {
-        self.to_reopen.lock().extend(self.all().values().filter(|one| one.needs_recovery()).map(|one| one.tp()));
-        let waiting = self.to_reopen.lock().clone();
+        for partition in self.all().values().filter(|partition| partition.needs_recovery()) {
+            self.update_local(partition.tp(), |replica| replica.on_failed(true));
+        }
+        let waiting = self.local.lock().partitions_needing(Work::Reopen);
         let image = self.image();
-        let restored = std::mem::take(&mut *self.awaiting_assignment.lock());
+        let restored = self.local.lock().update_needing(Work::AssignRole, |_, replica| replica.set_needs_role(false));
         for partition in restored.iter().filter_map(|tp| self.all().get(tp).cloned()) {
             if let Some(assignment) = assignment_of(&image, partition.tp()) {
                 partition.assign(&assignment);
             }
         }
         for tp in waiting {
-            // The partition may have been moved away since, and have come back.
+            // The data dir of a failed log may have gone offline since.
             let Some(before) = self.all().get(&tp).filter(|one| one.is_unopened() || one.needs_recovery()).cloned()
             else {
-                self.to_reopen.lock().remove(&tp);
+                self.update_local(tp, |replica| replica.on_failed(false));
                 continue;
             };
             if before.needs_recovery() && !before.drop_failed_log() {
@@ -47,10 +44,9 @@ impl Partitions {
             }
             let dir = self.dirs.iter().find(|dir| Arc::ptr_eq(&dir.data_dir, &before.dir()));
             let (Some(dir), Some(assignment)) = (dir, assignment_of(&image, tp)) else { continue };
-            if dir.data_dir.status().is_full() || self.is_being_deleted(tp) {
+            if dir.data_dir.status().is_full() {
                 continue;
             }
-            self.to_reopen.lock().remove(&tp);
             let partition = self.open_replica(tp, dir, &assignment, &image).await;
             before.retire(false);
             partition.assign(&assignment);

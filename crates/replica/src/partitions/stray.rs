@@ -20,6 +20,7 @@ use highwater_types::{LeaderEpoch, TopicPartition};
 
 use super::Partitions;
 use super::closing::close_in_order;
+use super::local_replica::Work;
 use super::moved::{Disposal, retired_log};
 use crate::partition::Partition;
 
@@ -42,10 +43,6 @@ impl Partitions {
         let mut kept = Vec::new();
         for partition in released {
             partition.retire(false);
-            // A partition whose earlier log is being deleted has no other.
-            if self.is_being_deleted(partition.tp()) {
-                continue;
-            }
             let was_replica =
                 before.partition(partition.tp()).is_some_and(|state| state.replicas.contains(&self.context.me));
             let cause = if was_replica || image.restored_at.is_empty() {
@@ -63,16 +60,18 @@ impl Partitions {
         warn_of_kept_logs(&kept.iter().filter(|kept| kept.log.fate(image, None) == Fate::Keep).collect::<Vec<_>>());
         for log in kept {
             let partition = Arc::clone(&log.partition);
-            self.kept.lock().insert(partition.tp(), log);
+            self.update_local(partition.tp(), |replica| replica.keep(log));
             self.directory_work.spawn(async move { close_kept_log(&partition).await });
         }
     }
 
     /// Returns the partitions whose retired logs wait for [`confirm_copies`](Self::confirm_copies).
     pub fn awaited_confirmations(&self, image: &ClusterImage) -> BTreeSet<TopicPartition> {
-        let mut logs: Vec<RetiredLog> = self.kept.lock().values().map(|kept| kept.log).collect();
-        logs.extend(self.replaced.lock().iter().map(|replaced| replaced.log));
-        logs.into_iter().filter(|log| log.fate(image, None) == Fate::AskLeader).map(|log| log.partition).collect()
+        let local = self.local.lock();
+        let kept = local.needing(Work::ReviewKept).filter_map(|(_, replica)| replica.kept());
+        let replaced = local.needing(Work::ReviewReplaced).flat_map(|(_, replica)| &replica.replaced);
+        let logs = kept.map(|kept| kept.log).chain(replaced.map(|replaced| replaced.log));
+        logs.filter(|log| log.fate(image, None) == Fate::AskLeader).map(|log| log.partition).collect()
     }
 
     /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
@@ -83,11 +82,18 @@ impl Partitions {
             reach::mark_if(!is_confirmed, Mark::MoveNotConfirmed);
             is_confirmed
         };
-        self.delete_replaced_logs_where(|log| log.partition == tp && is_confirmed(log));
-        // The lock is held until the deletion is noted, so that the partition can't return in between and open the log.
-        let mut kept = self.kept.lock();
-        let confirmed = kept.extract_if(tp..=tp, |_, kept| is_confirmed(&kept.log));
-        self.remove_logs(confirmed.map(|(_, kept)| (kept.partition, Disposal::Delete)).collect());
+        let mut replaced = Vec::new();
+        // The removal begins under the same lock, so that the partition can't return in between and open the log.
+        let kept = self.update_local(tp, |replica| {
+            replaced.extend(replica.replaced.extract_if(.., |old| is_confirmed(&old.log)));
+            let partition = Arc::clone(&replica.kept().filter(|kept| is_confirmed(&kept.log))?.partition);
+            replica.begin_removal();
+            Some(partition)
+        });
+        self.delete_renamed_directories(replaced);
+        if let Some(partition) = kept {
+            self.spawn_removal(partition, Disposal::Delete);
+        }
     }
 
     /// Returns the partitions that have no leader, and of which this broker has kept records.
@@ -97,11 +103,15 @@ impl Partitions {
             kept.log.extent.last_record_epoch != LeaderEpoch::NONE
                 && image.partition(tp).is_some_and(PartitionState::is_offline)
         };
-        self.kept.lock().iter().filter(|(tp, log)| is_wanted(**tp, log)).map(|(tp, _)| *tp).collect()
+        let local = self.local.lock();
+        let kept = local.needing(Work::ReviewKept).filter_map(|(tp, replica)| Some((tp, replica.kept()?)));
+        kept.filter(|(tp, log)| is_wanted(*tp, log)).map(|(tp, _)| tp).collect()
     }
 
     pub(super) fn count_kept_logs(&self, dir: &Arc<DataDir>) -> usize {
-        self.kept.lock().values().filter(|log| Arc::ptr_eq(&log.partition.dir(), dir)).count()
+        let local = self.local.lock();
+        let kept = local.needing(Work::ReviewKept).filter_map(|(_, replica)| replica.kept());
+        kept.filter(|log| Arc::ptr_eq(&log.partition.dir(), dir)).count()
     }
 
     /// Compares the kept logs with a newer image. Removes those that are not needed any more. If this broker is a
@@ -110,28 +120,30 @@ impl Partitions {
         let me = self.context.me;
         let mut unneeded = Vec::new();
         let mut assigned = Vec::new();
-        self.kept.lock().retain(|tp, KeptLog { partition, log, .. }| {
+        self.local.lock().update_needing(Work::ReviewKept, |tp, replica| {
+            let Some(KeptLog { partition, log, .. }) = replica.kept() else { return };
             let partition = Arc::clone(partition);
             let fate = log.fate(image, None);
-            match image.partition(*tp).filter(|state| state.replicas.contains(&me)) {
+            let disposal = match image.partition(tp).filter(|state| state.replicas.contains(&me)) {
                 Some(state)
                     if state.condition(me).new_since.is_some() && matches!(fate, Fate::AskLeader | Fate::Delete) =>
                 {
                     reach::mark(Mark::MovedBackBeforeDeletion);
-                    unneeded.push((partition, Disposal::Replace(RetiredLog { cause: Retirement::Outdated, ..*log })));
+                    Some(Disposal::Replace(RetiredLog { cause: Retirement::Outdated, ..*log }))
                 }
                 Some(_) => {
                     reach::mark(Mark::KeptLogUsedAgain);
-                    assigned.push(partition);
+                    replica.end_keeping();
+                    return assigned.push(partition);
                 }
-                None => match Disposal::of(fate) {
-                    Some(disposal) => unneeded.push((partition, disposal)),
-                    None => return true,
-                },
+                None => Disposal::of(fate),
+            };
+            if let Some(disposal) = disposal {
+                replica.begin_removal();
+                unneeded.push((partition, disposal));
             }
-            false
         });
-        self.remove_logs(unneeded);
+        unneeded.into_iter().for_each(|(partition, disposal)| self.spawn_removal(partition, disposal));
         for partition in assigned {
             close_kept_log(&partition).await;
         }
@@ -140,7 +152,7 @@ impl Partitions {
     /// Returns what to report of a partition of which this broker is not a replica. `None` if it has a log that can't
     /// be opened: the election has to wait for that log, like for a broker that is down.
     pub(super) fn kept_log_end(&self, tp: TopicPartition) -> Option<PartitionLogEnd> {
-        self.kept.lock().get(&tp).map_or(Some(PartitionLogEnd::without_log(tp)), |log| log.end)
+        self.read_local(tp, |replica| replica.kept().map_or(Some(PartitionLogEnd::without_log(tp)), |log| log.end))
     }
 }
 
