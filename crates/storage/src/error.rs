@@ -22,6 +22,12 @@ impl CorruptRange {
     pub fn is_empty(&self) -> bool {
         self.end <= self.start
     }
+
+    /// Describes ranges for an operator, as in `offsets 0..6, 12..18`. An empty list is `none`.
+    pub fn describe_all(ranges: &[Self]) -> String {
+        let ranges: Vec<String> = ranges.iter().map(|range| format!("{}..{}", range.start, range.end)).collect();
+        if ranges.is_empty() { "none".to_owned() } else { format!("offsets {}", ranges.join(", ")) }
+    }
 }
 
 impl fmt::Display for CorruptRange {

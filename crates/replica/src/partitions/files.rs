@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use highwater_storage::{DataDir, run_on};
+use highwater_storage::{CorruptRange, DataDir, run_on};
 
 use super::Partitions;
 use crate::partition::{FilesToCheck, Partition};
@@ -44,9 +44,10 @@ impl Partitions {
                 "somebody removed files of this log; they were restored, and no record is lost"
             ),
             Ok(restored) => tracing::error!(
-                partition = %tp, lost = ?restored.lost, segments = restored.copied,
-                "somebody removed files of this log; they were restored, except for these offsets, which are fetched \
-                 from another replica if one has them"
+                partition = %tp, segments = restored.copied,
+                "somebody removed files of this log; they were restored, except for {}, which are fetched from \
+                 another replica if one has them",
+                CorruptRange::describe_all(&restored.lost)
             ),
             Err(error) => {
                 tracing::error!(

@@ -1,12 +1,12 @@
 //! Tells the operator what recovery found in a partition's log.
 
-use highwater_storage::RecoveryReport;
+use highwater_storage::{CorruptRange, RecoveryReport};
 use highwater_types::TopicPartition;
 
 pub(super) fn log_recovery_report(tp: TopicPartition, report: &RecoveryReport) {
     if !report.corruption.is_empty() {
         tracing::error!(
-            partition = %tp, corruption = ?report.corruption,
+            partition = %tp, corruption = CorruptRange::describe_all(&report.corruption),
             "records that were synced are corrupt; they are fetched from another replica"
         );
     } else if report.good_after_cut {

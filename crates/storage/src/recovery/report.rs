@@ -37,7 +37,7 @@ impl RecoveryReport {
         if self.cut_bytes > 0 || !self.corruption.is_empty() {
             tracing::warn!(
                 %partition,
-                corruption = ?self.corruption,
+                corruption = CorruptRange::describe_all(&self.corruption),
                 cut = self.cut_bytes,
                 because = ?self.cut_because,
                 good_after = self.good_after_cut,
