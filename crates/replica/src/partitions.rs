@@ -20,6 +20,7 @@ mod last_run;
 mod local_replica;
 mod log_moves;
 mod moved;
+mod never_created;
 mod open;
 mod recovery_report;
 mod reopen;

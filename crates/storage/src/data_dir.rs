@@ -4,6 +4,7 @@
 //! - One process uses it at a time (a lock file).
 //! - It belongs to one broker of one cluster, and has a known [`FormatVersion`] (`meta.json`).
 //! - It says in which runs of that broker it was unfenced (`runs`, see [`ServiceRun`]).
+//! - It lists the logs that were created in it (`created-logs`, see [`CreatedLogs`]).
 //! - It has a [`Journal`] only until its logs are closed.
 //! - Its clean-shutdown marker is removed durably before anything else changes.
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
@@ -33,6 +34,7 @@ use highwater_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::config::LogConfig;
+use crate::created_logs::{CreatedLogs, CreatedLogsFile};
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
 use crate::journal::{JOURNAL_FILE, Journal};
@@ -137,6 +139,9 @@ pub struct DataDir {
     origins_at_start: BTreeMap<TopicPartition, LogOrigin>,
     /// The placeholders that were found or created. An open log removes its own from the disk, but not from here.
     placeholders: Mutex<BTreeMap<TopicPartition, Placeholder>>,
+    created_logs: Arc<CreatedLogsFile>,
+    /// The list that an earlier run has left, until it is taken.
+    created_logs_at_start: Mutex<Option<CreatedLogs>>,
     scrub: Mutex<Option<ScrubProgress>>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
@@ -198,6 +203,8 @@ impl DataDir {
         // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
         let this = Self {
+            created_logs: Arc::default(),
+            created_logs_at_start: Mutex::new(CreatedLogs::load(&*disk, path)),
             scrub: Mutex::new(scrub::load_progress(&*disk, path)),
             disk,
             path: path.to_owned(),
@@ -402,7 +409,12 @@ impl DataDir {
     }
 
     fn complete_config(&self, config: LogConfig) -> LogConfig {
-        LogConfig { status: self.status.clone(), journal: self.journal.clone(), ..config }
+        LogConfig {
+            status: self.status.clone(),
+            journal: self.journal.clone(),
+            created_logs: self.created_logs.clone(),
+            ..config
+        }
     }
 
     /// Returns when a partition's directory was created; `None`: not known.

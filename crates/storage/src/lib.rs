@@ -31,6 +31,7 @@ mod cache;
 mod checkpoint;
 mod compaction;
 mod config;
+mod created_logs;
 mod data_dir;
 mod disk;
 pub mod dump;
@@ -56,6 +57,7 @@ pub use compaction::{
     Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Rewritten, Settlement,
 };
 pub use config::{CompactionConfig, LogConfig};
+pub use created_logs::{CreatedLogs, CreatedLogsFile};
 pub use data_dir::{
     DataDir, DataDirError, NewLog, OpenedDataDir, ScrubProgress, ServiceRun, finish_interrupted_copies,
 };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use highwater_record::{BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk};
-use highwater_storage::{AppendError, DataDir, Log, LogConfig, NewLog, OpenedDataDir, ServiceRun};
+use highwater_storage::{AppendError, CreatedLogs, DataDir, Log, LogConfig, NewLog, OpenedDataDir, ServiceRun};
 use highwater_types::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
 };
@@ -201,4 +201,63 @@ fn closing_a_small_flushed_log_takes_one_fsync() {
     let before = disk.sync_count();
     log.flush_and_close(Offset::new(1)).unwrap();
     assert_eq!(disk.sync_count() - before, 1);
+}
+
+/// Returns a data dir that lists the logs that are created in it.
+fn start_listing(disk: &SimDisk) -> Arc<DataDir> {
+    let dir = start(disk);
+    dir.begin_created_logs(&CreatedLogs { run: BrokerEpoch::new(5), logs: [].into() }).unwrap();
+    dir
+}
+
+/// Returns whether a start after `crash` finds the first log listed, and whether it finds the log itself.
+fn is_listed_and_found(disk: &SimDisk, crash: Crash) -> (bool, bool) {
+    disk.crash(crash);
+    let (dir, found) = open(disk);
+    (dir.take_created_logs().unwrap().logs.contains_key(&partition(0)), found.partitions == [partition(0)])
+}
+
+#[test]
+fn after_a_power_loss_at_any_call_a_log_with_durable_records_is_listed_and_a_listed_log_exists() {
+    for (is_bulk, seed) in [false, true].into_iter().flat_map(|is_bulk| (0..8).map(move |seed| (is_bulk, seed))) {
+        for calls in 0.. {
+            let disk = SimDisk::new(seed);
+            let dir = start_listing(&disk);
+            disk.end_run_after(calls);
+            let write_durably = || {
+                let mut log = if is_bulk {
+                    let new = NewLog { partition: partition(0), leader_epoch: EPOCH, config: LogConfig::default() };
+                    block_on(dir.create_logs(vec![new]))?.remove(0)
+                } else {
+                    block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).ok()?.0
+                };
+                append(&mut log, 10).ok()?;
+                block_on(log.begin_sync()?.run()).ok()
+            };
+            let is_durable = write_durably().is_some();
+            let (is_listed, is_found) = is_listed_and_found(&disk, Crash::Power);
+            assert!(is_durable <= is_listed && is_listed <= is_found, "bulk: {is_bulk}, seed {seed}, call {calls}");
+            if is_durable {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_log_that_can_acknowledge_before_its_first_sync_is_listed_before_that() {
+    let replicated = |config: LogConfig| LogConfig { fsyncs_appends: false, ..config };
+    for case in ["created as replicated", "changed to replicated", "emptied"] {
+        let disk = SimDisk::new(1);
+        let dir = start_listing(&disk);
+        let config =
+            if case == "created as replicated" { replicated(LogConfig::default()) } else { LogConfig::default() };
+        let (mut log, _) = block_on(dir.open_log(partition(0), config, NOW)).unwrap();
+        match case {
+            "changed to replicated" => log.update_config(replicated(log.config().clone())),
+            "emptied" => log.restart_at(Offset::new(100)).unwrap(),
+            _ => {}
+        }
+        assert_eq!(is_listed_and_found(&disk, Crash::Process), (true, true), "{case}");
+    }
 }

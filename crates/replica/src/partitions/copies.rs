@@ -11,13 +11,14 @@ use highwater_metadata::{
     ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LogPresence, LostStorage, PartitionState, ReplicaReport,
     last_possibly_served,
 };
-use highwater_storage::{DataDir, DataDirError, ServiceRun, run_on};
+use highwater_storage::{CreatedLogs, DataDir, DataDirError, ServiceRun, run_on};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::closing::close_in_order;
 use super::local_replica::{LocalReplica, Work};
+use super::never_created::LogHistory;
 use super::open::FoundLog;
 use super::{DirWithFlusher, Partitions, ReplicaFaults};
 use crate::partition::Partition;
@@ -45,8 +46,16 @@ impl Partitions {
         let served_max = last_possibly_served(me.served_epoch, me.broker_epoch);
         let (served, dirs) = self.dirs_found(me.served_epoch, served_max);
         self.choose_among_two(image, dirs, &served, &mut found).await;
-        self.judge_copies(image, dirs, &served, &found.logs);
-        self.note_run(me.broker_epoch, served_max).await;
+        let lists = self.dirs.iter().map(|dir| dir.data_dir.take_created_logs()).zip(&served);
+        let in_use = lists.filter(|(_, run)| run.broker_epoch == me.served_epoch);
+        let history = LogHistory::new(dirs, in_use.map(|(list, _)| list));
+        let mut copies: BTreeMap<TopicPartition, CopyFound> =
+            self.all().iter().map(|(tp, partition)| (*tp, self.copy_found(partition, &served, &found.logs))).collect();
+        self.judge_copies(image, dirs, &copies, &history);
+        for tp in self.lost() {
+            copies.entry(tp).or_insert(CopyFound::Nothing);
+        }
+        self.note_run(served_max, history.next_list(me.broker_epoch, copies)).await;
     }
 
     /// Returns the last run in which each data dir was in use. `broker_served` is the last run in which this
@@ -59,12 +68,19 @@ impl Partitions {
     }
 
     /// Compares each copy that the metadata assigns to this broker with what is on its disks, and notes what to report.
-    fn judge_copies(&self, image: &ClusterImage, dirs: DataDirsFound, served: &[ServiceRun], logs: &FoundLogs) {
-        let map = self.all();
-        for (tp, state) in image.partitions_of(self.context.me) {
-            let copy = map.get(&tp).map_or(CopyFound::Nothing, |partition| self.copy_found(partition, served, logs));
-            let presence = match dirs.judge(self.context.me, state, copy) {
+    fn judge_copies(
+        &self,
+        image: &ClusterImage,
+        dirs: DataDirsFound,
+        copies: &BTreeMap<TopicPartition, CopyFound>,
+        history: &LogHistory,
+    ) {
+        let me = self.context.me;
+        for (tp, state) in image.partitions_of(me) {
+            let copy = copies.get(&tp).copied().unwrap_or(CopyFound::Nothing);
+            let presence = match dirs.judge(me, state, copy) {
                 CopyVerdict::AsKnown => continue,
+                CopyVerdict::Lost if state.lost_storage(me).is_none() && history.never_had(tp, copy) => continue,
                 CopyVerdict::Lost if dirs.are_complete => LogPresence::Gone,
                 CopyVerdict::Lost => LogPresence::Missing,
                 CopyVerdict::Returned => LogPresence::Returned,
@@ -101,15 +117,18 @@ impl Partitions {
         }
     }
 
-    /// Writes the current run into every data dir that is online.
-    async fn note_run(&self, broker_epoch: BrokerEpoch, served: BrokerEpoch) {
-        let run = ServiceRun { broker_epoch, data_dirs: self.dirs.len() as u32 };
+    /// Writes the current run and its list of logs into every data dir that is online.
+    async fn note_run(&self, served: BrokerEpoch, list: CreatedLogs) {
+        let run = ServiceRun { broker_epoch: list.run, data_dirs: self.dirs.len() as u32 };
+        let list = Arc::new(list);
         for DirWithFlusher { data_dir, .. } in
             self.dirs.iter().filter(|dir| dir.data_dir.status().offline_reason().is_none())
         {
             let dir = Arc::clone(data_dir);
             let path = data_dir.path().to_owned();
-            let noted = run_on(&**data_dir.disk(), move || dir.begin_run(run, served)).await;
+            let list = Arc::clone(&list);
+            let note = move || dir.begin_run(run, served).and_then(|()| dir.begin_created_logs(&list));
+            let noted = run_on(&**data_dir.disk(), note).await;
             let noted = noted.unwrap_or_else(|source| Err(DataDirError::Io { path, source }));
             if let Err(error) = noted {
                 data_dir.status().take_offline(&error.to_string());

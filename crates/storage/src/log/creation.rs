@@ -116,6 +116,20 @@ impl Log {
         self.directory.placeholder().is_some()
     }
 
+    /// Returns whether the [list of created logs](crate::created_logs) may lack this log after a power loss. The next sync
+    /// ends that. A log with a placeholder was listed when it was created.
+    pub(super) fn may_be_unlisted(&self) -> bool {
+        matches!(self.directory, DirectoryState::Unsynced { placeholder: None })
+    }
+
+    /// Lists the log in the page cache, if its records are acknowledged without waiting for its first sync.
+    pub(super) fn list_unless_synced_first(&self) -> io::Result<()> {
+        if self.may_be_unlisted() && !self.config.fsyncs_appends {
+            self.config.created_logs.add(&[self.partition])?;
+        }
+        Ok(())
+    }
+
     /// Returns what the last attempt to create the log's files has run out of, so that the log takes hardly any more
     /// records. A full disk does not count, because the whole data dir rejects appends then, and still serves reads.
     pub fn lacks_for_files(&self) -> Option<&'static str> {
@@ -193,7 +207,9 @@ impl Log {
         }
         self.disk.sync_dir_blocking(&self.dir)?;
         self.dir.parent().map_or(Ok(()), |parent| self.disk.sync_dir_blocking(parent))?;
-        let Some(placeholder) = self.directory.placeholder() else { return Ok(()) };
+        let Some(placeholder) = self.directory.placeholder() else {
+            return self.config.created_logs.add_durably(&[self.partition]);
+        };
         self.disk.open(&self.dir.join(TOPIC_ID_FILE), disk::OpenMode::ReadWrite)?.sync_blocking()?;
         placeholder::remove_durably(&*self.disk, placeholder)
     }

@@ -174,6 +174,7 @@ impl Log {
         if !mutation::is_on(Mutation::ForgetProducersOnRestart) {
             log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         }
+        log.list_unless_synced_first().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.
@@ -391,7 +392,12 @@ impl Log {
     /// Replaces the configuration. The new one applies from the next append on.
     pub fn update_config(&mut self, config: LogConfig) {
         self.checked(|log| {
-            log.config = config;
+            let before = std::mem::replace(&mut log.config, config);
+            if before.fsyncs_appends
+                && let Err(error) = log.list_unless_synced_first()
+            {
+                log.fail_after("listing", &error);
+            }
             log.cache.shrink_to(log.config.cache_bytes);
         });
     }

@@ -182,6 +182,7 @@ impl Log {
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
             covers_names: unsynced.directory_name,
             placeholder: self.directory.placeholder().cloned(),
+            unlisted: self.may_be_unlisted().then(|| (self.config.created_logs.clone(), self.partition)),
             removals: covers_checkpoint.then(|| (self.removals.clone(), self.removals.next)),
             page_cache: self.page_cache,
             void: unsynced.void_entries.then(|| (self.config.journal.clone(), self.entry_header())),

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use highwater_types::Offset;
+use highwater_types::{Offset, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::remove_files;
+use crate::created_logs::CreatedLogsFile;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::journal::{EntryHeader, GroupId, Journal};
 use crate::placeholder;
@@ -94,6 +95,8 @@ pub(super) struct FileSync {
     pub(super) covers_names: bool,
     /// Removed once the files and their names are durable.
     pub(super) placeholder: Option<PathBuf>,
+    /// Listed once the files and their names are durable.
+    pub(super) unlisted: Option<(Arc<CreatedLogsFile>, TopicPartition)>,
     pub(super) removals: Option<(PendingRemovals, u64)>,
     pub(super) page_cache: PageCacheUse,
     /// The entry that voids the log's earlier ones, which are needed until the files are synced.
@@ -129,6 +132,11 @@ impl FileSync {
         Some((journal, journal.add(header, &[])?))
     }
 
+    /// Returns the file of the list, if it has to be synced.
+    fn add_to_created_logs(&self) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        self.unlisted.as_ref().map_or(Ok(None), |(list, partition)| list.add(&[*partition]))
+    }
+
     /// Syncs the files, several at a time, and then the directories.
     async fn run(&self) -> io::Result<()> {
         // Only segments are evicted, because the other files are small, and are written again.
@@ -153,6 +161,9 @@ impl FileSync {
         }
         for dir in &self.dirs {
             with_descriptor(|| self.disk.sync_dir(dir)).await?;
+        }
+        if let Some(list) = self.add_to_created_logs()? {
+            list.sync().await?;
         }
         if let Some(path) = &self.placeholder {
             let remove = || {
@@ -180,6 +191,7 @@ impl FileSync {
         }
         self.files.iter().try_for_each(|file| file.sync_blocking())?;
         self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
+        self.add_to_created_logs()?.map_or(Ok(()), |list| list.sync_blocking())?;
         self.placeholder.iter().try_for_each(|path| placeholder::remove_durably(&*self.disk, path))?;
         self.add_void_entry();
         match &self.removals {

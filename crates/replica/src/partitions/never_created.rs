@@ -1,0 +1,147 @@
+//! Tells a log that this broker has never created from one that is lost.
+//!
+//! All replicas of a new partition are in sync before they have a log. A broker that restarts before it has created its
+//! log has acknowledged nothing, so an empty log is a complete copy. That a log is missing never proves this (T52). The
+//! proof is that the data dirs do not list it ([`CreatedLogs`]).
+
+use std::collections::BTreeMap;
+
+use highwater_metadata::{CopyFound, DataDirsFound};
+use highwater_storage::CreatedLogs;
+use highwater_types::{BrokerEpoch, TopicPartition};
+
+/// The lists of the logs that this broker has had up to its last unfenced run.
+pub(super) struct LogHistory {
+    /// `None` if a list is missing, or may be incomplete.
+    lists: Option<Vec<CreatedLogs>>,
+    /// The last run in which the broker may have been unfenced. Logs of later runs were never in sync.
+    served_max: BrokerEpoch,
+}
+
+impl LogHistory {
+    /// `lists` has the list of each data dir that is there, and was in use in the broker's last unfenced run.
+    pub(super) fn new(dirs: DataDirsFound, lists: impl Iterator<Item = Option<CreatedLogs>>) -> Self {
+        let has_all_dirs = dirs.are_complete && dirs.broker_served != BrokerEpoch::NONE;
+        // A run writes no list on a full disk, or if its version is 0.4.0 or older.
+        let lists: Option<Vec<_>> = lists.map(|list| list.filter(|list| list.run >= dirs.served_max)).collect();
+        Self { lists: lists.filter(|_| has_all_dirs), served_max: dirs.served_max }
+    }
+
+    /// Returns whether it is certain that the broker had no log of the partition whenever it was unfenced. `copy` is what
+    /// it has now.
+    pub(super) fn never_had(&self, tp: TopicPartition, copy: CopyFound) -> bool {
+        let is_later = |run: &BrokerEpoch| *run > self.served_max;
+        let has_no_older_log = match copy {
+            CopyFound::Nothing => true,
+            CopyFound::Log { created_in, .. } => created_in.as_ref().is_some_and(is_later),
+        };
+        let lacks = |list: &CreatedLogs| list.logs.get(&tp).is_none_or(is_later);
+        has_no_older_log && self.lists.as_ref().is_some_and(|lists| lists.iter().all(lacks))
+    }
+
+    /// Returns the list with which `run` begins. `copies` has the logs that are on the disks, and the lost ones.
+    pub(super) fn next_list(&self, run: BrokerEpoch, copies: BTreeMap<TopicPartition, CopyFound>) -> CreatedLogs {
+        let since = |tp, copy| if self.never_had(tp, copy) { run } else { BrokerEpoch::NONE };
+        CreatedLogs { run, logs: copies.into_iter().map(|(tp, copy)| (tp, since(tp, copy))).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use highwater_metadata::{ClusterImage, PartitionState, Record, TopicState};
+    use highwater_settings::BrokerSettings;
+    use highwater_storage::sim::SimDisk;
+    use highwater_types::TopicId;
+
+    use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, broker, partition_of, settings, three_brokers};
+
+    /// Registers the broker again. `was_unfenced` says whether it was in the run that ends.
+    fn register_again(image: &mut ClusterImage, was_unfenced: bool) {
+        let mut me = image.broker(broker(ME)).unwrap().clone();
+        if was_unfenced {
+            me.served_epoch = me.broker_epoch;
+        }
+        me.broker_epoch = me.broker_epoch.next();
+        image.replay(&Record::BrokerRegistered { broker: me }).unwrap();
+    }
+
+    async fn restart(test: TestReplicas, was_unfenced: bool, change: impl FnOnce(&SimDisk)) -> TestReplicas {
+        let mut image = test.image.clone();
+        register_again(&mut image, was_unfenced);
+        let disk = test.kill().await;
+        change(&disk);
+        TestReplicas::start_with(disk, image, &settings(ME)).await
+    }
+
+    /// Creates a partition whose only in-sync replica is this broker, which does not hear of it.
+    fn create_unheard_partition(test: &mut TestReplicas) -> TopicPartition {
+        let id = TopicId::from_u128(1);
+        let partitions = vec![PartitionState::new(vec![broker(ME), broker(2)], vec![broker(ME)])];
+        let topic = TopicState::new(id, "new".parse().unwrap(), partitions, BTreeMap::new());
+        test.replay(Record::TopicCreated { topic });
+        partition_of(id, 0)
+    }
+
+    fn remove_log(disk: &SimDisk, tp: TopicPartition) {
+        disk.remove_files(|file| file.to_string_lossy().contains(&tp.to_string()));
+    }
+
+    #[tokio::test]
+    async fn a_log_that_was_never_created_is_not_lost_until_it_has_been_in_use() {
+        let mut test = TestReplicas::start().await;
+        let tp = create_unheard_partition(&mut test);
+        // The later runs end before the broker is unfenced, and each leaves an empty log.
+        for was_unfenced in [true, false, false] {
+            test = restart(test, was_unfenced, |_| {}).await;
+            assert_eq!(test.partitions.lost(), [].into());
+        }
+        test.append(tp, Acks::Leader, None, batch(&["a"])).await.unwrap();
+        let test = restart(test, true, |disk| remove_log(disk, tp)).await;
+        assert_eq!(test.partitions.lost(), [tp].into());
+    }
+
+    #[tokio::test]
+    async fn a_removed_log_is_lost_however_it_was_created() {
+        for (durability, bulk_creation_logs_min) in [("sync", 1), ("sync", 100), ("replicated", 1), ("replicated", 100)]
+        {
+            let settings = BrokerSettings { bulk_creation_logs_min, ..settings(ME) };
+            let mut test = TestReplicas::start_with(SimDisk::new(1), three_brokers(), &settings).await;
+            let tp = partition_of(test.create_topic(1, &[ME], &[("durability", durability)]).await, 0);
+            test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
+            for was_unfenced in [true, false, false] {
+                test = restart(test, was_unfenced, |disk| remove_log(disk, tp)).await;
+                assert_eq!(test.partitions.lost(), [tp].into(), "{durability}, {bulk_creation_logs_min}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn without_a_list_of_the_last_unfenced_run_a_missing_log_is_lost() {
+        let mut test = TestReplicas::start().await;
+        let tp = create_unheard_partition(&mut test);
+        let test = restart(test, true, |disk| disk.remove_files(|file| file.ends_with("created-logs"))).await;
+        assert_eq!(test.partitions.lost(), [tp].into());
+
+        // An older version leaves the list of the run before it.
+        let path = Path::new("/data/created-logs");
+        let test = TestReplicas::start().await;
+        let old = highwater_storage::read_small_file(&*test.disk.mount(), path, 4096).unwrap().unwrap();
+        let mut test = restart(test, true, |_| {}).await;
+        let tp = create_unheard_partition(&mut test);
+        let test =
+            restart(test, true, |disk| highwater_storage::replace_file(&*disk.mount(), path, &old).unwrap()).await;
+        assert_eq!(test.partitions.lost(), [tp].into());
+    }
+
+    #[tokio::test]
+    async fn a_missing_log_is_lost_while_a_data_dir_is_missing() {
+        let two = BrokerSettings { data_dirs: vec!["/data".into(), "/other".into()], ..settings(ME) };
+        let mut test = TestReplicas::start_with(SimDisk::new(1), three_brokers(), &two).await;
+        let tp = create_unheard_partition(&mut test);
+        assert_eq!(restart(test, true, |_| {}).await.partitions.lost(), [tp].into());
+    }
+}
