@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use highwater_types::Offset;
 
-use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors, write_file};
+use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors, replace_file, write_file};
 use crate::journal::JournalId;
 
 pub(crate) const FILE_NAME: &str = "checkpoint";
@@ -160,6 +160,13 @@ impl CheckpointFile {
         let file = write_file(disk, &this.path, &[0; SLOT_LEN])?;
         this.write_slot(&*file)?;
         Ok(this)
+    }
+
+    /// Creates the file with `checkpoint` in it, durably and atomically. Blocks.
+    pub(crate) fn create_durably(disk: &dyn Disk, dir: &Path, checkpoint: Checkpoint) -> io::Result<()> {
+        let mut slots = checkpoint.encode(1).to_vec();
+        slots.resize(SLOT_POSITIONS[1] as usize + SLOT_LEN, 0);
+        replace_file(disk, &dir.join(FILE_NAME), &slots)
     }
 
     /// Returns the newest valid slot: its index, its sequence number and its content.

@@ -15,6 +15,11 @@
 //!   later one first. Then nothing is lost. Or the batch at 110 was synced and acknowledged, and is corrupt now.
 //!   Nothing on the disk tells which (T43). So the log is in doubt from offset 110 on ([`crate::Log::doubt`]).
 //!
+//! **Missing files can leave the log in doubt too.** If the segments end before the recovery point, or there is none, the
+//! end of the log is lost, and nothing tells how far it went beyond the recovery point. The same holds if the checkpoint
+//! was removed ([`missing_checkpoint`]). The loss of segments that begin at or after the recovery point can't be noticed,
+//! unless the journal or a later segment has records: they look as if they were never synced.
+//!
 //! **Invariant**: the doubt is on the disk before the log is truncated, because a scan after the truncation finds no
 //! fault any more.
 
@@ -48,7 +53,7 @@ use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_b
 use crate::scan::{Fault, Scanner, for_each_header};
 use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
 use crate::time_index;
-use missing_checkpoint::replace_missing_checkpoint;
+use missing_checkpoint::open_checkpoint;
 pub use report::RecoveryReport;
 
 struct Recovery<'a> {
@@ -57,6 +62,8 @@ struct Recovery<'a> {
     config: &'a LogConfig,
     checkpoint: Checkpoint,
     checkpoint_file: CheckpointFile,
+    /// The end offset of a log that was closed cleanly.
+    clean_end: Option<Offset>,
     epochs: EpochHistory,
     report: RecoveryReport,
     /// The leader epoch of the last batch that was scanned. If a batch above the recovery point has an older one, it
@@ -90,27 +97,24 @@ pub(crate) fn recover(
     };
     disk.create_dir_all(dir).map_err(at(dir))?;
     let origin = claim_directory(disk, dir, DirectoryOwner { partition, origin: options.origin })?;
-    let (mut checkpoint_file, found) = CheckpointFile::open(disk, dir).map_err(at(dir))?;
-    let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
     compaction::recover_interrupted_swaps(disk, dir).map_err(at(dir))?;
     let bases = segment_base_offsets(disk, dir).map_err(at(dir))?;
-    let checkpoint = match found {
-        Some(checkpoint) => checkpoint,
-        None => replace_missing_checkpoint(disk, dir, &mut checkpoint_file, &bases).map_err(at(dir))?,
-    };
+    let (checkpoint_file, checkpoint, has_checkpoint) = open_checkpoint(disk, dir, &bases).map_err(at(dir))?;
+    let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
     let mut recovery = Recovery {
         disk,
         dir,
         config,
         checkpoint,
         checkpoint_file,
+        clean_end: checkpoint.closed_at.filter(|_| options.clean),
         epochs: replayed.history,
         report: RecoveryReport::default(),
         latest_epoch: LeaderEpoch::NONE,
         unsynced_indexes: Vec::new(),
         journaled: Vec::new(),
     };
-    recovery.report.created = found.is_none() && bases.is_empty();
+    recovery.report.created = !has_checkpoint && bases.is_empty();
     recovery.report.origin = origin;
     recovery.report.recovery_point = checkpoint.recovery_point;
 
@@ -121,7 +125,7 @@ pub(crate) fn recover(
     let (sealed, active) = match clean {
         Some(opened) => opened,
         None => {
-            let segments = recovery.scan_with_journal(&bases, partition, found.is_some()).map_err(at(dir))?;
+            let segments = recovery.scan_with_journal(&bases, partition, has_checkpoint).map_err(at(dir))?;
             reach::mark_if(options.clean && !recovery.report.created, Mark::CleanShutdownContradicted);
             if must_rebuild_epochs {
                 recovery.epochs = recovery.epochs_from_batches(&segments).map_err(at(dir))?;
@@ -283,6 +287,7 @@ impl Recovery<'_> {
             let scanned = self.scan_segment(segment, &bases[index + 1..], &mut cut)?;
             segments.push(scanned);
         }
+        self.check_end(segments.last().map(|scanned| scanned.end))?;
         let end = segments.last().map_or(start, |scanned| scanned.end);
         if end < recovery_point && !mutation::is_on(Mutation::CorruptionTruncatedSilently) {
             reach::mark(Mark::SyncedTailMissing);
@@ -298,6 +303,26 @@ impl Recovery<'_> {
             segments.push(self.empty_segment(start)?);
         }
         Ok(segments)
+    }
+
+    /// Puts the log in doubt if it may have gone further than the recovery point and the segments. `end` is where the
+    /// segments end; `None` if there is none.
+    fn check_end(&mut self, end: Option<Offset>) -> io::Result<()> {
+        let recovery_point = self.checkpoint.recovery_point;
+        let known_end = end.map_or(recovery_point, |end| end.max(recovery_point));
+        let has_lost_end = match self.clean_end {
+            Some(clean_end) => known_end < clean_end,
+            None => !self.report.created && end.is_none_or(|end| end < recovery_point),
+        };
+        if !has_lost_end || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
+            return Ok(());
+        }
+        tracing::error!(
+            path = %self.dir.display(), end = %known_end,
+            "the last segment of this log is missing or too short. So the log may lack its newest records: it does not \
+             lead while a complete replica may return, and fetches what it lacks"
+        );
+        self.write_doubt(known_end)
     }
 
     /// Notes that no file has a batch for offsets `from..to`, although they were synced. They become a corrupt range at

@@ -281,8 +281,8 @@ impl Log {
     pub fn corrupt_ranges(&self) -> &[CorruptRange] {
         &self.corruption
     }
-    /// The offset at which recovery truncated this log although intact batches followed. `None` if that has not
-    /// happened.
+    /// The offset from which this log may lack records, as when recovery has truncated it although intact batches
+    /// followed, or has found files missing. `None` if that has not happened.
     ///
     /// Such a truncation may be harmless: writes that were never synced can reach the disk in any order. Or the log has
     /// lost records that were synced and acknowledged. Nothing on the disk tells which (T43). So a log in doubt must

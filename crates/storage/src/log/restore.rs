@@ -18,7 +18,7 @@ use highwater_types::reach::{self, Mark};
 
 use super::heal::copy_range;
 use super::{Log, LogState};
-use crate::checkpoint::{self, CheckpointFile};
+use crate::checkpoint::{self, Checkpoint, CheckpointFile};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epoch_file::{self, EpochFile};
 use crate::error::{CorruptRange, LogError};
@@ -141,16 +141,20 @@ impl Log {
         })
     }
 
-    /// Writes the checkpoint first. If the process crashes after that, the missing records show as corruption, and not
-    /// as a log that ends earlier than it did.
+    /// Writes the checkpoint first, with a doubt that lasts until all files are back. If the process crashes in between,
+    /// the missing records show as corruption or by that doubt, and not as a log that ends earlier than it did.
     fn make_missing_files(&mut self) -> io::Result<RestoredFiles> {
         self.write_first_files()?;
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         disk.create_dir_all(&dir)?;
         let state = self.state_to_checkpoint();
+        let in_doubt = Checkpoint { doubt: state.doubt.or(Some(state.recovery_point)), ..state };
+        if disk.file_id(self.checkpoint.path())?.is_none() {
+            CheckpointFile::create_durably(&*disk, &dir, in_doubt)?;
+        }
         self.checkpoint = CheckpointFile::open(&*disk, &dir)?.0;
-        self.checkpoint.write_durably(&*disk, state)?;
+        self.checkpoint.write_durably(&*disk, in_doubt)?;
         restore_owner(&*disk, &dir, DirectoryOwner { partition: self.partition, origin: self.origin })?;
         self.epoch_file = EpochFile::open(&*disk, &dir)?.0.rewrite(&*disk, &self.epochs)?;
         sync_directory_and_parent(&*disk, &dir)?;
@@ -166,6 +170,7 @@ impl Log {
             restored.copied += 1;
         }
         sync_directory_and_parent(&*disk, &dir)?;
+        self.checkpoint.write_durably(&*disk, state)?;
         Ok(restored)
     }
 

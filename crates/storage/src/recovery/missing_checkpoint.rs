@@ -5,25 +5,39 @@ use std::path::Path;
 
 use highwater_types::Offset;
 
-use crate::checkpoint::{Checkpoint, CheckpointFile};
+use crate::checkpoint::{self, Checkpoint, CheckpointFile};
 use crate::disk::Disk;
 
-/// Returns the checkpoint for a log whose segments have the base offsets `bases`. With it, all segments are scanned.
+/// Opens the checkpoint of a log whose segments have the base offsets `bases`. Also returns its state, and whether the
+/// log has had one. Without one, all segments are scanned.
 ///
 /// The first segment does not tell the log start offset, because earlier ones may have been removed with the checkpoint.
 /// So their offsets count as synced and missing. They are corrupt until they are healed, or the log start passes them.
-pub(super) fn replace_missing_checkpoint(
+///
+/// The file is created before the first segment. So a log with segments and without the file has lost files, perhaps
+/// also its last segments. It is in doubt.
+pub(super) fn open_checkpoint(
     disk: &dyn Disk,
     dir: &Path,
-    file: &mut CheckpointFile,
     bases: &[Offset],
-) -> io::Result<Checkpoint> {
+) -> io::Result<(CheckpointFile, Checkpoint, bool)> {
     let first = bases.first().copied().unwrap_or_default();
-    let checkpoint = Checkpoint { recovery_point: first, high_watermark: first, ..Checkpoint::default() };
-    if first > Offset::ZERO {
+    let substitute = Checkpoint { recovery_point: first, high_watermark: first, ..Checkpoint::default() };
+    let was_removed = !bases.is_empty() && disk.file_id(&dir.join(checkpoint::FILE_NAME))?.is_none();
+    if was_removed {
+        tracing::error!(
+            path = %dir.display(),
+            "the checkpoint of this log was removed, and perhaps other files. So the log may lack its newest records: \
+             it does not lead while a complete replica may return, and fetches what it lacks"
+        );
+        // The file must not exist without the doubt, because its absence is the only evidence.
+        CheckpointFile::create_durably(disk, dir, Checkpoint { doubt: Some(first), ..substitute })?;
+    }
+    let (mut file, found) = CheckpointFile::open(disk, dir)?;
+    if found.is_none() && first > Offset::ZERO {
         // The scan creates an empty first segment, after which the files no longer show what is missing.
-        file.write_durably(disk, checkpoint)?;
+        file.write_durably(disk, substitute)?;
         disk.sync_dir_blocking(dir)?;
     }
-    Ok(checkpoint)
+    Ok((file, found.unwrap_or(substitute), found.is_some() && !was_removed))
 }

@@ -1,5 +1,5 @@
 //! Recovery may truncate records that were synced (T43). If intact batches follow the truncation point, the log reports
-//! that it is in doubt.
+//! that it is in doubt. So does a log that has lost files, and perhaps its end.
 
 use super::*;
 
@@ -92,5 +92,99 @@ fn a_torn_last_batch_leaves_no_doubt() {
         f.reopen(Crash::Process);
         assert_eq!((f.log.end_offset(), f.log.doubt()), (offset(38), None), "{cut} bytes");
         assert!(f.report.cut_bytes > 0);
+    }
+}
+
+/// Returns a log with 16 synced records in the segments 0, 6 and 12, whose durable recovery point is `committed`.
+fn committed_to(committed: i64) -> Fixture {
+    let mut f = Fixture::small();
+    f.fill(8);
+    f.sync();
+    f.log.checkpoint(offset(committed)).unwrap();
+    // A checkpoint that has not changed would not be written.
+    f.log.write_checkpoint_to_sync().unwrap();
+    f.sync();
+    assert_eq!(f.segments(), [0, 6, 12]);
+    f
+}
+
+impl Fixture {
+    /// Returns whether the log lacks some of its 16 records, and does not know it. A directory without any log is
+    /// noticed by the broker.
+    fn has_silent_loss(&self) -> bool {
+        self.log.end_offset() < offset(16) && self.log.doubt().is_none() && !self.report.created
+    }
+}
+
+#[test]
+fn removed_files_shorten_a_log_silently_only_if_they_are_its_last_segments_after_the_recovery_point() {
+    let bases = [0, 6, 12];
+    for (committed, removed) in (0..=16).step_by(2).flat_map(|committed| (0..16).map(move |set| (committed, set))) {
+        let mut f = committed_to(committed);
+        let files = [f.path(0, "log"), f.path(6, "log"), f.path(12, "log"), Path::new(DIR).join("checkpoint")];
+        let is_removed = |index: usize| removed >> index & 1 == 1;
+        f.hardware.remove_files(|file| (0..4).any(|index| is_removed(index) && files[index] == file));
+        f.hardware.sync_all();
+        let last_left = (0..3).rfind(|index| !is_removed(*index));
+        let is_undetectable = !is_removed(3) && last_left.is_some_and(|last| last < 2 && bases[last + 1] >= committed);
+        f.reopen(Crash::PowerLosingAll);
+        let case = format!("recovery point {committed}, removed {removed:04b}");
+        assert!(is_undetectable || !f.has_silent_loss(), "{case}");
+        assert!(removed != 0 || f.log.doubt().is_none(), "{case}");
+    }
+}
+
+#[test]
+fn a_removal_of_files_is_noticed_after_a_crash_at_any_call_of_recovery() {
+    // Without the checkpoint, and without any segment.
+    for kept in ["00000000000000000000.log", "checkpoint"] {
+        for calls in 0.. {
+            let mut f = committed_to(4);
+            f.hardware.remove_files(|file| !file.ends_with(kept));
+            f.hardware.sync_all();
+            f.hardware.crash(Crash::Process);
+            f.hardware.end_run_after(calls);
+            let config = LogConfig { status: Arc::default(), ..f.config.clone() };
+            let options = LogOpenOptions::default();
+            drop(Log::open(f.hardware.mount(), Path::new(DIR), f.log.partition(), config, options, ms(0)));
+            let is_over = f.hardware.is_run_over();
+            f.reopen(if calls % 2 == 0 { Crash::Power } else { Crash::Process });
+            assert!(f.log.doubt().is_some(), "only {kept}, call {calls}");
+            if !is_over {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_restoration_of_files_leaves_a_doubt_exactly_if_it_is_interrupted() {
+    for calls in 0.. {
+        let mut f = committed_to(0);
+        f.hardware.remove_files(|_| true);
+        assert!(f.log.has_lost_files());
+        f.hardware.end_run_after(calls);
+        let is_restored = f.log.restore_files().is_ok();
+        f.reopen(Crash::Process);
+        assert!(!f.has_silent_loss(), "call {calls}");
+        if is_restored {
+            break;
+        }
+    }
+    let mut f = committed_to(16);
+    f.hardware.remove_files(|_| true);
+    f.log.restore_files().unwrap();
+    f.reopen(Crash::PowerLosingAll);
+    assert_eq!((f.log.end_offset(), f.log.doubt()), (offset(16), None));
+}
+
+#[test]
+fn a_log_that_was_closed_cleanly_is_in_doubt_only_if_it_has_lost_its_known_end() {
+    for (committed, doubt) in [(16, None), (12, Some(offset(12)))] {
+        let mut f = committed_to(committed);
+        f.log.flush_and_close(offset(committed)).unwrap();
+        f.hardware.remove_files(|file| file == f.path(12, "log"));
+        let (log, _) = open(&f.hardware, &f.config, true);
+        assert_eq!((log.end_offset(), log.doubt()), (offset(committed), doubt));
     }
 }
