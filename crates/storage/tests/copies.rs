@@ -66,7 +66,7 @@ fn start(hardware: &SimDisk, run: i64) -> (Vec<Arc<DataDir>>, Option<usize>) {
         let names = dir.disk().read_dir(dir.path()).unwrap().into_iter().filter(|entry| entry.is_dir);
         let leftovers: Vec<_> = names.filter(|entry| entry.name != partition().to_string()).collect();
         assert_eq!(leftovers, [], "in {}", dir.path().display());
-        let service = ServiceRun { broker_epoch: BrokerEpoch::new(run), data_dirs: 2 };
+        let service = ServiceRun { broker_epoch: BrokerEpoch::new(run), data_dirs: 2, index: Some(0) };
         dir.begin_run(service, BrokerEpoch::new(run - 1)).unwrap();
     }
     (opened.into_iter().map(|(dir, _)| dir).collect(), with_partition.first().copied())
@@ -296,7 +296,7 @@ fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
     world.hardware.crash(Crash::Process);
     // The broker starts without /b.
     let (dir, _) = DataDir::open(world.hardware.mount(), Path::new("/a"), BrokerId::new(1), 1000).unwrap();
-    let service = ServiceRun { broker_epoch: BrokerEpoch::new(2), data_dirs: 1 };
+    let service = ServiceRun { broker_epoch: BrokerEpoch::new(2), data_dirs: 1, index: Some(0) };
     dir.begin_run(service, BrokerEpoch::new(1)).unwrap();
     world.hardware.crash(Crash::Process);
 

@@ -28,7 +28,8 @@ fn open(disk: &SimDisk) -> (Arc<DataDir>, OpenedDataDir) {
 fn start(disk: &SimDisk) -> Arc<DataDir> {
     let (dir, _) = open(disk);
     dir.maintain_journal(1 << 20);
-    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE)
+        .unwrap();
     dir
 }
 

@@ -20,7 +20,7 @@ use super::closing::close_in_order;
 use super::local_replica::{LocalReplica, Work};
 use super::never_created::LogHistory;
 use super::open::FoundLog;
-use super::{DirWithFlusher, Partitions, ReplicaFaults};
+use super::{Partitions, ReplicaFaults};
 use crate::partition::Partition;
 
 type FoundLogs = BTreeMap<TopicPartition, FoundLog>;
@@ -62,8 +62,7 @@ impl Partitions {
     /// broker is known to have been, and `served_max` the last in which it may have been.
     fn dirs_found(&self, broker_served: BrokerEpoch, served_max: BrokerEpoch) -> (Vec<ServiceRun>, DataDirsFound) {
         let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(served_max)).collect();
-        let current: Vec<&ServiceRun> = served.iter().filter(|run| run.broker_epoch == broker_served).collect();
-        let are_complete = current.first().is_some_and(|run| current.len() >= run.data_dirs as usize);
+        let are_complete = ServiceRun::has_all_data_dirs(&served, broker_served);
         (served, DataDirsFound { broker_served, served_max, are_complete })
     }
 
@@ -119,11 +118,11 @@ impl Partitions {
 
     /// Writes the current run and its list of logs into every data dir that is online.
     async fn note_run(&self, served: BrokerEpoch, list: CreatedLogs) {
-        let run = ServiceRun { broker_epoch: list.run, data_dirs: self.dirs.len() as u32 };
         let list = Arc::new(list);
-        for DirWithFlusher { data_dir, .. } in
-            self.dirs.iter().filter(|dir| dir.data_dir.status().offline_reason().is_none())
+        let data_dirs = self.dirs.len() as u32;
+        for (index, data_dir) in (0..).zip(self.data_dirs()).filter(|(_, dir)| dir.status().offline_reason().is_none())
         {
+            let run = ServiceRun { broker_epoch: list.run, data_dirs, index: Some(index) };
             let dir = Arc::clone(data_dir);
             let path = data_dir.path().to_owned();
             let list = Arc::clone(&list);

@@ -62,7 +62,7 @@ mod tests {
             let disk = SimDisk::new(1);
             let open = || DataDir::open(disk.mount(), Path::new("/data"), BrokerId::new(1), 0).unwrap();
             let (dir, _) = open();
-            dir.begin_run(ServiceRun { broker_epoch: run, data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+            dir.begin_run(ServiceRun { broker_epoch: run, data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE).unwrap();
             disk.sync_all();
             if has_failed {
                 dir.status().take_offline("an fsync has failed");

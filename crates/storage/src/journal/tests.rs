@@ -344,7 +344,9 @@ fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
     f.write(0, 3);
     block_on(f.dir.delete_partition(partition(0))).unwrap();
     assert_eq!(f.dir.journal().pinned_bytes(), Some(0));
-    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    f.dir
+        .begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE)
+        .unwrap();
     f.logs[0] = open_log(&f.dir, 0);
     let f = f.restart(Crash::PowerLosingAll);
     assert_eq!((f.ends(), f.doubts()), (vec![0], vec![false]));
@@ -425,7 +427,9 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
 #[test]
 fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
     let mut f = Fixture::new(0, 1 << 20);
-    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    f.dir
+        .begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE)
+        .unwrap();
     f.logs.push(open_log(&f.dir, 0));
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);
