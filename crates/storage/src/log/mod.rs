@@ -173,6 +173,7 @@ impl Log {
             CompactionState::load(&*log.disk, &log.dir, &log.epochs, (log.end_offset(), report.recovery_point))
                 .map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
+        log.list_unless_synced_first().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.
@@ -279,8 +280,8 @@ impl Log {
     pub fn corrupt_ranges(&self) -> &[CorruptRange] {
         &self.corruption
     }
-    /// The offset at which recovery truncated this log although intact batches followed. `None` if that has not
-    /// happened.
+    /// The offset from which this log may lack records, as when recovery has truncated it although intact batches
+    /// followed, or has found files missing. `None` if that has not happened.
     ///
     /// Such a truncation may be harmless: writes that were never synced can reach the disk in any order. Or the log has
     /// lost records that were synced and acknowledged. Nothing on the disk tells which (T43). So a log in doubt must
@@ -396,7 +397,12 @@ impl Log {
     /// Replaces the configuration. The new one applies from the next append on.
     pub fn update_config(&mut self, config: LogConfig) {
         self.checked(|log| {
-            log.config = config;
+            let before = std::mem::replace(&mut log.config, config);
+            if before.fsyncs_appends
+                && let Err(error) = log.list_unless_synced_first()
+            {
+                log.fail_after("listing", &error);
+            }
             log.cache.shrink_to(log.config.cache_bytes);
         });
     }
