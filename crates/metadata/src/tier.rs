@@ -50,7 +50,7 @@ pub struct TierState {
 }
 
 /// The progress of the scrubber in a tier, so that the next leader continues it. A *pass* verifies the objects in the order of
-/// their offsets. No deletion depends on this state.
+/// their offsets. No deletion of an object depends on this state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierScrub {
     /// When the latest pass began.
@@ -59,8 +59,9 @@ pub struct TierScrub {
     pub remaining: Option<Range<Offset>>,
     /// When the last pass ended. Before that, when the first pass began.
     pub verified_at: TimestampMs,
-    /// The lowest offset whose object was found missing or corrupt, and could not be replaced.
-    pub lost: Option<Offset>,
+    /// The offsets from the first to the last object that was found missing or corrupt, and is not replaced. Objects in between
+    /// may be intact. A replica whose log starts before the end suspends its local retention, because it may have the last copy.
+    pub lost: Option<Range<Offset>>,
 }
 
 /// The progress in deleting a tier's expired objects. Leaders look for such objects only while they have not deleted all, so a

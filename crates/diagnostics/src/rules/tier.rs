@@ -114,8 +114,8 @@ fn lost_object(report: &ClusterReport, partition: &Reported<'_>) -> Option<Findi
         what: format!("`{topic}`: old records of partition {id} can't be read."),
         since: Some(before(report, problem.lasted)),
         why: format!(
-            "{} Consumers stop there, and skip nothing. If it is the newest object, uploads stop too. If the leader's \
-             disk has some of its records, local retention stops.",
+            "{} Consumers stop there, and skip nothing. If it is the newest object, uploads stop too. Local retention \
+             stops on each replica that has some of its records.",
             sentence(&problem.message)
         ),
         advice: format!("{} The object's name begins with that offset.", TIER_OBJECT_MISSING.advice),

@@ -73,7 +73,8 @@ fn an_object_must_build_on_the_newest_one_and_the_start_only_grows() {
 fn the_progress_of_the_scrubber_stays_until_the_tier_has_no_object() {
     let mut cluster = Cluster::with_topic(3, &[ON]);
     let at = TimestampMs::new(5);
-    let scrub = Some(TierScrub { began_at: at, remaining: None, verified_at: at, lost: Some(Offset::new(3)) });
+    let lost = Some(Offset::new(3)..Offset::new(10));
+    let scrub = Some(TierScrub { began_at: at, remaining: None, verified_at: at, lost });
     let first = TierCommit { scrub: scrub.clone(), ..cluster.tier_commit(0, uploaded(None, 10)) };
     assert_eq!(cluster.commit_as(1, vec![first]), [true]);
     for (start, expected) in [(9, scrub), (10, None)] {

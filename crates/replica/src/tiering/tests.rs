@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Env;
-use highwater_metadata::{BackupChange, ClusterImage, CommandResponse, NodeCommand, Record, decide};
+use highwater_metadata::{
+    BackupChange, ClusterImage, CommandResponse, NodeCommand, PartitionState, Record, TierState, decide,
+};
 use highwater_record::{BatchBuilder, Compression};
 use highwater_settings::TierSettings;
 use highwater_storage::CorruptRange;
@@ -161,6 +163,29 @@ impl Tiered {
         self.replicas
             .change(tp, |state| state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get() + epochs))
             .await;
+    }
+
+    /// Makes the broker a follower of broker 2.
+    async fn step_down(&mut self) {
+        let change = |state: &mut PartitionState| {
+            let replicas = vec![broker(2), broker(ME)];
+            (state.leader, state.isr, state.replicas) = (Some(broker(2)), replicas.clone(), replicas);
+        };
+        self.replicas.change(self.partition().tp(), change).await;
+    }
+
+    /// Changes the tier as another leader does.
+    async fn change_tier(&mut self, change: impl FnOnce(&mut TierState)) {
+        let mut state = self.committed_tier();
+        change(&mut state);
+        self.replicas.replay(Record::TierChanged { partition: self.partition().tp(), state });
+        self.replicas.apply().await;
+    }
+
+    /// Applies retention, and returns the start of the log, in any role.
+    fn local_start(&self) -> i64 {
+        self.partition().apply_retention(self.replicas.clock.expiry_time());
+        self.partition().positions().unwrap().0.start.get()
     }
 
     /// Returns the end of the records that a fetch gets.

@@ -15,7 +15,7 @@ mod status;
 mod upload;
 
 use std::borrow::Cow;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, TierCommit, TierObject, TierState};
 use highwater_record::EpochHistory;
@@ -57,8 +57,6 @@ pub(super) struct ReplicaTier {
     problems: Problems,
     /// When this leader found committed records that are not uploaded, since the last upload; by `Clock::now`.
     waiting_since: Option<std::time::Duration>,
-    /// See [`Partition::hold_local_retention`].
-    retention_hold: Weak<()>,
 }
 
 impl TierView {
@@ -95,20 +93,16 @@ fn continues(log: &Log, object: &TierObject) -> bool {
 impl ReplicaTier {
     fn new(view: TierView) -> Self {
         let (downloads, problems) = Default::default();
-        Self {
-            view,
-            epochs: None,
-            postponed: None,
-            downloads,
-            problems,
-            waiting_since: None,
-            retention_hold: Weak::new(),
-        }
+        Self { view, epochs: None, postponed: None, downloads, problems, waiting_since: None }
     }
 
-    /// Returns whether the log may be the last copy of the records of a lost object.
-    fn needs_local_records(&self) -> bool {
-        self.problems.has_lost_newest() || self.retention_hold.strong_count() > 0
+    /// Returns whether `log` may be the last copy of the records of a lost object.
+    fn needs_local_records(&self, log: &Log, partition: &Partition) -> bool {
+        let state = &self.view.state;
+        // Only a scrubber notices that a lost object is back.
+        let is_scrubbed = partition.tiering().is_ok_and(|tiering| tiering.settings.scrub_interval_ms > 0);
+        let lost = state.scrub.as_ref().and_then(|scrub| scrub.lost.as_ref()).filter(|_| is_scrubbed);
+        self.problems.has_lost_newest() || lost.is_some_and(|lost| log.start_offset().max(state.start) < lost.end)
     }
 
     /// Returns the leader epochs of `log`, continued into the tier if they do not go back to `asked`. `None` if that
@@ -172,7 +166,8 @@ impl LockedState {
 
     /// Returns the offset below which retention may delete this replica's segments. `None`: it deletes none.
     pub(super) fn deletable_below(&self, partition: &Partition) -> Option<Offset> {
-        if self.awaits_configs || self.tier.as_deref().is_some_and(ReplicaTier::needs_local_records) {
+        let log = self.log.open()?;
+        if self.awaits_configs || self.tier.as_ref().is_some_and(|tier| tier.needs_local_records(log, partition)) {
             return None;
         }
         // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.
@@ -182,7 +177,6 @@ impl LockedState {
             return self.role.leader().map(|leader| leader.high_watermark());
         }
         let view = &self.tier.as_ref()?.view;
-        let log = self.log.open()?;
         let is_uploaded = partition.context.tiering.is_some() && !view.is_in_doubt && view.is_continued_by(log);
         self.role.high_watermark().filter(|_| is_uploaded).map(|committed| committed.min(view.state.end()))
     }

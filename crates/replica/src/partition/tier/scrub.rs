@@ -1,7 +1,6 @@
 //! What the scrubber of a tier needs from the leader's replica.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_storage::CorruptRange;
@@ -25,15 +24,6 @@ impl Partition {
         let start = log.start_offset();
         let end = if has_local_retention { log.segment_end_after(start, log.size_bytes() / 4) } else { start };
         (!view.is_in_doubt && view.state.end() <= stable).then(|| (view.clone(), start..end))
-    }
-
-    /// Keeps local retention from deleting segments until all results of this call are dropped.
-    pub(crate) fn hold_local_retention(&self) -> Arc<()> {
-        let mut state = self.lock();
-        let Some(tier) = &mut state.tier else { return Arc::default() };
-        let hold = tier.retention_hold.upgrade().unwrap_or_default();
-        tier.retention_hold = Arc::downgrade(&hold);
-        hold
     }
 
     /// Returns the first known corrupt range of the log that overlaps `offsets`.

@@ -3,7 +3,7 @@
 
 mod schedule;
 
-use std::sync::Arc;
+use std::ops::Range;
 use std::time::Duration;
 
 use highwater_env::Backoff;
@@ -12,7 +12,7 @@ use highwater_tier::{Footer, TierError};
 use highwater_types::{Offset, TierProblemKind};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::schedule::{Checked, Purpose, Schedule, period};
+use self::schedule::{Checked, Purpose, Schedule, is_milestone, period, with_loss};
 use super::task::{StepError, TierTask};
 use crate::partition::Activity;
 
@@ -32,8 +32,11 @@ struct Scrubber {
     /// metadata can't tell.
     saved: Option<TierScrub>,
     saved_at: Instant,
-    /// Keeps the log while it has the last copy of records that could not be uploaded again.
-    retention_hold: Option<Arc<()>>,
+}
+
+/// Returns the end of the object that `loss` names.
+fn end_of(loss: &TierError) -> Offset {
+    loss.object().expect("a loss names its object").end
 }
 
 impl TierTask {
@@ -60,41 +63,34 @@ impl TierTask {
             return None;
         }
         let now = || self.replicas.clock.cluster_timestamp();
-        let Scrubber { schedule, saved, saved_at, retention_hold } = scrubber.get_or_insert_with(|| Scrubber {
+        let scrubber = scrubber.get_or_insert_with(|| Scrubber {
             schedule: Schedule::new(interval, view.state.scrub.clone(), tier.clone(), now()),
             saved: view.state.scrub,
             saved_at: Instant::now(),
-            retention_hold: None,
         });
-        let check = schedule.next(&tier, leaving, now());
-        let progress = &schedule.progress;
-        if progress.lost.is_none() {
-            *retention_hold = None;
+        let check = scrubber.schedule.next(&tier, leaving, now());
+        let first_lost = scrubber.schedule.first_lost();
+        if first_lost.is_none() {
             self.partition.set_tier_problem(Activity::Scrub, None);
         }
-        let milestones = |progress: &TierScrub| (progress.began_at, progress.remaining.is_some(), progress.lost);
-        let is_due = saved_at.elapsed() >= SAVE_INTERVAL.min(interval / 2);
-        if saved.as_ref().is_none_or(|saved| milestones(saved) != milestones(progress) || (is_due && saved != progress))
+        let progress = scrubber.schedule.progress.clone();
+        let is_due = scrubber.saved_at.elapsed() >= SAVE_INTERVAL.min(interval / 2);
+        if scrubber.saved.as_ref().is_none_or(|saved| is_milestone(saved, &progress) || (is_due && *saved != progress))
         {
-            self.save_scrub(progress).await.ok()?;
-            (*saved, *saved_at) = (Some(progress.clone()), Instant::now());
+            self.save_scrub(scrubber, progress).await.ok()?;
         }
         let check = check?;
-        let (checked, error) = self.check_object(check, progress).await;
-        let is_known = check.0 == Purpose::Recheck || checked.lost == progress.lost;
-        let pause = schedule.note(check, checked, &tier, now());
+        let (checked, error) = self.check_object(scrubber, check).await;
+        let pause = scrubber.schedule.note(check, checked, &tier, now());
         if let Some(error) = error {
-            if self.partition.positions().is_ok_and(|(log, _)| log.start < checked.end) {
-                *retention_hold = Some(self.partition.hold_local_retention());
-            }
-            if !is_known {
+            if checked.lost != first_lost {
                 self.tiering.metrics.unrepaired_objects.inc();
                 tracing::error!(
                     topic = %self.topic, partition = %self.term.partition, %error,
                     "an object is lost, and this leader can't upload it again; bring it back from the bucket's versioning"
                 );
             }
-            if checked.lost == schedule.progress.lost {
+            if checked.lost == scrubber.schedule.first_lost() {
                 let problem = (TierProblemKind::ObjectLost, error.to_string());
                 self.partition.set_tier_problem(Activity::Scrub, Some(problem));
             }
@@ -102,30 +98,33 @@ impl TierTask {
         Some(pause)
     }
 
-    async fn save_scrub(&self, progress: &TierScrub) -> Result<(), StepError> {
-        let scrub = Some(progress.clone());
-        self.commit(TierCommit { scrub, ..self.term.commit(Offset::ZERO, None, NewestObject::Unchanged) }).await
+    async fn save_scrub(&self, scrubber: &mut Scrubber, progress: TierScrub) -> Result<(), StepError> {
+        let scrub = Some(progress);
+        self.commit(TierCommit {
+            scrub: scrub.clone(),
+            ..self.term.commit(Offset::ZERO, None, NewestObject::Unchanged)
+        })
+        .await?;
+        (scrubber.saved, scrubber.saved_at) = (scrub, Instant::now());
+        Ok(())
     }
 
     /// Checks the object that has `offset`, until it is intact, replaced, expired, or known to be lost for good. Returns the
     /// error of an object that is lost for good.
     async fn check_object(
         &self,
+        scrubber: &mut Scrubber,
         (purpose, mut offset): (Purpose, Offset),
-        progress: &TierScrub,
     ) -> (Checked, Option<TierError>) {
         let mut backoff = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
-        let mut hold = None;
         let result = loop {
             match self.verify_object(purpose, &mut offset).await {
                 Ok(()) => break (Checked { end: offset, lost: None }, None),
                 Err(error) if error.is_loss() => {
-                    hold.get_or_insert_with(|| self.partition.hold_local_retention());
-                    let problem = match self.repair(purpose, offset, progress).await {
+                    let problem = match self.repair(scrubber, purpose, offset..end_of(&error)).await {
                         Ok(()) => None,
                         Err(StepError::Tier(error)) if error.is_loss() => {
-                            let end = error.object().expect("a loss names its object").end;
-                            break (Checked { end, lost: Some(offset) }, Some(error));
+                            break (Checked { end: end_of(&error), lost: Some(offset) }, Some(error));
                         }
                         Err(error) => self.log_failure(Activity::Repair, &error).map(|kind| (kind, error.to_string())),
                     };
@@ -140,8 +139,12 @@ impl TierTask {
         result
     }
 
-    /// Replaces the object that has `offset`, if it is lost indeed. Fails with that loss if this leader can't replace it.
-    async fn repair(&self, purpose: Purpose, mut offset: Offset, progress: &TierScrub) -> Result<(), StepError> {
+    /// Replaces the object with the offsets `suspect`, if it is lost indeed. Fails with that loss if this leader can't replace it.
+    async fn repair(&self, scrubber: &mut Scrubber, purpose: Purpose, suspect: Range<Offset>) -> Result<(), StepError> {
+        let mut offset = suspect.start;
+        // This commit suspends local retention. The schedule lacks the loss, so its next commit resumes retention after a repair.
+        let progress = with_loss(&scrubber.schedule.progress, suspect);
+        self.save_scrub(scrubber, progress.clone()).await?;
         // The tier keeps its objects meanwhile, unless they expire. A second read also rules out a fault of the transfer.
         let _writing = self.writing.lock().await;
         let lost = match self.verify_object(purpose, &mut offset).await {
@@ -149,7 +152,7 @@ impl TierTask {
             result => return Ok(result?),
         };
         // A later leader may have deleted the object. The commit proves that there is none, and brings the newest start.
-        self.save_scrub(progress).await?;
+        self.save_scrub(scrubber, progress).await?;
         if self.partition.tier().is_none_or(|(view, _)| offset < view.state.start) {
             return Ok(());
         }

@@ -16,7 +16,7 @@ const RECHECK_PERIODS: u32 = 5;
 pub(super) enum Purpose {
     /// Its records leave the leader's disk soon. Only its footer is read.
     LastLocalCopy,
-    /// It was lost, and an operator may have brought it back.
+    /// It is the first one of [`TierScrub::lost`]. An operator may have brought it back, or the object before it.
     Recheck,
     Pass,
 }
@@ -36,7 +36,7 @@ pub(super) struct Schedule {
     interval: Duration,
     /// The offset up to which this leader has checked for [`Purpose::LastLocalCopy`].
     present_below: Offset,
-    /// When this leader has last found the object at [`TierScrub::lost`] to be lost.
+    /// When this leader has last found the first object of [`TierScrub::lost`] to be lost. `None`: it has yet to check that one.
     lost_at: Option<TimestampMs>,
     /// The length and the beginning of the pass's last pause, if that lasts longer than a period.
     long_pause: Option<(Duration, TimestampMs)>,
@@ -52,6 +52,20 @@ fn has_passed(time: Duration, since: TimestampMs, now: TimestampMs) -> bool {
     Duration::from_millis(now.get().abs_diff(since.get())) >= time
 }
 
+/// Returns `progress` with a [`TierScrub::lost`] that includes `offsets`.
+pub(super) fn with_loss(progress: &TierScrub, offsets: Range<Offset>) -> TierScrub {
+    let known = progress.lost.as_ref().unwrap_or(&offsets);
+    TierScrub { lost: Some(known.start.min(offsets.start)..known.end.max(offsets.end)), ..progress.clone() }
+}
+
+/// Returns whether the change from `saved` to `progress` must be committed at once. Other changes only save the next leader work.
+pub(super) fn is_milestone(saved: &TierScrub, progress: &TierScrub) -> bool {
+    let lost_start = |scrub: &TierScrub| scrub.lost.as_ref().map(|lost| lost.start);
+    let state =
+        |scrub: &TierScrub| (scrub.began_at, scrub.remaining.is_some(), scrub.lost.as_ref().map(|lost| lost.end));
+    state(saved) != state(progress) || lost_start(progress) < lost_start(saved)
+}
+
 impl Schedule {
     /// Continues with the `committed` progress, or begins the first pass over `tier`.
     pub fn new(interval: Duration, committed: Option<TierScrub>, tier: Range<Offset>, now: TimestampMs) -> Self {
@@ -65,6 +79,11 @@ impl Schedule {
         }
     }
 
+    /// Returns the lowest offset that this leader has found to be lost, and could not replace.
+    pub fn first_lost(&self) -> Option<Offset> {
+        self.lost_at.and(self.progress.lost.as_ref()).map(|lost| lost.start)
+    }
+
     /// Returns the check that is due. `leaving` has the offsets that local retention deletes next.
     pub fn next(
         &mut self,
@@ -75,10 +94,11 @@ impl Schedule {
         let first_in_tier = |offsets: &Range<Offset>| {
             Some(offsets.start.max(tier.start)).filter(|first| *first < offsets.end.min(tier.end))
         };
-        if self.progress.lost.is_some_and(|lost| !tier.contains(&lost)) {
-            self.continue_at_lost(tier);
-        }
         let progress = &mut self.progress;
+        let lost = progress.lost.as_ref().and_then(|lost| Some(first_in_tier(lost)?..lost.end));
+        if lost != progress.lost {
+            (progress.lost, self.lost_at) = (lost, None);
+        }
         if progress.remaining.take_if(|remaining| first_in_tier(remaining).is_none()).is_some() {
             progress.verified_at = now;
         }
@@ -90,7 +110,7 @@ impl Schedule {
         let is_pass_due = self.long_pause.is_none_or(|(pause, since)| has_passed(pause, since, now));
         let due = [
             (Purpose::LastLocalCopy, first_in_tier(&(leaving.start.max(self.present_below)..leaving.end))),
-            (Purpose::Recheck, progress.lost.filter(|_| is_recheck_due)),
+            (Purpose::Recheck, progress.lost.as_ref().map(|lost| lost.start).filter(|_| is_recheck_due)),
             (Purpose::Pass, progress.remaining.as_ref().and_then(first_in_tier).filter(|_| is_pass_due)),
         ];
         due.into_iter().find_map(|(purpose, offset)| Some((purpose, offset?)))
@@ -108,8 +128,11 @@ impl Schedule {
         let mut pause = Duration::ZERO;
         match purpose {
             Purpose::LastLocalCopy => self.present_below = checked.end,
-            Purpose::Recheck if checked.lost.is_none() => self.continue_at_lost(tier),
-            Purpose::Recheck => self.progress.lost = None,
+            Purpose::Recheck => {
+                if let Some(lost) = &mut self.progress.lost {
+                    (lost.start, self.lost_at) = (checked.lost.unwrap_or(checked.end), None);
+                }
+            }
             Purpose::Pass => {
                 if let Some(remaining) = &mut self.progress.remaining {
                     remaining.start = checked.end;
@@ -119,19 +142,13 @@ impl Schedule {
                 self.long_pause = Some((pause, now)).filter(|_| pause > period(self.interval));
             }
         }
-        if let Some(lost) = checked.lost.filter(|lost| self.progress.lost.is_none_or(|known| *lost <= known)) {
-            (self.progress.lost, self.lost_at) = (Some(lost), Some(now));
+        if let Some(lost) = checked.lost {
+            if self.progress.lost.as_ref().is_none_or(|known| lost <= known.start) {
+                self.lost_at = Some(now);
+            }
+            self.progress = with_loss(&self.progress, lost..checked.end);
         }
         pause.min(period(self.interval))
-    }
-
-    /// Forgets the lost object, which is back or has expired. Only the first one is remembered, so all later objects are
-    /// verified again.
-    fn continue_at_lost(&mut self, tier: &Range<Offset>) {
-        if let Some(lost) = self.progress.lost.take() {
-            let from = self.progress.remaining.as_ref().map_or(lost, |remaining| remaining.start.min(lost));
-            self.progress.remaining = Some(from..tier.end);
-        }
     }
 }
 
@@ -185,10 +202,10 @@ mod tests {
         for (tier, lost) in [(0..40, &[30][..]), (20..40, &[10, 30])] {
             let mut schedule = four_objects();
             assert_eq!(run(&mut schedule, 0..40, &[10, 30], 0).len(), 4, "the pass goes on");
-            assert_eq!(schedule.progress.lost, Some(Offset::new(10)));
+            assert_eq!(schedule.progress.lost, Some(Offset::new(10)..Offset::new(40)));
             let mut next_leader = Schedule { lost_at: None, ..schedule };
             run(&mut next_leader, tier, lost, 40);
-            assert_eq!(next_leader.progress.lost, Some(Offset::new(30)));
+            assert_eq!(next_leader.progress.lost, Some(Offset::new(30)..Offset::new(40)));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_metadata::{TierScrub, TierState};
+use highwater_metadata::TierScrub;
 use highwater_tier::{Footer, list_directory};
 
 use super::*;
@@ -186,6 +186,52 @@ async fn the_last_copy_stays_until_the_lost_object_before_it_is_given_up() {
     tiered.delete_before(2).await;
     tiered.commit_until(|tiered| tiered.losses().0 == 1 && tiered.status().problem.is_none()).await;
     tiered.assert_bucket_has(2..4).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_stays_until_it_is_uploaded_although_the_objects_before_it_are_back() {
+    let mut tiered = Tiered::with_objects(3, 2).await;
+    tiered.lose(3, Loss::CorruptBlock);
+    let without_replacement = tiered.objects();
+    tiered.lose(2, Loss::Missing);
+    tiered.lose(0, Loss::Missing);
+    tiered.complete_pass().await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!(tiered.losses(), (0, 3));
+    // Retention runs between any two calls to the bucket.
+    tiered.bucket.set_faults(BucketFaults { latency: Duration::from_millis(50), ..BucketFaults::default() });
+    tiered.bucket.with_objects(|objects| objects.extend(without_replacement));
+    tiered.commit_until(|tiered| tiered.local_start() > 3).await;
+    assert_eq!((tiered.losses(), tiered.progress().unwrap().lost), ((1, 3), None));
+    tiered.assert_bucket_has(0..5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_stays_after_a_restart_and_on_a_follower() {
+    let mut tiered = Tiered::with_objects(2, 2).await;
+    tiered.lose(2, Loss::Missing);
+    tiered.lose(1, Loss::Missing);
+    tiered.complete_pass().await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    let mut tiered = tiered.restart().await;
+    assert_eq!(tiered.local_start(), 2);
+    tiered.step_down().await;
+    assert_eq!(tiered.local_start(), 2);
+    tiered.change_tier(|tier| tier.scrub.as_mut().unwrap().lost = None).await;
+    assert_eq!(tiered.local_start(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_retention_is_suspended_during_a_replacement_unless_the_scrubber_is_off() {
+    for (scrub_interval_ms, local_start) in [(60_000, 1), (0, 3)] {
+        let mut tiered = Tiered::with_objects(1, 2).await;
+        tiered.lose(1, Loss::Missing);
+        tiered.commit_until(|tiered| tiered.progress().is_some_and(|progress| progress.lost.is_some())).await;
+        assert_eq!(tiered.losses(), (0, 0));
+        let mut tiered = tiered.restart_with(TierSettings { scrub_interval_ms, ..tier_settings() }).await;
+        tiered.configure(&[("local.retention.ms", "0")]).await;
+        assert_eq!(tiered.local_start(), local_start);
+    }
 }
 
 #[tokio::test(start_paused = true)]
