@@ -365,6 +365,18 @@ async fn a_lost_newest_object_stays_an_error_without_its_records_or_in_another_b
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_former_leader_keeps_the_records_of_a_lost_newest_object_until_that_is_replaced() {
+    let mut tiered = lose_newest_object("-1").await;
+    tiered.bucket.with_objects(|objects| objects.clear());
+    tiered.settle().await;
+    tiered.step_down().await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!(tiered.local_start(), 1);
+    tiered.change_tier(|tier| tier.newest.as_mut().unwrap().bytes += 1).await;
+    assert_eq!(tiered.local_start(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_paused_tier_is_read_until_it_expires_and_then_the_log_expires() {
     let mut tiered = Tiered::start().await;
     let recent = tiered.replicas.clock.expiry_time().get() - 3_600_000;

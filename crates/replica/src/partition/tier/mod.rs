@@ -189,6 +189,9 @@ impl LockedState {
         if tier.view.state.end() != view.state.end() {
             tier.waiting_since = None;
         }
+        if tier.view.state.newest != view.state.newest {
+            tier.problems.forget_lost_newest();
+        }
         (tier.view, tier.postponed) = (view.clone(), None);
     }
 
