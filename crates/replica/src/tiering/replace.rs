@@ -24,7 +24,7 @@ impl TierTask {
         let tier = view.objects().ok_or(StepError::Outdated)?;
         let local_start = self.partition.positions()?.0.start;
         let key = lost.object().filter(|key| local_start < key.end).ok_or_else(|| lost.clone())?;
-        let mut previous = self.object_before(&tier, key, lost).await?;
+        let (mut previous, is_confirmed) = self.object_before(&tier, key, lost).await?;
         let from = previous.as_ref().map_or(tier.start, |earlier| earlier.end());
         // Each attempt would leave the objects before the corruption in the bucket.
         if let Some(range) = self.partition.corruption_in(from..tier.end()) {
@@ -43,6 +43,7 @@ impl TierTask {
             }
             previous = Some(Arc::new(footer));
         }
+        self.needs_recheck.fetch_or(!is_confirmed, Ordering::Relaxed);
         self.tiering.metrics.replaced_objects.inc();
         tracing::warn!(
             topic = %self.topic, partition = %self.term.partition, error = %lost, %from, end = %tier.end(),
@@ -51,26 +52,35 @@ impl TierTask {
         Ok(())
     }
 
-    /// Returns the last intact footer before `key` that the partition's directory has. If there is none, fails with `lost` unless
-    /// this broker has seen the newest object, because it may have the wrong bucket.
+    /// Returns the last intact footer before `key` that the partition's directory has, except those that `tier` has replaced.
+    /// Also returns whether the footers of `tier` confirm that choice, which a lost one can prevent.
+    ///
+    /// If there is no such footer, fails with `lost` unless this broker has seen the newest object, because it may have the
+    /// wrong bucket.
     async fn object_before(
         &self,
         tier: &Tier,
         key: &ObjectKey,
         lost: &TierError,
-    ) -> Result<Option<Arc<Footer>>, StepError> {
+    ) -> Result<(Option<Arc<Footer>>, bool), StepError> {
         let _turn = self.tiering.calls.acquire().await;
         let reader = &self.tiering.reader;
         let listed = list_directory(&*self.tiering.bucket, &self.directory).await?.objects;
         let is_earlier =
             |other: &ObjectKey| other.attempt() <= key.attempt() && tier.start < other.end && other.end < key.end;
         for earlier in listed.iter().filter(|object| is_earlier(&object.key)) {
+            let is_confirmed = match reader.object_at(tier, earlier.key.end.plus(-1)).await {
+                Ok(current) if current.key == earlier.key => true,
+                Ok(_) => continue,
+                Err(error) if error.is_loss() => false,
+                Err(error) => return Err(error.into()),
+            };
             match reader.footer(earlier).await {
                 Err(error) if error.is_loss() => {}
-                footer => return Ok(Some(footer?)),
+                footer => return Ok((Some(footer?), is_confirmed)),
             }
         }
         let is_listed = listed.iter().any(|object| object.key == tier.newest.key);
-        if is_listed || reader.footer(&tier.newest).await.is_ok() { Ok(None) } else { Err(lost.clone().into()) }
+        if is_listed || reader.footer(&tier.newest).await.is_ok() { Ok((None, true)) } else { Err(lost.clone().into()) }
     }
 }

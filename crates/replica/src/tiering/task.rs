@@ -41,6 +41,8 @@ pub(super) struct TierTask {
     pub writing: Mutex<()>,
     /// A replacement has added objects among the old ones, which the remembered listings of the deletion lack.
     pub has_replaced: AtomicBool,
+    /// A replacement may continue objects that an earlier one has replaced, so the tier may have the earlier loss again.
+    pub needs_recheck: AtomicBool,
     /// `broker.scrub_bytes_per_second_max`.
     pub scrub_bytes_per_second_max: u64,
 }
@@ -96,6 +98,7 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_p
                     directory: Directory::new(&image.cluster_id, tp),
                     writing: Mutex::new(()),
                     has_replaced: AtomicBool::new(false),
+                    needs_recheck: AtomicBool::new(false),
                     scrub_bytes_per_second_max,
                 };
                 let end = CancellationToken::new();

@@ -4,6 +4,7 @@
 mod schedule;
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_env::Backoff;
@@ -68,6 +69,9 @@ impl TierTask {
             saved: view.state.scrub,
             saved_at: Instant::now(),
         });
+        if self.needs_recheck.swap(false, Ordering::Relaxed) {
+            scrubber.schedule.suspect(leaving.start..tier.end);
+        }
         let check = scrubber.schedule.next(&tier, leaving, now());
         let first_lost = scrubber.schedule.first_lost();
         if first_lost.is_none() {

@@ -84,6 +84,11 @@ impl Schedule {
         self.lost_at.and(self.progress.lost.as_ref()).map(|lost| lost.start)
     }
 
+    /// Adds `offsets` to [`TierScrub::lost`], so that local retention waits until they are verified.
+    pub fn suspect(&mut self, offsets: Range<Offset>) {
+        (self.progress, self.lost_at) = (with_loss(&self.progress, offsets), None);
+    }
+
     /// Returns the check that is due. `leaving` has the offsets that local retention deletes next.
     pub fn next(
         &mut self,

@@ -15,6 +15,7 @@ enum Loss {
     Missing,
     Truncated,
     CorruptBlock,
+    CorruptLastBlock,
     CorruptFooter,
 }
 
@@ -61,6 +62,7 @@ impl Tiered {
         match loss {
             Loss::Missing | Loss::Truncated => bytes.truncate(object.len() - 1),
             Loss::CorruptBlock => bytes[70] ^= 1,
+            Loss::CorruptLastBlock => bytes[object.windows(8).rposition(|value| value == b"vvvvvvvv").unwrap()] ^= 1,
             Loss::CorruptFooter => bytes[object.len() - 20] ^= 1,
         }
         self.bucket.with_objects(|objects| match loss {
@@ -141,6 +143,25 @@ async fn only_the_last_object_of_a_long_replacement_is_a_later_attempt() {
     tiered.complete_pass().await;
     assert_eq!(tiered.losses(), (2, 0));
     tiered.assert_bucket_has(0..5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_replacement_of_a_replacement_does_not_bring_the_first_loss_back() {
+    for (loss, replacements) in [(Loss::CorruptLastBlock, 1), (Loss::Missing, 2)] {
+        let mut tiered = Tiered::with_objects(1, 3).await;
+        tiered.lose(1, Loss::CorruptBlock);
+        tiered.complete_pass().await;
+        let newest = tiered.committed_tier().newest_key().unwrap();
+        tiered.lose(tiered.objects().keys().position(|key| *key == newest).unwrap(), loss);
+        // The next leader has no footer in its cache. It continues a pass at the last offset, and begins no other.
+        let remaining = Some(Offset::new(3)..Offset::new(4));
+        tiered.change_tier(|tier| tier.scrub.as_mut().unwrap().remaining = remaining).await;
+        let mut tiered = tiered.restart_scrubbing(tier_settings()).await;
+        tiered.settle().await;
+        tiered.settle().await;
+        assert_eq!(tiered.losses(), (replacements, 0), "{loss:?}");
+        tiered.assert_bucket_has(0..4).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
