@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use highwater_storage::ReadError;
-use highwater_tier::{Footer, ObjectKey, Tier, TierError, list_directory};
+use highwater_tier::{Footer, ObjectKey, Tier, TierError, UploadError, list_directory};
 
-use super::task::{StepError, TierTask};
+use super::task::{StepError, TierTask, new_backoff};
 use super::tier_object;
-use crate::partition::PartitionError;
+use crate::partition::{Activity, PartitionError, TierView, UploadPlan};
 
 impl TierTask {
     /// Uploads the records from those of the `lost` object up to the tier's end again. The caller holds
@@ -31,12 +31,7 @@ impl TierTask {
             return Err(PartitionError::from(ReadError::Corrupt(range)).into());
         }
         loop {
-            let turn = self.tiering.uploads.acquire().await;
-            let earlier = previous.as_deref().map(tier_object);
-            let plan = self.partition.plan_replacement(&view, earlier.as_ref()).ok_or_else(|| lost.clone())?;
-            let footer = self.write_object(&plan, previous.as_deref()).await?;
-            drop(turn);
-            self.has_replaced.store(true, Ordering::Relaxed);
+            let (plan, footer) = self.write_replacement(&view, previous.as_deref(), lost).await?;
             if plan.end == tier.end() {
                 self.commit_object(&plan, &footer, None).await?;
                 break;
@@ -50,6 +45,37 @@ impl TierTask {
             "an object was lost; its records and all later ones are uploaded again"
         );
         Ok(())
+    }
+
+    /// Uploads the object of a replacement that follows `previous`. Retries after a failure of the store, because a new
+    /// replacement would upload all earlier objects again.
+    async fn write_replacement(
+        &self,
+        view: &TierView,
+        previous: Option<&Footer>,
+        lost: &TierError,
+    ) -> Result<(UploadPlan, Footer), StepError> {
+        let earlier = previous.map(tier_object);
+        let mut backoff = new_backoff();
+        let result = loop {
+            let turn = self.tiering.uploads.acquire().await;
+            let Some(plan) = self.partition.plan_replacement(view, earlier.as_ref()) else {
+                // The log may lack the records because they have expired meanwhile.
+                let has_same_start = self.partition.tier().is_some_and(|(now, _)| now.state.start == view.state.start);
+                break Err(if has_same_start { lost.clone().into() } else { StepError::Outdated });
+            };
+            let written = self.write_object(&plan, previous).await;
+            drop(turn);
+            self.has_replaced.store(true, Ordering::Relaxed);
+            match written {
+                Err(error @ StepError::Upload(UploadError::Bucket(_))) => {
+                    self.pause_after(Activity::Repair, Err(error), &mut backoff).await;
+                }
+                written => break written.map(|footer| (plan, footer)),
+            }
+        };
+        self.partition.set_tier_problem(Activity::Repair, None);
+        result
     }
 
     /// Returns the last intact footer before `key` that the partition's directory has, except those that `tier` has replaced.

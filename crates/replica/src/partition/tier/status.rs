@@ -20,7 +20,7 @@ pub(crate) enum Activity {
     Read,
     /// The scrubber's verification. Its problem is a lost object that can't be replaced.
     Scrub,
-    /// The scrubber's replacement of a lost object.
+    /// The replacement of a lost object.
     Repair,
 }
 

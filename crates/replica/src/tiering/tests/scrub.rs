@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use highwater_metadata::TierScrub;
-use highwater_tier::{Footer, list_directory};
+use highwater_tier::{Footer, Operation, list_directory};
 
 use super::*;
 use crate::TierMetrics;
@@ -162,6 +162,23 @@ async fn the_replacement_of_a_replacement_does_not_bring_the_first_loss_back() {
         assert_eq!(tiered.losses(), (replacements, 0), "{loss:?}");
         tiered.assert_bucket_has(0..4).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_replacement_continues_after_a_failed_upload() {
+    let settings = TierSettings { object_bytes: 500, ..scrubbing() };
+    let mut tiered = Tiered::with_objects(1, 4).await.restart_scrubbing(settings).await;
+    tiered.lose(1, Loss::Missing);
+    tiered.bucket.set_faults(BucketFaults { latency: Duration::from_millis(50), ..BucketFaults::default() });
+    tiered.commit_until(|tiered| tiered.objects().len() > 4).await;
+    tiered.bucket.set_faults(DOWN);
+    let puts = tiered.bucket.calls(Operation::PutObject);
+    tiered.commit_until(|tiered| tiered.bucket.calls(Operation::PutObject) > puts + 1).await;
+    assert_eq!(tiered.status().problem.unwrap().kind, TierProblemKind::Unreachable);
+    tiered.bucket.set_faults(BucketFaults::default());
+    tiered.complete_pass().await;
+    assert_eq!((tiered.losses(), tiered.objects().len()), ((1, 0), 8));
+    tiered.assert_bucket_has(0..5).await;
 }
 
 #[tokio::test(start_paused = true)]
