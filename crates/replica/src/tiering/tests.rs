@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Env;
-use highwater_metadata::{BackupChange, ClusterImage, CommandResponse, NodeCommand, Record, decide};
+use highwater_metadata::{
+    BackupChange, ClusterImage, CommandResponse, NodeCommand, PartitionState, Record, TierState, decide,
+};
 use highwater_record::{BatchBuilder, Compression};
 use highwater_settings::TierSettings;
 use highwater_storage::CorruptRange;
@@ -161,6 +163,29 @@ impl Tiered {
         self.replicas
             .change(tp, |state| state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get() + epochs))
             .await;
+    }
+
+    /// Makes the broker a follower of broker 2.
+    async fn step_down(&mut self) {
+        let change = |state: &mut PartitionState| {
+            let replicas = vec![broker(2), broker(ME)];
+            (state.leader, state.isr, state.replicas) = (Some(broker(2)), replicas.clone(), replicas);
+        };
+        self.replicas.change(self.partition().tp(), change).await;
+    }
+
+    /// Changes the tier as another leader does.
+    async fn change_tier(&mut self, change: impl FnOnce(&mut TierState)) {
+        let mut state = self.committed_tier();
+        change(&mut state);
+        self.replicas.replay(Record::TierChanged { partition: self.partition().tp(), state });
+        self.replicas.apply().await;
+    }
+
+    /// Applies retention, and returns the start of the log, in any role.
+    fn local_start(&self) -> i64 {
+        self.partition().apply_retention(self.replicas.clock.expiry_time());
+        self.partition().positions().unwrap().0.start.get()
     }
 
     /// Returns the end of the records that a fetch gets.
@@ -337,6 +362,18 @@ async fn a_lost_newest_object_stays_an_error_without_its_records_or_in_another_b
     }
     other_bucket.configure(&[("local.retention.ms", "0")]).await;
     assert_eq!(other_bucket.status().local_start.get(), 1, "the last copy of offset 1 stays");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_leader_keeps_the_records_of_a_lost_newest_object_until_that_is_replaced() {
+    let mut tiered = lose_newest_object("-1").await;
+    tiered.bucket.with_objects(|objects| objects.clear());
+    tiered.settle().await;
+    tiered.step_down().await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!(tiered.local_start(), 1);
+    tiered.change_tier(|tier| tier.newest.as_mut().unwrap().bytes += 1).await;
+    assert_eq!(tiered.local_start(), 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ pub(crate) enum Activity {
     Read,
     /// The scrubber's verification. Its problem is a lost object that can't be replaced.
     Scrub,
-    /// The scrubber's replacement of a lost object.
+    /// The replacement of a lost object.
     Repair,
 }
 
@@ -45,6 +45,13 @@ impl Problems {
     /// Returns whether uploads fail because the tier's last records are not in the bucket.
     pub fn has_lost_newest(&self) -> bool {
         self.0.get(&Activity::Upload).is_some_and(|problem| problem.kind == TierProblemKind::ObjectLost)
+    }
+
+    /// Notes that the tier has another newest object. A former leader has no upload whose success would end the problem.
+    pub fn forget_lost_newest(&mut self) {
+        if self.has_lost_newest() {
+            self.0.remove(&Activity::Upload);
+        }
     }
 
     fn expire(&mut self, now: Duration) {

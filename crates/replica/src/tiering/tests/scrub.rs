@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use highwater_metadata::{TierScrub, TierState};
-use highwater_tier::{Footer, list_directory};
+use highwater_metadata::TierScrub;
+use highwater_tier::{Footer, Operation, list_directory};
 
 use super::*;
 use crate::TierMetrics;
@@ -15,6 +15,7 @@ enum Loss {
     Missing,
     Truncated,
     CorruptBlock,
+    CorruptLastBlock,
     CorruptFooter,
 }
 
@@ -61,6 +62,7 @@ impl Tiered {
         match loss {
             Loss::Missing | Loss::Truncated => bytes.truncate(object.len() - 1),
             Loss::CorruptBlock => bytes[70] ^= 1,
+            Loss::CorruptLastBlock => bytes[object.windows(8).rposition(|value| value == b"vvvvvvvv").unwrap()] ^= 1,
             Loss::CorruptFooter => bytes[object.len() - 20] ^= 1,
         }
         self.bucket.with_objects(|objects| match loss {
@@ -144,6 +146,42 @@ async fn only_the_last_object_of_a_long_replacement_is_a_later_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_replacement_of_a_replacement_does_not_bring_the_first_loss_back() {
+    for (loss, replacements) in [(Loss::CorruptLastBlock, 1), (Loss::Missing, 2)] {
+        let mut tiered = Tiered::with_objects(1, 3).await;
+        tiered.lose(1, Loss::CorruptBlock);
+        tiered.complete_pass().await;
+        let newest = tiered.committed_tier().newest_key().unwrap();
+        tiered.lose(tiered.objects().keys().position(|key| *key == newest).unwrap(), loss);
+        // The next leader has no footer in its cache. It continues a pass at the last offset, and begins no other.
+        let remaining = Some(Offset::new(3)..Offset::new(4));
+        tiered.change_tier(|tier| tier.scrub.as_mut().unwrap().remaining = remaining).await;
+        let mut tiered = tiered.restart_scrubbing(tier_settings()).await;
+        tiered.settle().await;
+        tiered.settle().await;
+        assert_eq!(tiered.losses(), (replacements, 0), "{loss:?}");
+        tiered.assert_bucket_has(0..4).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_replacement_continues_after_a_failed_upload() {
+    let settings = TierSettings { object_bytes: 500, ..scrubbing() };
+    let mut tiered = Tiered::with_objects(1, 4).await.restart_scrubbing(settings).await;
+    tiered.lose(1, Loss::Missing);
+    tiered.bucket.set_faults(BucketFaults { latency: Duration::from_millis(50), ..BucketFaults::default() });
+    tiered.commit_until(|tiered| tiered.objects().len() > 4).await;
+    tiered.bucket.set_faults(DOWN);
+    let puts = tiered.bucket.calls(Operation::PutObject);
+    tiered.commit_until(|tiered| tiered.bucket.calls(Operation::PutObject) > puts + 1).await;
+    assert_eq!(tiered.status().problem.unwrap().kind, TierProblemKind::Unreachable);
+    tiered.bucket.set_faults(BucketFaults::default());
+    tiered.complete_pass().await;
+    assert_eq!((tiered.losses(), tiered.objects().len()), ((1, 0), 8));
+    tiered.assert_bucket_has(0..5).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replacement_expires_like_the_objects_that_it_has_replaced() {
     let mut tiered = Tiered::with_objects(1, 2).await;
     tiered.delete_objects_before(1).await;
@@ -186,6 +224,52 @@ async fn the_last_copy_stays_until_the_lost_object_before_it_is_given_up() {
     tiered.delete_before(2).await;
     tiered.commit_until(|tiered| tiered.losses().0 == 1 && tiered.status().problem.is_none()).await;
     tiered.assert_bucket_has(2..4).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_stays_until_it_is_uploaded_although_the_objects_before_it_are_back() {
+    let mut tiered = Tiered::with_objects(3, 2).await;
+    tiered.lose(3, Loss::CorruptBlock);
+    let without_replacement = tiered.objects();
+    tiered.lose(2, Loss::Missing);
+    tiered.lose(0, Loss::Missing);
+    tiered.complete_pass().await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!(tiered.losses(), (0, 3));
+    // Retention runs between any two calls to the bucket.
+    tiered.bucket.set_faults(BucketFaults { latency: Duration::from_millis(50), ..BucketFaults::default() });
+    tiered.bucket.with_objects(|objects| objects.extend(without_replacement));
+    tiered.commit_until(|tiered| tiered.local_start() > 3).await;
+    assert_eq!((tiered.losses(), tiered.progress().unwrap().lost), ((1, 3), None));
+    tiered.assert_bucket_has(0..5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_stays_after_a_restart_and_on_a_follower() {
+    let mut tiered = Tiered::with_objects(2, 2).await;
+    tiered.lose(2, Loss::Missing);
+    tiered.lose(1, Loss::Missing);
+    tiered.complete_pass().await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    let mut tiered = tiered.restart().await;
+    assert_eq!(tiered.local_start(), 2);
+    tiered.step_down().await;
+    assert_eq!(tiered.local_start(), 2);
+    tiered.change_tier(|tier| tier.scrub.as_mut().unwrap().lost = None).await;
+    assert_eq!(tiered.local_start(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_retention_is_suspended_during_a_replacement_unless_the_scrubber_is_off() {
+    for (scrub_interval_ms, local_start) in [(60_000, 1), (0, 3)] {
+        let mut tiered = Tiered::with_objects(1, 2).await;
+        tiered.lose(1, Loss::Missing);
+        tiered.commit_until(|tiered| tiered.progress().is_some_and(|progress| progress.lost.is_some())).await;
+        assert_eq!(tiered.losses(), (0, 0));
+        let mut tiered = tiered.restart_with(TierSettings { scrub_interval_ms, ..tier_settings() }).await;
+        tiered.configure(&[("local.retention.ms", "0")]).await;
+        assert_eq!(tiered.local_start(), local_start);
+    }
 }
 
 #[tokio::test(start_paused = true)]
