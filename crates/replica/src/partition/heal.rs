@@ -51,6 +51,14 @@ impl Partition {
         Some(self.lock().log.open()?.begin_give_up(range))
     }
 
+    /// See [`highwater_storage::Log::correct_corruption`].
+    pub(crate) fn correct_corruption(&self, noted: CorruptRange, found: &[CorruptRange]) -> std::io::Result<()> {
+        self.with_state(|state, wakeups| {
+            wakeups.report_unusable();
+            state.log.open_mut().map_or(Ok(()), |log| log.correct_corruption(noted, found))
+        })
+    }
+
     /// Plans a read of the log's files that verifies committed records in `offsets`, in any role. Returns `None` if
     /// none is left, or if the log is not open.
     pub(crate) fn plan_scrub(

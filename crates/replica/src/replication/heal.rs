@@ -19,7 +19,7 @@ use std::time::Duration;
 use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_record::{Batch, split_prefix};
-use highwater_storage::{CorruptRange, HealError};
+use highwater_storage::{CorruptRange, GiveUpError, HealError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::time::MissedTickBehavior;
@@ -129,19 +129,34 @@ async fn replace_lost_range(
     may_give_up: impl Fn() -> bool,
 ) -> Result<(), String> {
     let Some(job) = may_give_up().then(|| partition.begin_give_up(range)).flatten() else { return Ok(()) };
-    let replacement = async { job?.run().await }.await.map_err(|error| error.to_string())?;
+    let result = async { job?.run().await }.await;
     if !may_give_up() {
         return Ok(());
     }
+    if let Err(GiveUpError::OtherCorruption(found)) = &result {
+        tracing::warn!(
+            partition = %partition.tp(), %range, ?found,
+            "a second read found other corrupt offsets, or none; only those are given up"
+        );
+        return partition.correct_corruption(range, found).map_err(|error| error.to_string());
+    }
+    let replacement = result.map_err(|error| error.to_string())?;
     reach::mark(Mark::CorruptRecordsGivenUp);
     let range = write_range(partition, range, replacement.batches).await?;
     tracing::error!(
         partition = %partition.tp(), %range,
         "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty batches"
     );
-    for aborted in replacement.aborted_in_doubt {
+    for producer in replacement.without_marker {
         tracing::error!(
-            partition = %partition.tp(), %range, producer = %aborted.producer_id, first_offset = %aborted.first_offset,
+            partition = %partition.tp(), %range, %producer,
+            "no offset is left for a commit marker of this producer: unless a later corrupt range gets one, replicas \
+             may disagree on the outcome of its transaction"
+        );
+    }
+    for (producer, first_offset) in replacement.aborted_in_doubt {
+        tracing::error!(
+            partition = %partition.tp(), %range, %producer, %first_offset,
             "the outcome of this transaction is lost with the corrupt records: its records before them count as aborted"
         );
     }

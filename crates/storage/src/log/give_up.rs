@@ -14,7 +14,7 @@ use super::heal::fillers;
 use super::producers::{Walked, walk_segment};
 use crate::disk::{self, Disk};
 use crate::error::{CorruptRange, GiveUpError};
-use crate::producers::{AbortedTransaction, LostMarkers, Markers};
+use crate::producers::{LostMarkers, Markers, Placed};
 use crate::segment::SealedSegment;
 
 /// A job that creates the replacement for a corrupt range. It changes nothing. Run it outside the log's lock.
@@ -22,6 +22,9 @@ pub struct GiveUpJob {
     disk: Arc<dyn Disk>,
     segments: Vec<SealedSegment>,
     range: CorruptRange,
+    /// All corrupt ranges that the log knows.
+    noted: Vec<CorruptRange>,
+    log_start: Offset,
     epochs: Arc<EpochHistory>,
     markers: LostMarkers,
 }
@@ -31,8 +34,10 @@ pub struct GiveUpJob {
 pub struct Replacement {
     /// Contiguous batches for the whole range, for [`HealJob::run`](super::HealJob::run).
     pub batches: Vec<Batch>,
-    /// The transactions that the batches abort because their outcome is not known.
-    pub aborted_in_doubt: Vec<AbortedTransaction>,
+    /// The producer and the first offset of each transaction that counts as aborted because its outcome is not known.
+    pub aborted_in_doubt: Vec<(ProducerId, Offset)>,
+    /// The producers that may need a commit marker, and for which the range has no offset left.
+    pub without_marker: Vec<ProducerId>,
 }
 
 impl Log {
@@ -43,41 +48,74 @@ impl Log {
             disk: self.disk.clone(),
             segments: self.sealed.iter().cloned().chain([self.segment_at(self.end_offset())]).collect(),
             range,
+            noted: self.corruption.clone(),
+            log_start: self.start,
             epochs: self.epochs.clone(),
             markers: LostMarkers::new(range, &self.producers.states, &self.producers.gaps)?,
         })
+    }
+
+    /// Replaces the corrupt range `noted` by the ranges of a [`GiveUpError::OtherCorruption`].
+    pub fn correct_corruption(&mut self, noted: CorruptRange, found: &[CorruptRange]) -> io::Result<()> {
+        self.checked(|log| log.corruption.retain(|known| *known != noted));
+        found.iter().for_each(|range| self.note_corruption(*range));
+        // The producer states may lack batches that can be read now.
+        self.checked(|log| log.update_healed_producers(noted.start, noted.end))
     }
 }
 
 impl GiveUpJob {
     /// Reads the range's segment. If the range may have had a transaction marker, this also reads the log from its start,
     /// at most to its end.
+    ///
+    /// Fails with [`GiveUpError::OtherCorruption`] unless exactly the range is corrupt in this read too, so that one bad
+    /// read costs no records. Corruption that is not noted is the same error, because it may hide markers.
     pub async fn run(self) -> Result<Replacement, GiveUpError> {
-        let may_have_markers = self.may_have_markers().await?;
-        let mut lost = self.markers;
+        let may_have_markers = self.confirm_range().await?;
+        let mut state = (self.markers, Vec::new());
         for sealed in self.segments.iter().filter(|_| may_have_markers) {
-            if !lost.needs_batches_from(sealed.base()) {
+            if !state.0.needs_batches_from(sealed.base()) {
                 break;
             }
-            let observe = |lost: &mut LostMarkers, walked| match walked {
+            let observe = |(lost, found): &mut (LostMarkers, Vec<CorruptRange>), walked| match walked {
                 Walked::Batch(header, marker) => lost.observe(&header, marker),
-                Walked::Corrupt { .. } => {}
+                Walked::Corrupt { range, .. } => found.push(range),
             };
-            lost = fold_segment(&self.disk, sealed, lost, observe).await?;
+            state = fold_segment(&self.disk, sealed, state, observe).await?;
         }
-        let (markers, aborted_in_doubt) = lost.finish();
-        Ok(Replacement { batches: fill(self.range, &markers, &self.epochs)?, aborted_in_doubt })
+        let (lost, mut found) = state;
+        let is_noted = |range: CorruptRange| {
+            range.is_empty() || self.noted.iter().any(|known| known.start <= range.start && range.end <= known.end)
+        };
+        if !found.iter().all(|range| is_noted(clip(*range, self.log_start))) {
+            found.push(self.range);
+            return Err(GiveUpError::OtherCorruption(found));
+        }
+        let Placed { markers, aborted_in_doubt, without_marker } = lost.finish();
+        Ok(Replacement { batches: fill(self.range, &markers, &self.epochs)?, aborted_in_doubt, without_marker })
     }
 
-    async fn may_have_markers(&self) -> io::Result<bool> {
-        let wanted = self.range;
-        let Some(sealed) = self.segments.iter().find(|sealed| wanted.start < sealed.end) else { return Ok(true) };
-        let check = move |result: &mut bool, walked| match walked {
-            Walked::Corrupt { range, may_have_markers } if range == wanted => *result = may_have_markers,
-            Walked::Corrupt { .. } | Walked::Batch(..) => {}
-        };
-        fold_segment(&self.disk, sealed, true, check).await
+    /// Checks that exactly the range is corrupt. Returns whether it may have had transaction markers.
+    async fn confirm_range(&self) -> Result<bool, GiveUpError> {
+        let wanted = clip(self.range, self.log_start);
+        let mut found = Vec::new();
+        for sealed in self.segments.iter().filter(|sealed| wanted.start < sealed.end && sealed.base() < wanted.end) {
+            let collect = |found: &mut Vec<(CorruptRange, bool)>, walked| match walked {
+                Walked::Corrupt { range, may_have_markers } => found.push((range, may_have_markers)),
+                Walked::Batch(..) => {}
+            };
+            found = fold_segment(&self.disk, sealed, found, collect).await?;
+        }
+        match found.iter().find(|(range, _)| clip(*range, self.log_start) == wanted) {
+            Some((_, may_have_markers)) => Ok(*may_have_markers),
+            None => Err(GiveUpError::OtherCorruption(found.iter().map(|(range, _)| *range).collect())),
+        }
     }
+}
+
+/// Returns the part of `range` from `log_start` on.
+fn clip(range: CorruptRange, log_start: Offset) -> CorruptRange {
+    CorruptRange { start: range.start.max(log_start), ..range }
 }
 
 /// Walks through a segment on a thread of the disk, and returns `state` as `visit` has changed it.

@@ -17,11 +17,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_record::{BatchHeader, EndTransactionMarker, TransactionResult};
 use highwater_types::{Offset, ProducerId};
 
-use super::{AbortedTransaction, Gap, ProducerStates};
+use super::{Gap, ProducerStates};
 use crate::error::{CorruptRange, GiveUpError};
 
 /// The markers for a corrupt range, by offset.
 pub(crate) type Markers = BTreeMap<Offset, (ProducerId, TransactionResult)>;
+
+/// The result of [`LostMarkers`]. [`Replacement`](crate::Replacement) describes the lists.
+pub(crate) struct Placed {
+    pub(crate) markers: Markers,
+    pub(crate) aborted_in_doubt: Vec<(ProducerId, Offset)>,
+    pub(crate) without_marker: Vec<ProducerId>,
+}
 
 /// Collects the markers for one corrupt range. Pass it the log's batches in order, as long as it
 /// [needs](Self::needs_batches_from) them.
@@ -29,8 +36,8 @@ pub(crate) type Markers = BTreeMap<Offset, (ProducerId, TransactionResult)>;
 pub(crate) struct LostMarkers {
     range: CorruptRange,
     markers: Markers,
-    /// The transactions in doubt that `markers` abort.
-    aborted_in_doubt: Vec<AbortedTransaction>,
+    /// The transactions in doubt that `markers` or a later marker abort, with their first offsets.
+    aborted_in_doubt: Vec<(ProducerId, Offset)>,
     /// The producers with a transaction that is open before the range, and that no commit marker after it is known to end.
     open: BTreeSet<ProducerId>,
     /// The offset before which a producer's commit marker must lie. There begins its first transaction that reaches into
@@ -69,10 +76,13 @@ impl LostMarkers {
         for (producer_id, doubt) in gap.doubts() {
             let first_offset = doubt.transaction.first_offset;
             self.limit_commit(producer_id, first_offset);
-            if from < end && doubt.next_marker != Some(TransactionResult::Abort) {
-                let last_offset = self.free_offset(from, end).ok_or(GiveUpError::TooManyInDoubt(self.range))?;
-                self.markers.insert(last_offset, (producer_id, TransactionResult::Abort));
-                self.aborted_in_doubt.push(AbortedTransaction { producer_id, first_offset, last_offset });
+            if from >= end {
+                continue;
+            }
+            self.aborted_in_doubt.push((producer_id, first_offset));
+            if doubt.next_marker != Some(TransactionResult::Abort) {
+                let offset = self.free_offset(from, end).ok_or(GiveUpError::TooManyInDoubt(self.range))?;
+                self.markers.insert(offset, (producer_id, TransactionResult::Abort));
             }
         }
         Ok(())
@@ -112,16 +122,20 @@ impl LostMarkers {
         }
     }
 
-    /// Places the commit markers. Returns all markers, and the transactions in doubt that they abort.
+    /// Places the commit markers.
     ///
     /// The producer with the lowest limit gets the first free offset. So all markers that were in the range fit.
-    pub(crate) fn finish(mut self) -> (Markers, Vec<AbortedTransaction>) {
+    /// A producer whose marker is in a later corrupt range competes for these offsets too.
+    pub(crate) fn finish(mut self) -> Placed {
+        let mut without_marker = Vec::new();
         let by_limit: BTreeSet<_> = self.open.iter().map(|id| (self.commit_limit(*id), *id)).collect();
         for (limit, id) in by_limit {
             if let Some(offset) = self.free_offset(self.range.start, limit.min(self.range.end)) {
                 self.markers.insert(offset, (id, TransactionResult::Commit));
+            } else if self.range.start < limit {
+                without_marker.push(id);
             }
         }
-        (self.markers, self.aborted_in_doubt)
+        Placed { markers: self.markers, aborted_in_doubt: self.aborted_in_doubt, without_marker }
     }
 }

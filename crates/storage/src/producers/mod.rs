@@ -32,7 +32,7 @@ mod snapshot;
 mod tests;
 
 pub(crate) use gap::Gap;
-pub(crate) use lost_markers::{LostMarkers, Markers};
+pub(crate) use lost_markers::{LostMarkers, Markers, Placed};
 pub(crate) use snapshot::Snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

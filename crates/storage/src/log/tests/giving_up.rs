@@ -48,7 +48,13 @@ fn restart_without_snapshots(f: &mut Fixture) {
 fn give_up(f: &mut Fixture) -> bool {
     while let Some(lost) = f.log.corruption() {
         let Ok(job) = f.log.begin_give_up(lost) else { return false };
-        let batches = block_on(job.run()).unwrap().batches;
+        let batches = match block_on(job.run()) {
+            Err(crate::GiveUpError::OtherCorruption(found)) => {
+                f.log.correct_corruption(lost, &found).unwrap();
+                continue;
+            }
+            result => result.unwrap().batches,
+        };
         let healed = block_on(f.log.begin_heal(lost).unwrap().run(batches)).unwrap();
         assert!(f.log.finish_heal(healed));
     }
@@ -92,9 +98,9 @@ fn the_last_transaction_of_an_expired_producer_stays_committed() {
 fn a_transaction_whose_records_are_deleted_gets_its_marker() {
     let mut f =
         log_of([record_of(1, 0)].into_iter().chain((0..8).map(|_| batch(1, 300, 0))).chain([end_of(1, 1, true)]));
+    corrupt(&mut f, |at| at == 9);
     f.log.advance_start(offset(8)).unwrap();
     f.commit();
-    f.log.note_corruption(range(9, 10));
     assert!(give_up(&mut f));
     assert_eq!(f.read_batches(9).unwrap()[0].header().producer_id, ProducerId::new(1));
 }
@@ -127,6 +133,37 @@ fn a_transaction_is_not_in_doubt_if_its_marker_can_not_be_in_the_corrupt_range()
     f.commit();
     assert!(give_up(&mut f));
     assert_eq!(visible_everywhere(&mut f), [1, 3]);
+}
+
+#[test]
+fn only_records_that_are_corrupt_in_a_second_read_are_given_up() {
+    for (lost, expected) in [(None, vec![0, 1, 2, 3]), (Some(1), vec![0, 2, 3])] {
+        let mut f = log_of((0..3).map(|_| batch(1, 10, 0)));
+        corrupt(&mut f, |at| Some(at) == lost);
+        f.log.note_corruption(range(0, 3));
+        assert!(give_up(&mut f));
+        assert_eq!(visible_everywhere(&mut f), expected);
+    }
+}
+
+#[test]
+fn corruption_that_is_not_noted_does_not_cost_another_transaction_its_commit() {
+    let transaction = |id, commits| [record_of(id, 3), end_of(id, 3, commits)];
+    let mut f = log_of([(1, true), (2, true), (1, false), (2, false)].into_iter().flat_map(|(id, c)| transaction(id, c)));
+    corrupt(&mut f, |at| at == 1 || at == 3);
+    f.log.correct_corruption(range(1, 2), &[]).unwrap();
+    assert_eq!(f.log.corrupt_ranges(), [range(3, 4)]);
+    assert!(give_up(&mut f));
+    assert_eq!(visible_everywhere(&mut f), [0, 2, 8]);
+}
+
+#[test]
+fn a_transaction_in_doubt_is_reported_also_if_a_later_marker_aborts_it() {
+    let mut f = log_of([record_of(1, 3), end_of(1, 3, true), record_of(1, 3), end_of(1, 3, false)]);
+    corrupt(&mut f, |at| at == 1);
+    restart_without_snapshots(&mut f);
+    let replacement = block_on(f.log.begin_give_up(range(1, 2)).unwrap().run()).unwrap();
+    assert_eq!(replacement.aborted_in_doubt, [(ProducerId::new(1), offset(0))]);
 }
 
 #[test]
