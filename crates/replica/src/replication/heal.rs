@@ -21,8 +21,9 @@ use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_record::{Batch, split_prefix};
 use highwater_storage::{CorruptRange, GiveUpError, HealError};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
-use tokio::time::MissedTickBehavior;
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::FollowerContext;
 use crate::partition::Partition;
@@ -30,25 +31,38 @@ use crate::partition::Partition;
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_AT_ONCE: u32 = 4 << 20;
+/// After a failed attempt to give up a range, the next one waits this many times as long as the attempt took.
+const RETRY_PAUSE_FACTOR: u32 = 10;
 
 /// Repairs corruption until the broker stops.
 pub(super) async fn run(context: Arc<FollowerContext>) {
+    let (sender, receiver) = watch::channel(BTreeSet::new());
+    futures::future::join(find_unusable(&context, sender), heal_unusable(&context, receiver)).await;
+}
+
+/// Publishes the unusable partitions in each period. It never waits for a repair, which can take minutes.
+async fn find_unusable(context: &FollowerContext, unusable: watch::Sender<BTreeSet<TopicPartition>>) {
     let mut interval = tokio::time::interval(LOOK_PERIOD);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut noted = BTreeMap::new();
-    let mut unusable = BTreeSet::new();
     loop {
         interval.tick().await;
-        let before = std::mem::replace(&mut unusable, context.partitions.unusable());
+        let before = unusable.send_replace(context.partitions.unusable());
         // Some faults begin or end with the passing of time, so that nothing else announces them.
-        if before != unusable {
+        if before != *unusable.borrow() {
             context.partitions.unusable_changed().notify_one();
         }
+    }
+}
+
+async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver<BTreeSet<TopicPartition>>) {
+    let mut noted = BTreeMap::new();
+    while published.changed().await.is_ok() {
+        let unusable = published.borrow_and_update().clone();
         noted.retain(|tp, _| unusable.contains(tp));
         for &tp in &unusable {
             let Ok(partition) = context.partitions.find(tp) else { continue };
             while let Some((range, leader, leader_epoch)) = partition.next_corruption_to_heal() {
-                if let Err(why) = heal_from_leader(&context, &partition, range, leader, leader_epoch).await {
+                if let Err(why) = heal_from_leader(context, &partition, range, leader, leader_epoch).await {
                     tracing::warn!(
                         partition = %tp, %range, %leader, why,
                         "corrupt records could not be repaired yet; trying again"
@@ -56,7 +70,7 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
                     break;
                 }
             }
-            if !heal_from_tier(&context, &partition).await {
+            if !heal_from_tier(context, &partition).await {
                 give_up_lost_range(&partition, &mut noted).await;
             }
         }
@@ -86,34 +100,46 @@ async fn heal_from_tier(context: &FollowerContext, partition: &Arc<Partition>) -
     false
 }
 
-/// The corruption of partitions that this broker leads, with the leader epoch and the time when it was first seen. Only
-/// what followers state after that time counts.
-type CorruptionOfLeaders = BTreeMap<TopicPartition, (CorruptRange, LeaderEpoch, Duration)>;
+/// The first corrupt range of a partition that this broker leads.
+struct NotedCorruption {
+    start: Offset,
+    epoch: LeaderEpoch,
+    /// The time when the range was first seen. Only what followers state after that time counts.
+    since: Duration,
+    /// The earliest time for the next attempt, which may read the whole log.
+    retry_at: Instant,
+}
 
 /// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no copy.
-async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOfLeaders) {
+async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut BTreeMap<TopicPartition, NotedCorruption>) {
     let tp = partition.tp();
     let Some((range, epoch, now)) = partition.corruption_to_give_up() else {
         noted.remove(&tp);
         return;
     };
-    let since = match noted.get(&tp) {
-        Some((known, in_epoch, since)) if (known.start, *in_epoch) == (range.start, epoch) => *since,
+    let began = Instant::now();
+    let known = match noted.get_mut(&tp) {
+        Some(known) if (known.start, known.epoch) == (range.start, epoch) => known,
         _ => {
             tracing::warn!(
                 partition = %tp, %range,
                 "these records are corrupt on the leader, and are given up if no other replica has them. A replica's \
                  missing data dir is waited for: if it is gone for good, set unclean.leader.election to proactive"
             );
-            noted.insert(tp, (range, epoch, now));
+            noted.insert(tp, NotedCorruption { start: range.start, epoch, since: now, retry_at: began });
             return;
         }
     };
+    if began < known.retry_at {
+        return;
+    }
+    let since = known.since;
     let may_give_up = || {
         let is_allowed = partition.corruption_to_give_up().is_some_and(|(first, ..)| first == range);
         is_allowed && partition.has_only_copy(range, epoch, since)
     };
     if let Err(why) = replace_lost_range(partition, range, may_give_up).await {
+        known.retry_at = Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR;
         tracing::warn!(
             partition = %tp, %range, why,
             "corrupt records without another copy could not be replaced by empty batches yet; trying again"
