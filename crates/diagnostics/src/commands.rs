@@ -72,6 +72,11 @@ pub fn allow_unclean_elections(topic: &TopicName) -> String {
     format!("highwater topic alter {topic} --config unclean.leader.election=balanced")
 }
 
+/// Lets a leader give up corrupt records without waiting for possible copies.
+pub fn stop_waiting_for_copies(topic: &TopicName) -> String {
+    format!("highwater topic alter {topic} --config unclean.leader.election=proactive")
+}
+
 /// Deletes the oldest records of each partition that is larger than this.
 pub fn keep_newest(topic: &TopicName, mebibytes: u64) -> String {
     format!("highwater topic alter {topic} --config retention.bytes={mebibytes}MiB")

@@ -34,6 +34,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::restore_copy(&topic),
         commands::elect_unclean_leaders(&topic),
         commands::allow_unclean_elections(&topic),
+        commands::stop_waiting_for_copies(&topic),
         commands::keep_newest(&topic, 5120),
         commands::cancel_moves(&topic),
         commands::tier_status(&topic),

@@ -247,10 +247,19 @@ fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
     if affected.partitions.iter().any(|partition| partition.state.replicas.len() > 1) {
         finding.advice += " Start the brokers of the other replicas, with their disks.";
     }
-    if affected.topic.config().unclean_election == UncleanElection::None {
+    let has_single_replica = affected.partitions.iter().any(|partition| partition.state.replicas.len() == 1);
+    let command = match affected.topic.config().unclean_election {
+        UncleanElection::None | UncleanElection::Balanced if has_single_replica => {
+            finding.advice += " After a move, the former broker may still have a copy.";
+            Some(commands::stop_waiting_for_copies(&affected.topic.name))
+        }
+        UncleanElection::None => Some(commands::allow_unclean_elections(&affected.topic.name)),
+        UncleanElection::Balanced | UncleanElection::Proactive => None,
+    };
+    if let Some(command) = command {
         finding.advice += " If no other copy exists, the last command gives up the corrupt records: they are \
                            permanently lost. Set the config back afterwards.";
-        finding.commands.push(commands::allow_unclean_elections(&affected.topic.name));
+        finding.commands.push(command);
     } else {
         finding.advice += " The leader gives up the corrupt records once it knows that no other copy exists.";
     }

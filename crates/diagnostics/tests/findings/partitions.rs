@@ -151,11 +151,13 @@ fn a_corrupt_leader_is_reported_with_the_offsets_and_not_as_rejecting_writes() {
     fixture.assert_finds(
         "records_corrupt: `logs`: some records can't be read on its only partition. No other replica can lead it, and \
          broker 2 has corrupt records. Consumers stop at the offsets 10 to 19 of partition 0. Check the disk of broker \
-         2. If no other copy exists, the last command gives up the corrupt records: they are permanently lost. Set the \
-         config back afterwards.\n  highwater explain broker 2\n  highwater topic describe logs\n  highwater topic \
-         alter logs --config unclean.leader.election=balanced",
+         2. After a move, the former broker may still have a copy. If no other copy exists, the last command gives up \
+         the corrupt records: they are permanently lost. Set the config back afterwards.\n  highwater explain broker \
+         2\n  highwater topic describe logs\n  highwater topic alter logs --config unclean.leader.election=proactive",
     );
     fixture.topic("logs").configs.insert("unclean.leader.election".to_owned(), "balanced".to_owned());
+    fixture.assert_says("If no other copy exists, the last command gives up the corrupt records");
+    fixture.topic("logs").configs.insert("unclean.leader.election".to_owned(), "proactive".to_owned());
     fixture.assert_says("The leader gives up the corrupt records once it knows that no other copy exists.");
 }
 

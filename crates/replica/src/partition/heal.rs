@@ -39,6 +39,7 @@ impl Partition {
     ///
     /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
     /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
+    /// A single replica needs `proactive` too, because a former replica may still have its log.
     pub fn has_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> bool {
         let state = self.lock();
         let waits_for_disks = state.config.unclean_election != UncleanElection::Proactive;

@@ -124,7 +124,8 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut BTreeMap<Top
             tracing::warn!(
                 partition = %tp, %range,
                 "these records are corrupt on the leader, and are given up if no other replica has them. A replica's \
-                 missing data dir is waited for: if it is gone for good, set unclean.leader.election to proactive"
+                 missing data dir is waited for, and a single replica waits for a former one: if no such copy exists, \
+                 set unclean.leader.election to proactive"
             );
             noted.insert(tp, NotedCorruption { start: range.start, epoch, since: now, retry_at: began });
             return;

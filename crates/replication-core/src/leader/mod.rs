@@ -383,18 +383,21 @@ impl Leader {
     /// Returns whether this leader certainly has the only copy of everything from `offset` on.
     ///
     /// That is so if every other replica has fetched after `since`, in this epoch, and stated a log end of at most
-    /// `offset`. A partition with a single replica has no other copy.
+    /// `offset`.
     ///
     /// A fetch says nothing about a data dir that is missing. With `waits_for_disks`, such a dir counts as a possible
     /// copy. A broker is unfenced only after it has reported its missing logs, so the fetch must be from a process that
     /// this leader knows as unfenced.
+    ///
+    /// With `waits_for_disks`, a single replica is never certain. A broker from which the partition has moved may still
+    /// have its log, and deletes it once this leader is usable.
     pub fn is_only_copy_from(&self, offset: Offset, since: Duration, waits_for_disks: bool) -> bool {
         let has_no_copy = |(broker, progress): (&BrokerId, &FollowerProgress)| {
             self.alive.get(broker) == Some(&progress.broker_epoch())
                 && !(waits_for_disks && self.view.missing.contains(broker))
                 && progress.has_nothing_from(offset, since)
         };
-        self.followers.iter().all(has_no_copy)
+        !(waits_for_disks && self.followers.is_empty()) && self.followers.iter().all(has_no_copy)
     }
     /// Returns the progress of each replica, this leader included.
     pub fn progress(&self) -> Vec<ReplicaProgress> {

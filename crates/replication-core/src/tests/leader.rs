@@ -60,7 +60,8 @@ fn the_leader_has_the_only_copy_once_all_other_replicas_have_fetched_again_from_
     assert!(test.leader.is_only_copy_from(o(90), ms(10), true));
     let alone = PartitionView { replicas: vec![b(1)], ..view(&[1], 8) };
     let _ = test.on_view(&alone, &[1]);
-    assert!(test.leader.is_only_copy_from(o(0), ms(40), true), "there is no other replica");
+    assert!(!test.leader.is_only_copy_from(o(0), ms(40), true), "a former replica may still have its log");
+    assert!(test.leader.is_only_copy_from(o(0), ms(40), false), "there is no other replica");
 }
 
 #[test]

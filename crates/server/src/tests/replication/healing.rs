@@ -111,20 +111,32 @@ async fn a_leader_replaces_corruption_that_nobody_has_a_copy_of_if_the_policy_al
 }
 
 #[tokio::test]
-async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_range_if_the_policy_allows_loss() {
-    let mut cluster = Cluster::start(1).await;
-    let mut partitions = Vec::new();
-    for policy in ["none", "balanced"] {
-        let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
+async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_range_only_if_the_policy_is_proactive() {
+    for policy in ["none", "balanced", "proactive"] {
+        let mut cluster = Cluster::start(1).await;
+        let disk = cluster.kill(1).await;
+        cluster.start_node(1, disk.clone(), |_| {}).await;
+        let configs = [("segment.bytes", "20000"), ("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
         let tp = tp(cluster.create_topic(1, &[1], &configs).await, 0);
-        cluster.commit(1, tp, large(1, 3_000)).await;
+        for n in 0..20 {
+            cluster.commit(1, tp, large(n, 3_000)).await;
+        }
+        let first = disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).min().unwrap();
+        disk.flip_bit(&first, 1_000, 3).unwrap();
+        let contents = || highwater_storage::read_small_file(&*disk.mount(), &first, 1 << 20).unwrap();
+        let corrupt = contents();
         let partition = cluster.partition(1, tp);
         partition.note_corruption(highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) });
-        assert_eq!(cluster.commit(1, tp, large(2, 100)).await, 1, "{policy}");
-        partitions.push(partition);
+        assert_eq!(cluster.commit(1, tp, large(20, 100)).await, 20, "{policy}");
+        if policy == "proactive" {
+            eventually(|| partition.unusable_because().is_none()).await;
+            assert!(contents() != corrupt);
+        } else {
+            assert!(partition.unusable_because().is_some(), "{policy}");
+            let found = partition.corruption_to_give_up();
+            assert!(!found.is_some_and(|(range, epoch, now)| partition.has_only_copy(range, epoch, now)), "{policy}");
+        }
     }
-    eventually(|| partitions[1].unusable_because().is_none()).await;
-    assert!(partitions[0].unusable_because().is_some());
 }
 
 #[tokio::test]
