@@ -66,7 +66,8 @@ finding_kinds! {
         "Abort the transaction.";
     RECORDS_CORRUPT = Outage, "records_corrupt",
         "Records can't be read, because they are corrupt on the leader, and no other replica can lead. Consumers stop \
-         there. The corruption does not stop writes.",
+         there. After a restart, `read_committed` consumers may get nothing beyond them either. The corruption does \
+         not stop writes.",
         "Start a broker that has another replica. If there is none, give up the corrupt records: set \
          `unclean.leader.election` to `balanced`, or to `proactive` for a partition with one replica.";
     TIER_OBJECT_MISSING = Outage, "tier_object_missing",

@@ -116,7 +116,8 @@ pub enum GiveUpError {
     UnknownEpoch(Offset),
     #[error(
         "{0} are too few to abort each transaction whose marker they may have had; if that does not pass, delete the \
-         records up to their end"
+         records up to their end, and then abort the transactions that `highwater explain` reports as \
+         transaction_hangs"
     )]
     TooManyInDoubt(CorruptRange),
     /// The range is not corrupt as noted, or the log has corruption that is not noted. Pass the corrupt ranges that were

@@ -238,7 +238,8 @@ fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
     let problem = format!("some records can't be read on {}", affected.number());
     let mut finding = affected.finding(RECORDS_CORRUPT, &problem, &causes);
     finding.why = format!(
-        "No other replica can lead {}, and {}. Consumers stop at {}.",
+        "No other replica can lead {}, and {}. Consumers stop at {}. After a restart, `read_committed` consumers may \
+         get nothing beyond them either.",
         affected.pick("it", "them"),
         causes.text(),
         list(ranges)

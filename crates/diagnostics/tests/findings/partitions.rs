@@ -150,7 +150,8 @@ fn a_corrupt_leader_is_reported_with_the_offsets_and_not_as_rejecting_writes() {
     corrupt(&mut fixture, 2);
     fixture.assert_finds(
         "records_corrupt: `logs`: some records can't be read on its only partition. No other replica can lead it, and \
-         broker 2 has corrupt records. Consumers stop at the offsets 10 to 19 of partition 0. Check the disk of broker \
+         broker 2 has corrupt records. Consumers stop at the offsets 10 to 19 of partition 0. After a restart, \
+         `read_committed` consumers may get nothing beyond them either. Check the disk of broker \
          2. After a move, the former broker may still have a copy. If no other copy exists, the last command gives up \
          the corrupt records: they are permanently lost. Set the config back afterwards.\n  highwater explain broker \
          2\n  highwater topic describe logs\n  highwater topic alter logs --config unclean.leader.election=proactive",
