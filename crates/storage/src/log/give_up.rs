@@ -100,15 +100,34 @@ impl GiveUpJob {
         let wanted = clip(self.range, self.log_start);
         let mut found = Vec::new();
         for sealed in self.segments.iter().filter(|sealed| wanted.start < sealed.end && sealed.base() < wanted.end) {
-            let collect = |found: &mut Vec<(CorruptRange, bool)>, walked| match walked {
-                Walked::Corrupt { range, may_have_markers } => found.push((range, may_have_markers)),
-                Walked::Batch(..) => {}
+            let epochs = self.epochs.clone();
+            let collect = move |found: &mut Vec<(CorruptRange, bool)>, walked| {
+                let Some((range, may_have_markers)) = corruption_of(walked, &epochs) else { return };
+                match found.last_mut() {
+                    Some(last) if last.0.end == range.start => {
+                        *last = (CorruptRange { end: range.end, ..last.0 }, last.1 || may_have_markers);
+                    }
+                    _ => found.push((range, may_have_markers)),
+                }
             };
-            found = fold_segment(&self.disk, sealed, found, collect).await?;
+            found.extend(fold_segment(&self.disk, sealed, Vec::new(), collect).await?);
         }
         match found.iter().find(|(range, _)| clip(*range, self.log_start) == wanted) {
             Some((_, may_have_markers)) => Ok(*may_have_markers),
             None => Err(GiveUpError::OtherCorruption(found.iter().map(|(range, _)| *range).collect())),
+        }
+    }
+}
+
+/// Returns the offsets of `walked` if a read rejects them, and whether they may have had transaction markers.
+fn corruption_of(walked: Walked, epochs: &EpochHistory) -> Option<(CorruptRange, bool)> {
+    match walked {
+        Walked::Corrupt { range, may_have_markers } => Some((range, may_have_markers)),
+        Walked::Batch(header, marker) => {
+            // A batch's CRC does not cover its leader epoch.
+            let is_corrupt = epochs.epoch_at(header.base_offset).is_some_and(|known| known != header.leader_epoch);
+            let range = CorruptRange { start: header.base_offset, end: header.next_offset() };
+            is_corrupt.then_some((range, marker.is_some()))
         }
     }
 }

@@ -147,9 +147,20 @@ fn only_records_that_are_corrupt_in_a_second_read_are_given_up() {
 }
 
 #[test]
+fn a_batch_with_a_corrupt_leader_epoch_is_given_up() {
+    let mut f = log_of([batch(1, 10, 0)]);
+    // The leader epoch is in the bytes 12 to 15 of a header.
+    f.hardware.flip_bit(&f.path(0, "log"), 14, 0).unwrap();
+    f.log.note_corruption(range(0, 1));
+    assert!(give_up(&mut f));
+    assert_eq!(visible_everywhere(&mut f), [1]);
+}
+
+#[test]
 fn corruption_that_is_not_noted_does_not_cost_another_transaction_its_commit() {
     let transaction = |id, commits| [record_of(id, 3), end_of(id, 3, commits)];
-    let mut f = log_of([(1, true), (2, true), (1, false), (2, false)].into_iter().flat_map(|(id, c)| transaction(id, c)));
+    let mut f =
+        log_of([(1, true), (2, true), (1, false), (2, false)].into_iter().flat_map(|(id, c)| transaction(id, c)));
     corrupt(&mut f, |at| at == 1 || at == 3);
     f.log.correct_corruption(range(1, 2), &[]).unwrap();
     assert_eq!(f.log.corrupt_ranges(), [range(3, 4)]);
