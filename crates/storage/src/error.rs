@@ -120,8 +120,8 @@ pub enum GiveUpError {
          transaction_hangs"
     )]
     TooManyInDoubt(CorruptRange),
-    /// The range is not corrupt as noted, or the log has corruption that is not noted. Pass the corrupt ranges that were
-    /// found to [`Log::correct_corruption`](crate::Log::correct_corruption).
+    /// The range is not corrupt as noted, or the log has corruption that is not noted. Pass the corrupt ranges that
+    /// were found to [`Log::correct_corruption`](crate::Log::correct_corruption).
     #[error("a second read found other corrupt offsets, or none")]
     OtherCorruption(Vec<CorruptRange>),
     #[error("reading the log failed: {0}")]

@@ -68,8 +68,8 @@ impl GiveUpJob {
     /// Reads the range's segment. If the range may have had a transaction marker, this also reads the log from its start,
     /// at most to its end.
     ///
-    /// Fails with [`GiveUpError::OtherCorruption`] unless exactly the range is corrupt in this read too, so that one bad
-    /// read costs no records. Corruption that is not noted is the same error, because it may hide markers.
+    /// Fails with [`GiveUpError::OtherCorruption`] unless exactly the range is corrupt in this read too, so that one
+    /// bad read costs no records. Corruption that is not noted is the same error, because it may hide markers.
     pub async fn run(self) -> Result<Replacement, GiveUpError> {
         let may_have_markers = self.confirm_range().await?;
         let mut state = (self.markers, Vec::new());
