@@ -39,6 +39,7 @@ impl Partition {
     ///
     /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
     /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
+    /// A single replica needs `proactive` too, because a former replica may still have its log.
     pub fn has_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> bool {
         let state = self.lock();
         let waits_for_disks = state.config.unclean_election != UncleanElection::Proactive;
@@ -49,6 +50,14 @@ impl Partition {
     /// See [`highwater_storage::Log::begin_give_up`]. Returns `None` if the log is not open.
     pub(crate) fn begin_give_up(&self, range: CorruptRange) -> Option<Result<GiveUpJob, GiveUpError>> {
         Some(self.lock().log.open()?.begin_give_up(range))
+    }
+
+    /// See [`highwater_storage::Log::correct_corruption`].
+    pub(crate) fn correct_corruption(&self, noted: CorruptRange, found: &[CorruptRange]) -> std::io::Result<()> {
+        self.with_state(|state, wakeups| {
+            wakeups.report_unusable();
+            state.log.open_mut().map_or(Ok(()), |log| log.correct_corruption(noted, found))
+        })
     }
 
     /// Plans a read of the log's files that verifies committed records in `offsets`, in any role. Returns `None` if
