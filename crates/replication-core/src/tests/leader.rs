@@ -228,9 +228,20 @@ fn a_fetch_from_before_a_restart_acknowledges_nothing() {
 
     // The same holds while the metadata does not show the newer broker epoch yet.
     let newer = FollowerFetch { broker_epoch: BrokerEpoch::new(40), ..TestLeader::fetch_at(2, 90, 90) };
-    assert_eq!(test.try_fetch(&newer).unwrap().effects, high_watermark(90));
+    let _ = test.try_fetch(&newer).unwrap();
     let error = test.try_fetch(&TestLeader::fetch_at(2, 100, 100)).unwrap_err();
     assert!(matches!(error, FetchError::StaleBrokerEpoch { .. }));
+}
+
+#[test]
+fn nothing_is_committed_by_a_run_that_the_metadata_does_not_show_yet() {
+    let mut test = TestLeader::replicated(&[1, 2], 2);
+    let restarted = FollowerFetch { broker_epoch: BrokerEpoch::new(40), ..TestLeader::fetch_at(2, 90, 90) };
+    assert_eq!(test.try_fetch(&restarted).unwrap().effects, no_effects());
+
+    let alive = BTreeMap::from([(b(1), BrokerEpoch::new(11)), (b(2), restarted.broker_epoch)]);
+    let config = *test.leader.config();
+    assert_eq!(test.leader.on_view(&view(&[1, 2], 9), config, &alive.into(), test.now), high_watermark(90));
 }
 
 #[test]
