@@ -224,6 +224,12 @@ regressions: simulator
 simulation-long seeds="300": simulator
     "{{ simulator }}" --seeds {{ seeds }} --seed {{ first_seed }}000
 
+# Run random histories of the model of replication, optimized and on all cores. Their seeds follow from `first_seed`
+[group("before a release")]
+model histories="1000000":
+    MODEL_HISTORIES={{ histories }} MODEL_FIRST_SEED={{ first_seed }}000000 \
+      cargo test --locked --profile sim -p highwater-replication-core --test model -- --nocapture random_histories
+
 # Run a cluster of real processes under load and faults; the driver shares its build with the tests
 [group("before a release")]
 chaos minutes="10": release

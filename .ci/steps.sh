@@ -40,6 +40,7 @@ summary() { # name, file with its output
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
     workflows | dist | dist-test) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     fuzz) grep -a executions "$2" ;;
+    model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
   esac
 }
@@ -105,6 +106,7 @@ hash_inputs() { # step
   case $1 in
     simulation-long | regressions) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
     deliberate-bugs) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs}) ;;
+    model) paths=(.cargo Cargo.toml Cargo.lock justfile crates/{types,security,record,metadata,replication-core}) ;;
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
     kafka | kubernetes | chart | containers | console) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;

@@ -1,171 +1,189 @@
-//! A controller of one partition: fencing, compare-and-set of the ISR, and elections from ISR and ELR (KIP-966).
+//! A controller without Raft: it passes each command to the real [`decide`], and keeps every version of the metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use highwater_replication_core::{AliveBrokers, PartitionView, Proposal, ProposalOutcome};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch};
+use highwater_metadata::{
+    AdminCommand, AlterPartition, ClusterImage, Command, CommandError, CommandResponse, Election, IsrMember,
+    NodeCommand, PartitionState, Record, decide,
+};
+use highwater_replication_core::{
+    AliveBrokers, LeaderConfig, PartitionView, Proposal, ProposalOutcome, isr_error_outcome,
+};
+use highwater_types::{BrokerEpoch, BrokerId, ControllerId, TimestampMs, TopicPartition, UncleanElection};
 
-#[derive(Debug, Clone, Copy)]
-pub struct RegisteredBroker {
-    pub epoch: BrokerEpoch,
-    pub fenced: bool,
-    pub shutting_down: bool,
-}
+use crate::steps::Setup;
 
-/// One version of the metadata, as brokers receive it.
-#[derive(Debug, Clone)]
-pub struct Image {
+pub const CLUSTER_ID: &str = "model";
+pub const LAG_TIME_MAX: Duration = Duration::from_secs(3);
+pub const PROPOSAL_LIFETIME: Duration = Duration::from_secs(4);
+const TOPIC: &str = "orders";
+
+/// One version of the metadata, with all that a replica takes from it.
+#[derive(Debug)]
+pub struct Metadata {
+    /// The position among [`Controller::versions`].
+    pub index: usize,
+    pub image: ClusterImage,
+    pub partition: TopicPartition,
     pub view: PartitionView,
     pub alive: AliveBrokers,
+    pub config: LeaderConfig,
 }
 
-#[derive(Debug)]
+impl Metadata {
+    /// Returns `None` before the topic is created.
+    fn new(index: usize, image: &ClusterImage) -> Option<Self> {
+        let (partition, state) = image.partitions().next()?;
+        let view = PartitionView {
+            replicas: state.replicas.clone(),
+            replication_factor: state.replication_factor(),
+            isr: state.isr.clone(),
+            elr: state.elr.clone(),
+            unusable: state.unusable_replicas(),
+            missing: state.missing_replicas(),
+            leader: state.leader,
+            leader_epoch: state.leader_epoch,
+            partition_epoch: state.partition_epoch,
+            recovering: state.recovering,
+        };
+        let topic = image.topic(partition.topic)?.config();
+        let min_insync = topic.min_insync_effective(view.replication_factor);
+        let config = LeaderConfig {
+            proposal_lifetime: PROPOSAL_LIFETIME,
+            ..LeaderConfig::new(min_insync, topic.durability, LAG_TIME_MAX)
+        };
+        Some(Self { index, image: image.clone(), partition, view, alive: Arc::new(image.active_brokers()), config })
+    }
+
+    pub fn state(&self) -> &PartitionState {
+        self.image.partition(self.partition).unwrap()
+    }
+}
+
+#[derive(Debug, Default)]
 pub struct Controller {
-    pub view: PartitionView,
-    pub brokers: BTreeMap<BrokerId, RegisteredBroker>,
-    /// All versions of the metadata, oldest first.
-    pub images: Vec<Image>,
-    min_insync: usize,
-    next_broker_epoch: i64,
+    pub image: ClusterImage,
+    /// All versions of the metadata since the topic was created, oldest first.
+    pub versions: Vec<Rc<Metadata>>,
+    terms: u64,
 }
 
 impl Controller {
-    /// All brokers are registered, unfenced and in sync. The first one leads.
-    pub fn new(replicas: &[BrokerId], min_insync: usize) -> Self {
-        let registered =
-            |epoch| RegisteredBroker { epoch: BrokerEpoch::new(epoch), fenced: false, shutting_down: false };
-        let brokers: BTreeMap<_, _> = replicas.iter().zip(1..).map(|(b, epoch)| (*b, registered(epoch))).collect();
-        let view = PartitionView {
-            replicas: replicas.to_vec(),
-            replication_factor: replicas.len(),
-            isr: replicas.to_vec(),
-            elr: Vec::new(),
-            leader: Some(replicas[0]),
-            leader_epoch: LeaderEpoch::new(0),
-            partition_epoch: PartitionEpoch::new(0),
-            unusable: Vec::new(),
-            missing: Vec::new(),
-            recovering: false,
-        };
-        let next_broker_epoch = 1 + i64::try_from(replicas.len()).unwrap();
-        let mut controller = Self { view, brokers, images: Vec::new(), min_insync, next_broker_epoch };
-        controller.publish();
+    pub fn new() -> Self {
+        let mut controller = Self::default();
+        controller.begin_term();
+        controller.execute(NodeCommand::CreateCluster { cluster_id: Some(CLUSTER_ID.to_owned()) }).unwrap();
         controller
     }
 
-    pub fn epoch_of(&self, broker: BrokerId) -> BrokerEpoch {
-        self.brokers[&broker].epoch
-    }
-    pub fn is_electable(&self, broker: BrokerId) -> bool {
-        self.view.isr.contains(&broker) || self.view.elr.contains(&broker)
+    pub fn newest(&self) -> &Rc<Metadata> {
+        self.versions.last().unwrap()
     }
 
-    pub fn set_fenced(&mut self, broker: BrokerId, fenced: bool, choice: usize) {
-        let registered = self.brokers.get_mut(&broker).unwrap();
-        if registered.fenced != fenced {
-            registered.fenced = fenced;
-            self.decide_leadership(self.view.isr.clone(), None, choice);
+    pub fn execute(&mut self, command: impl Into<Command>) -> Result<CommandResponse, CommandError> {
+        let command: Command = command.into();
+        let decision = decide(&self.image, &command, 1)?;
+        if !decision.records.is_empty() {
+            self.commit(&decision.records);
         }
+        Ok(decision.response)
     }
 
-    pub fn begin_shutdown(&mut self, broker: BrokerId, choice: usize) {
-        self.brokers.get_mut(&broker).unwrap().shutting_down = true;
-        self.decide_leadership(self.view.isr.clone(), None, choice);
+    /// Goes back to an older version, as a controller does that starts from a backup.
+    pub fn restore(&mut self, index: usize) {
+        self.versions.truncate(index + 1);
+        self.image = self.newest().image.clone();
+        self.begin_term();
     }
 
-    /// Registers a new process of a broker, after fencing the old one (T18). `lost` is set if the process can't prove
-    /// that it still has what the old one acknowledged (T17).
-    pub fn register(&mut self, broker: BrokerId, lost: bool, choice: usize) -> BrokerEpoch {
-        self.set_fenced(broker, true, choice);
-        if lost {
-            self.decide_leadership(self.view.isr.clone(), Some(broker), choice);
-        }
-        let epoch = BrokerEpoch::new(self.next_broker_epoch);
-        self.next_broker_epoch += 1;
-        self.brokers.insert(broker, RegisteredBroker { epoch, fenced: true, shutting_down: false });
-        self.publish();
-        epoch
+    fn begin_term(&mut self) {
+        self.terms += 1;
+        self.commit(&[Record::TermBegan { id: self.terms, controller: ControllerId::new(1), at: TimestampMs::NONE }]);
     }
 
-    /// Moves the leadership to another member of the ISR.
-    pub fn elect(&mut self, broker: BrokerId) {
-        let is_active = !self.brokers[&broker].fenced && !self.brokers[&broker].shutting_down;
-        if is_active && self.view.isr.contains(&broker) && self.view.leader != Some(broker) {
-            self.view.leader = Some(broker);
-            self.view.leader_epoch = self.view.leader_epoch.next();
-            self.view.partition_epoch = self.view.partition_epoch.next();
-            self.publish();
-        }
+    fn commit(&mut self, records: &[Record]) {
+        self.image.replay_all(records).unwrap();
+        // No decision reads the events, and each version would copy them.
+        self.image.events = Arc::default();
+        self.versions.extend(Metadata::new(self.versions.len(), &self.image).map(Rc::new));
     }
+}
 
-    /// Decides a proposal. An accepted proposal that changes the ISR increases the partition epoch.
-    pub fn alter(&mut self, from: BrokerId, from_epoch: BrokerEpoch, proposal: &Proposal) -> ProposalOutcome {
-        if self.epoch_of(from) != from_epoch {
-            // The error would be `StaleBrokerEpoch`, which says nothing about the partition.
-            return ProposalOutcome::Unknown;
-        }
-        let view = &self.view;
-        if view.leader != Some(from)
-            || view.leader_epoch != proposal.leader_epoch
-            || view.partition_epoch != proposal.partition_epoch
-        {
-            return ProposalOutcome::Stale;
-        }
-        for member in &proposal.new_isr {
-            let registered = self.brokers[&member.broker];
-            let is_new = !view.isr.contains(&member.broker);
-            let stated = member.broker_epoch != BrokerEpoch::NONE;
-            if registered.fenced
-                || stated && member.broker_epoch != registered.epoch
-                || is_new && (!stated || registered.shutting_down)
-            {
-                return ProposalOutcome::Rejected;
-            }
-        }
-        self.decide_leadership(proposal.new_isr.iter().map(|m| m.broker).collect(), None, 0);
-        ProposalOutcome::Accepted { partition_epoch: self.view.partition_epoch }
+/// Creates the topic, whose one partition has its replicas on the first brokers.
+pub fn create_topic(setup: &Setup, brokers: &[BrokerId]) -> AdminCommand {
+    let policy = match setup.unclean_election {
+        UncleanElection::None => "none",
+        UncleanElection::Balanced => "balanced",
+        UncleanElection::Proactive => "proactive",
+    };
+    let mut configs = min_insync_config(setup.min_insync);
+    configs.insert("durability".to_owned(), if setup.is_sync() { "sync" } else { "replicated" }.to_owned());
+    configs.insert("unclean.leader.election".to_owned(), policy.to_owned());
+    AdminCommand::CreateTopic {
+        name: TOPIC.to_owned(),
+        partitions: 0,
+        replication_factor: 0,
+        configs,
+        assignments: vec![brokers[..setup.replicas].to_vec()],
+        validate_only: false,
     }
+}
 
-    /// Decides ISR, ELR and leader after a change. `choice` selects one of several equal candidates.
-    fn decide_leadership(&mut self, wished_isr: Vec<BrokerId>, lost: Option<BrokerId>, choice: usize) {
-        let old = self.view.clone();
-        let is_active = |b: &BrokerId| !self.brokers[b].fenced && !self.brokers[b].shutting_down;
-        let was_copy = |b: &BrokerId| (old.isr.contains(b) || old.elr.contains(b)) && lost != Some(*b);
-        let mut isr: Vec<BrokerId> =
-            wished_isr.into_iter().filter(|b| lost != Some(*b) && !self.brokers[b].fenced).collect();
-        if isr.iter().any(is_active) {
-            isr.retain(is_active);
-        }
-        let pick = |from: Vec<BrokerId>| (!from.is_empty()).then(|| from[choice % from.len()]);
-        let stays = old.leader.filter(|b| isr.contains(b));
-        let leader = stays
-            .or_else(|| pick(isr.clone()))
-            .or_else(|| pick(old.replicas.iter().copied().filter(|b| was_copy(b) && is_active(b)).collect()));
-        if let Some(leader) = leader
-            && isr.is_empty()
-        {
-            isr.push(leader);
-        }
-        let elr = if isr.len() >= self.min_insync {
-            Vec::new()
-        } else {
-            old.replicas.iter().copied().filter(|b| was_copy(b) && !isr.contains(b)).collect()
-        };
-        let mut next = PartitionView { isr, elr, leader, ..old.clone() };
-        if next.leader != old.leader {
-            next.leader_epoch = old.leader_epoch.next();
-        }
-        if next != old {
-            next.partition_epoch = old.partition_epoch.next();
-        }
-        self.view = next;
-        self.publish();
+pub fn set_min_insync(replicas: usize) -> AdminCommand {
+    AdminCommand::AlterTopic {
+        name: TOPIC.to_owned(),
+        set_configs: min_insync_config(replicas),
+        unset_configs: BTreeSet::new(),
+        list_changes: Vec::new(),
+        partitions: 0,
+        must_grow: false,
+        assignments: Vec::new(),
+        validate_only: false,
     }
+}
 
-    fn publish(&mut self) {
-        let alive = self.brokers.iter().filter(|(_, s)| !s.fenced && !s.shutting_down);
-        let alive = Arc::new(alive.map(|(b, s)| (*b, s.epoch)).collect());
-        self.images.push(Image { view: self.view.clone(), alive });
+fn min_insync_config(replicas: usize) -> BTreeMap<String, String> {
+    BTreeMap::from([("min.insync.replicas".to_owned(), replicas.to_string())])
+}
+
+/// Moves the partition to `target`; `None` cancels the current move.
+pub fn reassign(partition: TopicPartition, target: Option<Vec<BrokerId>>) -> AdminCommand {
+    AdminCommand::ReassignPartitions {
+        partitions: vec![(partition, target)],
+        allow_replication_factor_change: true,
+        planned: Vec::new(),
+    }
+}
+
+pub fn elect(partition: TopicPartition, election: Election) -> AdminCommand {
+    AdminCommand::ElectLeaders { election, partitions: BTreeSet::from([partition]) }
+}
+
+pub fn propose(
+    partition: TopicPartition,
+    broker: BrokerId,
+    broker_epoch: BrokerEpoch,
+    proposal: &Proposal,
+) -> NodeCommand {
+    let Proposal { leader_epoch, partition_epoch, recovered, .. } = *proposal;
+    let members = proposal.new_isr.iter();
+    let new_isr =
+        members.map(|member| IsrMember { broker: member.broker, broker_epoch: member.broker_epoch }).collect();
+    let partitions = vec![AlterPartition { partition, leader_epoch, partition_epoch, new_isr, recovered }];
+    NodeCommand::AlterPartitions { broker, broker_epoch, partitions }
+}
+
+/// Returns what the response to [`propose`] means for the leader.
+pub fn proposal_outcome(response: Result<CommandResponse, CommandError>) -> ProposalOutcome {
+    let altered = response.and_then(|response| match response {
+        CommandResponse::PartitionsAltered { mut partitions } => partitions.remove(0).1,
+        other => panic!("a proposal has the response {other:?}"),
+    });
+    match altered {
+        Ok(altered) => ProposalOutcome::Accepted { partition_epoch: altered.partition_epoch },
+        Err(error) => isr_error_outcome(error.code()),
     }
 }

@@ -1,63 +1,124 @@
-//! Tests leaders and followers of one partition against everything that networks, disks and processes do to them.
+//! Random histories of one partition on 3 to 5 brokers, with the real rules and without any I/O.
 //!
-//! A [`world::World`] has 3 to 5 nodes that run the real `Leader`, `Follower` and `AckQueue`, a small model of the
-//! controller, and every message in flight. A test case is a list of steps: appends, fetches, lost, repeated and
-//! reordered messages, syncs, crashes, power losses, fencing and late metadata. After each step all [`invariants`] must
-//! hold. When the faults stop, everything must converge. proptest shrinks the cases that fail.
+//! The controller's decisions, the leaders, the followers and the decisions about local logs are the product's code.
+//! The model supplies what lies between them: disks, processes, messages and time. A seed gives a list of [`steps`],
+//! and the [`invariants`] must hold after each. At the end the partition must [recover](recovery). Only the injected
+//! faults can [excuse](excuses) a loss.
+//!
+//! `MODEL_HISTORIES` sets the number of histories, and `MODEL_FIRST_SEED` the seed of the first. A failure prints its
+//! seed, and the steps that are needed to repeat it. See `docs/internals/verification.md`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod broker;
+mod committed;
 mod controller;
-mod healing;
+mod coverage;
+mod excuses;
+mod faults;
 mod invariants;
+mod local_logs;
 mod log;
-mod node;
+mod network;
+mod recovery;
 mod regressions;
+mod roles;
 mod steps;
 mod world;
 
-use proptest::prelude::*;
-use proptest::test_runner::TestCaseResult;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
+use coverage::Coverage;
 use steps::{Setup, Step};
 use world::World;
 
-fn run(setup: &Setup, steps: &[Step]) -> Result<World, String> {
-    let mut world = World::new(setup);
-    for (index, step) in steps.iter().enumerate() {
-        world.apply(step);
-        invariants::check(&world).map_err(|broken| format!("after step {index}, {step:?}: {broken}"))?;
-    }
-    Ok(world)
+/// A run with at least this many histories must reach every [`coverage::State`].
+const HISTORIES_DEFAULT: u64 = 600;
+
+#[test]
+fn random_histories_keep_the_invariants_and_recover() {
+    let setting = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
+    let histories = setting("MODEL_HISTORIES", HISTORIES_DEFAULT);
+    let first = setting("MODEL_FIRST_SEED", 0);
+    let began = Instant::now();
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let coverage = search(first..first + histories, threads).unwrap_or_else(|seed| {
+        let (setup, steps) = steps::draw(seed);
+        let violation = explain(&setup, steps);
+        panic!("{violation}\nto repeat it: MODEL_FIRST_SEED={seed} MODEL_HISTORIES=1");
+    });
+    let rate = histories as f64 / began.elapsed().as_secs_f64();
+    println!("{coverage}{histories} histories from seed {first} have passed: {rate:.0} a second on {threads} threads");
+    let missed = coverage.never_reached();
+    assert!(histories < HISTORIES_DEFAULT || missed.is_empty(), "no history has reached these states: {missed:#?}");
 }
 
-fn check_case(setup: &Setup, steps: &[Step]) -> TestCaseResult {
-    let mut world = run(setup, steps).map_err(TestCaseError::fail)?;
-    healing::heal(&mut world).map_err(|broken| TestCaseError::fail(format!("after the faults: {broken}")))
+/// Runs the histories of `seeds`. Returns what they have reached, or the first seed that fails.
+fn search(seeds: std::ops::Range<u64>, threads: usize) -> Result<Coverage, u64> {
+    let next = AtomicU64::new(seeds.start);
+    let end = AtomicU64::new(seeds.end);
+    let work = || {
+        let mut coverage = Coverage::default();
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= end.load(Ordering::Relaxed) {
+                return coverage;
+            }
+            let (setup, steps) = steps::draw(seed);
+            match run(&setup, &steps, |_, _| {}) {
+                Ok(reached) => coverage.add(&reached),
+                Err(_) => _ = end.fetch_min(seed, Ordering::Relaxed),
+            }
+        }
+    };
+    let mut total = Coverage::default();
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().for_each(|worker| total.add(&worker.join().unwrap()));
+    });
+    let end = end.into_inner();
+    if end < seeds.end { Err(end) } else { Ok(total) }
 }
 
-/// The environment variable `PROPTEST_CASES` sets another number of cases.
-fn config(cases: u32) -> ProptestConfig {
-    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(cases);
-    ProptestConfig { cases, failure_persistence: None, max_shrink_iters: 20_000, ..ProptestConfig::default() }
+/// Runs one history, and calls `observe` after each step. Returns what it has reached, or the message of the violation.
+/// The product's own assertions count as invariants too.
+fn run(setup: &Setup, steps: &[Step], mut observe: impl FnMut(Step, &World)) -> Result<Coverage, String> {
+    let result = panic::catch_unwind(AssertUnwindSafe(|| {
+        let mut world = World::new(setup);
+        for &step in steps {
+            world.take(step);
+            observe(step, &world);
+        }
+        world.finish();
+        world.total_coverage()
+    }));
+    result.map_err(|payload| {
+        let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
+        text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
+    })
 }
 
-proptest! {
-    #![proptest_config(config(600))]
-
-    #[test]
-    fn what_is_promised_with_durability_sync_holds_through_crashes_that_lose_the_unsynced_tail(
-        setup in steps::setup(highwater_types::Durability::Sync),
-        steps in steps::steps(250),
-    ) {
-        check_case(&setup, &steps)?;
+/// Shrinks a history that fails. Returns its remaining steps, each with the state after it, and the violation.
+fn explain(setup: &Setup, mut steps: Vec<Step>) -> String {
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(|_| {}));
+    let promise = |steps: &[Step]| Some(run(setup, steps, |_, _| {}).err()?.split(':').next()?.to_owned());
+    let broken = promise(&steps);
+    for size in [64, 16, 4, 1, 2, 1, 1] {
+        for start in (0..steps.len()).step_by(size).rev() {
+            let mut fewer = steps.clone();
+            fewer.drain(start..steps.len().min(start + size));
+            if promise(&fewer) == broken {
+                steps = fewer;
+            }
+        }
     }
-
-    #[test]
-    fn what_is_promised_with_durability_replicated_holds_while_a_copy_keeps_its_power(
-        setup in steps::setup(highwater_types::Durability::Replicated),
-        steps in steps::steps(250),
-    ) {
-        check_case(&setup, &steps)?;
-    }
+    let mut lines = vec![format!("{setup:?}")];
+    let violation = run(setup, &steps, |step, world| lines.push(format!("{step:?}\n        {world}"))).unwrap_err();
+    panic::set_hook(hook);
+    lines.push(steps.get(lines.len() - 1).map_or("the faults end".to_owned(), |step| format!("{step:?}")));
+    lines.push(violation);
+    lines.join("\n")
 }

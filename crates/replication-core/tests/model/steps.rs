@@ -1,154 +1,287 @@
-//! The steps of a test case, as proptest values. A number selects one of the existing nodes or messages, modulo their
-//! count.
+//! The steps of a history, and how they follow from a seed.
+//!
+//! A step does not depend on the state, so any part of a history is a history too. A step that is not possible does
+//! nothing. A `broker` is an index from 0, and a `choice` selects one of the candidates, modulo their number.
 
-use highwater_types::Durability;
-use proptest::prelude::*;
+use highwater_types::{Durability, UncleanElection};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
-    pub nodes: usize,
+    pub brokers: usize,
+    /// The partition begins on this many brokers, and the first one leads.
+    pub replicas: usize,
     pub min_insync: usize,
     pub durability: Durability,
-    /// When the faults stop, this node still does not fetch, although it is unfenced.
+    pub unclean_election: UncleanElection,
+    /// The most records in the response to a fetch.
+    pub records_max: usize,
+    /// After the last step, this broker does not fetch although it is unfenced, if the others can do without it.
     pub silent: Option<usize>,
 }
 
-#[derive(Debug, Clone, Copy)]
+impl Setup {
+    pub fn is_sync(&self) -> bool {
+        self.durability == Durability::Sync
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
     Arrives,
-    /// The message arrives now, and once more later.
+    /// The message arrives now, and stays in flight.
     Repeats,
     Lost,
 }
 
+/// A fault that changes a broker's disk. It kills the broker's process first.
 #[derive(Debug, Clone, Copy)]
-pub enum MessageKind {
-    Fetches,
-    Responses,
-    Proposals,
-    Decisions,
+pub enum DiskFault {
+    /// The machine loses power after it has written this part of the unsynced records.
+    PowerLoss { sixteenths: usize },
+    /// The broker gets a new, empty disk.
+    Lose,
+    /// The partition's directory is removed.
+    RemoveLog,
+    /// A record is corrupt, so that recovery keeps only this part of the log.
+    Corrupt { sixteenths: usize },
+    /// The last backup takes the place of the data dir.
+    PutBackBackup,
+    /// An empty mount point takes the place of the disk. If that is so already, the disk is mounted again.
+    ToggleMount,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
-    /// Appends at any broker that believes to be the leader.
+    /// Appends at one of the brokers that believe to be the leader.
     Append {
-        leader: usize,
+        choice: usize,
         count: usize,
         acks_all: bool,
     },
+    DeleteRecords {
+        choice: usize,
+        sixteenths: usize,
+    },
+    /// Sends a follower's fetch.
     Fetch(usize),
-    /// Delivers a fetch and its response, and syncs the follower's log, with nothing in between.
+    /// Delivers a follower's fetch and its response, and fsyncs the follower's log, with nothing in between.
     Exchange(usize),
+    /// Asks the leader whether a retired log can be deleted.
+    AskLeader(usize),
+    /// Handles one of the messages in flight.
     Message {
-        of: MessageKind,
-        at: usize,
+        choice: usize,
         delivery: Delivery,
     },
-    /// The sender of a proposal stops waiting for the response. The proposal itself may still arrive.
-    AwaitingResponse(usize),
-    Sync {
-        node: usize,
-        sixteenths: usize,
-    },
-    Metadata {
-        node: usize,
-        all: bool,
-    },
-    /// Delivers an older version of the metadata once more, out of order.
-    OldMetadata {
-        node: usize,
-        back: usize,
-    },
-    Time {
-        ms: u64,
+    /// A leader stops waiting for the responses to its proposals. The proposals may still arrive.
+    AbandonProposals {
+        choice: usize,
     },
     SessionClosed {
-        leader: usize,
+        choice: usize,
         follower: usize,
     },
-    Crash(usize),
-    PowerLoss {
-        node: usize,
-        sixteenths: usize,
-    },
-    Restart {
-        node: usize,
-        unfence: bool,
-        choice: usize,
-    },
-    Fence {
-        node: usize,
-        choice: usize,
-    },
-    Unfence {
-        node: usize,
-        choice: usize,
-    },
-    Shutdown {
-        node: usize,
-        choice: usize,
-    },
-    Elect(usize),
-    /// Elects a member of the ISR. It is the first to hear of it, and may write at once.
-    Failover {
-        node: usize,
-        count: usize,
-    },
-    DeleteRecords {
-        leader: usize,
+    Sync {
+        broker: usize,
         sixteenths: usize,
     },
     Checkpoint(usize),
+    /// Delivers the version of the metadata that is `ahead` versions after the broker's, or the newest.
+    Metadata {
+        broker: usize,
+        ahead: usize,
+    },
+    /// Passes an older state of the partition to a leader, out of order.
+    OldMetadata {
+        choice: usize,
+        back: usize,
+    },
+    /// The current process of this broker gets no more metadata, until the next such step or the end of the faults.
+    StallMetadata(Option<usize>),
+    /// Delivers the broker's reports. The controller unfences the broker if it is ready.
+    Heartbeat(usize),
+    /// Time passes. Only the leader on `broker` notices it, or every leader.
+    Time {
+        ms: u64,
+        broker: Option<usize>,
+    },
+    /// Rounds in which all running brokers work undisturbed.
+    Calm {
+        rounds: usize,
+    },
+    /// All faults end until the cluster has recovered. Earlier faults excuse nothing after that.
+    Recover,
+    /// The broker's session times out.
+    Fence(usize),
+    /// The controller loses the sessions of all brokers. They all hear of it.
+    FenceAll,
+    /// The broker begins a controlled shutdown.
+    Shutdown(usize),
+    StopCleanly(usize),
+    Crash(usize),
+    /// Starts one of the brokers that are down. A `ready` one also gets the metadata, and sends a heartbeat.
+    Start {
+        choice: usize,
+        ready: bool,
+    },
+    /// Injects the fault at each broker whose bit is set. With `restart`, they are ready again at once.
+    Disk {
+        brokers: usize,
+        fault: DiskFault,
+        restart: bool,
+    },
+    /// Copies a data dir. A running broker is stopped for that time, as the guide to operations demands.
+    Backup(usize),
+    /// All brokers stop, and the controller starts from a copy that is `back` versions old. `broker` is back first.
+    RestoreMetadata {
+        back: usize,
+        broker: usize,
+    },
+    /// Makes the broker the preferred leader, and elects it.
+    Elect(usize),
+    /// Elects the broker. It is the first to hear of it, and appends at once.
+    Failover {
+        broker: usize,
+        count: usize,
+    },
+    /// The operator asks for an unclean election, whichever brokers are away.
+    ElectUncleanly,
+    MinInsync(usize),
+    /// Moves the partition to the brokers whose bits are set.
+    Move {
+        brokers: usize,
+    },
+    CancelMove,
 }
 
-pub fn setup(durability: Durability) -> impl Strategy<Value = Setup> {
-    let nodes = prop_oneof![6 => Just(3usize), 3 => Just(4usize), 2 => Just(5usize)];
-    let min_insync = prop_oneof![4 => Just(1usize), 5 => Just(2usize), 1 => Just(3usize)];
-    (nodes, min_insync, prop::option::of(0usize..5)).prop_map(move |(nodes, min_insync, silent)| Setup {
-        nodes,
-        min_insync,
-        durability,
-        silent: silent.map(|node| node % nodes),
-    })
+/// SplitMix64. The model has its own generator, so that no update of a library changes what a seed means.
+struct Random {
+    state: u64,
+    brokers: usize,
 }
 
-pub fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
-    prop::collection::vec(step(), 0..most)
+impl Random {
+    fn below(&mut self, end: usize) -> usize {
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((mixed ^ (mixed >> 31)) % end as u64) as usize
+    }
+    fn one_of<T: Copy>(&mut self, values: &[T]) -> T {
+        values[self.below(values.len())]
+    }
+    fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
+    }
+    fn broker(&mut self) -> usize {
+        self.below(self.brokers)
+    }
+    /// Returns the bits of a set of brokers that is not empty.
+    fn broker_set(&mut self) -> usize {
+        1 + self.below((1 << self.brokers) - 1)
+    }
+    fn choice(&mut self) -> usize {
+        self.below(60)
+    }
+    fn sixteenths(&mut self) -> usize {
+        self.below(17)
+    }
+    fn disk_fault(&mut self, fault: DiskFault) -> Step {
+        let brokers = if self.one_in(4) { self.broker_set() } else { 1 << self.broker() };
+        Step::Disk { brokers, fault, restart: self.one_in(2) }
+    }
 }
 
-fn step() -> impl Strategy<Value = Step> {
-    let node = || 0usize..60;
-    let sixteenths = || 0usize..=16;
-    let delivery = prop_oneof![6 => Just(Delivery::Arrives), 2 => Just(Delivery::Repeats), 1 => Just(Delivery::Lost)];
-    let traffic = prop_oneof![
-        4 => Just(MessageKind::Fetches),
-        4 => Just(MessageKind::Responses),
-        3 => Just(MessageKind::Proposals),
-        2 => Just(MessageKind::Decisions),
-    ];
-    prop_oneof![
-        12 => (node(), 1usize..4, any::<bool>())
-            .prop_map(|(leader, count, acks_all)| Step::Append { leader, count, acks_all }),
-        10 => node().prop_map(Step::Fetch),
-        22 => node().prop_map(Step::Exchange),
-        30 => (traffic, node(), delivery).prop_map(|(of, at, delivery)| Step::Message { of, at, delivery }),
-        2 => node().prop_map(Step::AwaitingResponse),
-        6 => (node(), sixteenths()).prop_map(|(node, sixteenths)| Step::Sync { node, sixteenths }),
-        14 => (node(), any::<bool>()).prop_map(|(node, all)| Step::Metadata { node, all }),
-        3 => (node(), 0usize..6).prop_map(|(node, back)| Step::OldMetadata { node, back }),
-        8 => (10u64..1500).prop_map(|ms| Step::Time { ms }),
-        1 => (node(), node()).prop_map(|(leader, follower)| Step::SessionClosed { leader, follower }),
-        2 => node().prop_map(Step::Crash),
-        2 => (node(), sixteenths()).prop_map(|(node, sixteenths)| Step::PowerLoss { node, sixteenths }),
-        5 => (node(), any::<bool>(), node())
-            .prop_map(|(node, unfence, choice)| Step::Restart { node, unfence, choice }),
-        2 => (node(), node()).prop_map(|(node, choice)| Step::Fence { node, choice }),
-        5 => (node(), node()).prop_map(|(node, choice)| Step::Unfence { node, choice }),
-        1 => (node(), node()).prop_map(|(node, choice)| Step::Shutdown { node, choice }),
-        1 => node().prop_map(Step::Elect),
-        4 => (node(), 0usize..3).prop_map(|(node, count)| Step::Failover { node, count }),
-        1 => (node(), sixteenths()).prop_map(|(leader, sixteenths)| Step::DeleteRecords { leader, sixteenths }),
-        2 => node().prop_map(Step::Checkpoint),
-    ]
+/// A kind of step: its weight, and a function that draws one.
+type Kind = (usize, fn(&mut Random) -> Step);
+
+/// The kinds that every history has.
+const WORK: &[Kind] = &[
+    (24, |r| Step::Append { choice: r.choice(), count: 1 + r.below(3), acks_all: r.one_in(2) }),
+    (20, |r| Step::Fetch(r.broker())),
+    (44, |r| Step::Exchange(r.broker())),
+    (10, |r| Step::AskLeader(r.broker())),
+    (50, |r| Step::Message { choice: r.choice(), delivery: Delivery::Arrives }),
+    (12, |r| Step::Sync { broker: r.broker(), sixteenths: r.one_of(&[16, 16, 11, 5]) }),
+    (4, |r| Step::Checkpoint(r.broker())),
+    (32, |r| Step::Metadata { broker: r.broker(), ahead: r.one_of(&[1, 1, 2, 3, 1000, 1000, 1000]) }),
+    (16, |r| Step::Heartbeat(r.broker())),
+    (12, |r| Step::Time { ms: 10 + r.below(1500) as u64, broker: None }),
+    (14, |r| Step::Start { choice: r.choice(), ready: !r.one_in(3) }),
+    (2, |_| Step::Calm { rounds: 1 }),
+];
+
+/// The kinds of which each history draws a subset, as in swarm testing.
+const DISTURBANCES: &[Kind] = &[
+    (8, |r| Step::Message { choice: r.choice(), delivery: Delivery::Repeats }),
+    (6, |r| Step::Message { choice: r.choice(), delivery: Delivery::Lost }),
+    (3, |r| Step::AbandonProposals { choice: r.choice() }),
+    (2, |r| Step::SessionClosed { choice: r.choice(), follower: r.broker() }),
+    (4, |r| Step::OldMetadata { choice: r.choice(), back: r.below(6) }),
+    (3, |r| Step::Time { ms: r.one_of(&[100, 2500, 3500, 5000]), broker: Some(r.broker()) }),
+    (5, |r| Step::Calm { rounds: 1 + r.below(4) }),
+    (1, |_| Step::Recover),
+    (3, |r| Step::StallMetadata(r.one_in(2).then(|| r.broker()))),
+    (2, |r| Step::DeleteRecords { choice: r.choice(), sixteenths: r.sixteenths() }),
+    (5, |r| Step::Fence(r.broker())),
+    (1, |r| Step::Shutdown(r.broker())),
+    (2, |r| Step::StopCleanly(r.broker())),
+    (4, |r| Step::Crash(r.broker())),
+    (2, |r| Step::Elect(r.broker())),
+    (6, |r| Step::Failover { broker: r.broker(), count: r.below(3) }),
+    (1, |r| Step::MinInsync(1 + r.below(3))),
+    (3, |r| Step::Move { brokers: r.broker_set() }),
+    (1, |_| Step::CancelMove),
+    (3, |r| {
+        let sixteenths = r.one_of(&[0, 0, 8, 16]);
+        r.disk_fault(DiskFault::PowerLoss { sixteenths })
+    }),
+];
+
+/// Like [`DISTURBANCES`], but drawn less often: the more of them a history has, the more is excused.
+const DESTRUCTIONS: &[Kind] = &[
+    (1, |r| r.disk_fault(DiskFault::Lose)),
+    (1, |r| r.disk_fault(DiskFault::RemoveLog)),
+    (5, |r| if r.one_in(2) { Step::Backup(r.broker()) } else { r.disk_fault(DiskFault::PutBackBackup) }),
+    (3, |r| r.disk_fault(DiskFault::ToggleMount)),
+    (1, |r| {
+        let sixteenths = r.below(16);
+        r.disk_fault(DiskFault::Corrupt { sixteenths })
+    }),
+    (1, |r| Step::RestoreMetadata { back: 1 + r.below(30), broker: r.broker() }),
+    (2, |_| Step::ElectUncleanly),
+];
+
+/// Returns the history of a seed.
+pub fn draw(seed: u64) -> (Setup, Vec<Step>) {
+    use UncleanElection::{Balanced, None, Proactive};
+    let mut random = Random { state: seed, brokers: 0 };
+    let brokers = random.one_of(&[3, 3, 3, 4, 4, 5]);
+    random.brokers = brokers;
+    let setup = Setup {
+        brokers,
+        replicas: random.one_of(&[1, 2, 2, 3, 3, 3, brokers, brokers]),
+        min_insync: random.one_of(&[1, 1, 2, 2, 2, 2, 3]),
+        durability: random.one_of(&[Durability::Sync, Durability::Replicated]),
+        unclean_election: random.one_of(&[None, None, None, None, None, Balanced, Balanced, Proactive]),
+        records_max: random.one_of(&[2, 4, 16]),
+        silent: random.one_in(2).then(|| random.broker()),
+    };
+    // With many faults, few records are committed. With few, the faults seldom overlap.
+    let pace = random.one_of(&[1, 1, 2, 3]);
+    let mut kinds: Vec<Kind> = WORK.iter().map(|(weight, draw)| (weight * pace, *draw)).collect();
+    for (table, factors) in [(DISTURBANCES, &[0, 1, 1, 2][..]), (DESTRUCTIONS, &[0, 0, 0, 1][..])] {
+        kinds.extend(table.iter().map(|(weight, draw)| (weight * random.one_of(factors), *draw)));
+    }
+    let urn: Vec<_> = kinds.iter().flat_map(|(weight, draw)| std::iter::repeat_n(*draw, *weight)).collect();
+    let mut steps = Vec::new();
+    for _ in 0..50 + random.below(400) {
+        let step = random.one_of(&urn)(&mut random);
+        steps.push(step);
+        // Random choice alone would hardly ever take the leader away while a broker replaces its log.
+        if matches!(step, Step::Disk { restart: true, .. }) && random.one_in(4) {
+            steps.push(Step::FenceAll);
+        }
+    }
+    (setup, steps)
 }

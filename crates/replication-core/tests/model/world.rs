@@ -1,494 +1,401 @@
-//! The nodes, the controller, and the messages between them.
+//! The brokers, the controller, and what each step does to them.
 
-use std::collections::BTreeSet;
+use std::fmt;
+use std::rc::Rc;
 use std::time::Duration;
 
-use highwater_replication_core::{
-    Effects, FollowerFetch, LeaderConfig, LeaderError, LeaderResponse, Proposal, ProposalOutcome,
-};
-use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, PartitionEpoch};
+use highwater_metadata::{Command, CommandError, CommandResponse, Election, NodeCommand};
+use highwater_replication_core::{AckOutcome, Effects, Leader};
+use highwater_types::BrokerId;
 
-use crate::controller::{Controller, Image};
-use crate::log::{LogRecord, index, offset};
-use crate::node::{Node, Role};
-use crate::steps::{Delivery, MessageKind, Setup, Step};
+use crate::broker::Broker;
+use crate::committed::Committed;
+use crate::controller::{self, Controller, Metadata};
+use crate::coverage::{Coverage, State};
+use crate::excuses::Excuses;
+use crate::invariants;
+use crate::log::{Log, Record, index, offset};
+use crate::network::Network;
+use crate::roles::Role;
+use crate::steps::{Setup, Step};
 
-const IN_FLIGHT_MAX: usize = 24;
-
-#[derive(Debug, Clone)]
-pub struct FetchReply {
-    to: BrokerId,
-    to_epoch: BrokerEpoch,
-    body: Result<(LeaderResponse, Vec<LogRecord>), LeaderError>,
-}
-
-#[derive(Debug, Clone)]
-pub struct SentProposal {
-    call: u64,
-    from: BrokerId,
-    from_epoch: BrokerEpoch,
-    proposal: Proposal,
-    sent_at: Duration,
-}
-
-/// A leader that waits for the response to a proposal.
-#[derive(Debug, Clone)]
-pub struct ProposalCall {
-    id: u64,
-    from: BrokerId,
-    from_epoch: BrokerEpoch,
-    leader_epoch: LeaderEpoch,
-    partition_epoch: PartitionEpoch,
-}
-
-#[derive(Debug)]
 pub struct World {
     pub setup: Setup,
-    pub config: LeaderConfig,
     pub now: Duration,
-    pub nodes: Vec<Node>,
+    pub brokers: Vec<Broker>,
     pub controller: Controller,
-    fetches: Vec<(BrokerId, FollowerFetch)>,
-    responses: Vec<FetchReply>,
-    proposals: Vec<SentProposal>,
-    decisions: Vec<(u64, ProposalOutcome)>,
-    calls: Vec<ProposalCall>,
-    /// The proposals that arrive more than once.
-    repeated: BTreeSet<u64>,
-    next_call: u64,
-    next_value: u64,
-    /// The records that were below the high watermark of some leader, by offset. Consumers may have read them.
-    pub shown: Vec<LogRecord>,
-    /// The records that producers with `acks=all` were told to be committed.
-    pub acknowledged: Vec<(usize, LogRecord)>,
-    /// The brokers that joined the ISR in the last step.
-    pub joined: Vec<BrokerId>,
-    /// The brokers whose high watermark moved in the last step.
-    pub advanced: Vec<BrokerId>,
-    /// Set if a leader had a record below its high watermark that differs from the one in `shown`.
-    pub rewritten: Option<String>,
-    pub proposed: usize,
+    pub network: Network,
+    pub committed: Committed,
+    pub excuses: Excuses,
+    pub coverage: Coverage,
+    /// The broker that gets no metadata.
+    pub stalled: Option<usize>,
+    /// For each broker, its log when it last reported the end for an unclean election.
+    reported_logs: Vec<Option<Log>>,
+    next_record: u32,
+}
+
+/// Returns the index of a broker in [`World::brokers`].
+pub fn position(id: BrokerId) -> usize {
+    id.get() as usize - 1
 }
 
 impl World {
+    /// Creates a cluster in which all brokers are unfenced, and all replicas have created their logs.
     pub fn new(setup: &Setup) -> Self {
-        let ids: Vec<BrokerId> = (1..=setup.nodes).map(|id| BrokerId::new(u32::try_from(id).unwrap())).collect();
-        let min_insync = setup.min_insync.min(setup.nodes);
-        let controller = Controller::new(&ids, min_insync);
-        let nodes = ids.iter().map(|id| Node::new(*id, controller.epoch_of(*id))).collect();
-        let config = LeaderConfig {
-            proposal_lifetime: Duration::from_secs(4),
-            ..LeaderConfig::new(min_insync, setup.durability, Duration::from_secs(3))
-        };
+        let ids: Vec<BrokerId> = (1..).map(BrokerId::new).take(setup.brokers).collect();
         let mut world = Self {
             setup: *setup,
-            config,
             now: Duration::ZERO,
-            nodes,
-            controller,
-            fetches: Vec::new(),
-            responses: Vec::new(),
-            proposals: Vec::new(),
-            decisions: Vec::new(),
-            calls: Vec::new(),
-            repeated: BTreeSet::new(),
-            next_call: 0,
-            next_value: 0,
-            shown: Vec::new(),
-            acknowledged: Vec::new(),
-            joined: Vec::new(),
-            advanced: Vec::new(),
-            rewritten: None,
-            proposed: 0,
+            brokers: ids.iter().copied().map(Broker::new).collect(),
+            controller: Controller::new(),
+            network: Network::default(),
+            committed: Committed::new(),
+            excuses: Excuses::none(setup, setup.min_insync.min(setup.replicas)),
+            coverage: Coverage::default(),
+            stalled: None,
+            reported_logs: vec![None; setup.brokers],
+            next_record: 0,
         };
-        for node in 0..world.nodes.len() {
-            world.deliver_metadata(node, 0);
+        for at in 0..setup.brokers {
+            world.start(at);
+            let broker_epoch = world.brokers[at].process.as_ref().unwrap().broker_epoch;
+            world.execute(NodeCommand::UnfenceBroker { broker: ids[at], broker_epoch }).unwrap();
+        }
+        world.execute(controller::create_topic(setup, &ids)).unwrap();
+        for at in 0..setup.brokers {
+            world.brokers[at].begin_first_run(world.controller.newest());
+            world.deliver_metadata(at, usize::MAX);
         }
         world
     }
 
-    pub fn node(&self, broker: BrokerId) -> &Node {
-        &self.nodes[index_of(broker)]
+    pub fn broker(&self, id: BrokerId) -> &Broker {
+        &self.brokers[position(id)]
     }
 
-    pub fn apply(&mut self, step: &Step) {
-        self.joined.clear();
-        self.advanced.clear();
-        let count = self.nodes.len();
-        match *step {
-            Step::Append { leader, count, acks_all } => {
-                if let Some(node) = self.choose_leader(leader) {
-                    self.append(node, count, acks_all);
+    /// Takes a step, and checks the invariants.
+    pub fn take(&mut self, step: Step) {
+        match step {
+            Step::Append { choice, count, acks_all } => self.at_leader(choice, |w, at| w.append(at, count, acks_all)),
+            Step::DeleteRecords { choice, sixteenths } => {
+                self.at_leader(choice, |w, at| w.delete_records(at, sixteenths))
+            }
+            Step::Fetch(at) => self.fetch(at),
+            Step::Exchange(at) => self.exchange(at, self.setup.records_max),
+            Step::AskLeader(at) => self.ask_leader(at),
+            Step::Message { choice, delivery } => self.handle_message(choice, delivery),
+            Step::AbandonProposals { choice } => self.at_leader(choice, Self::abandon_proposals),
+            Step::SessionClosed { choice, follower } => {
+                let follower = self.brokers[follower].id;
+                self.at_leader(choice, |w, at| w.lead(at, |leader, now| leader.on_session_closed(follower, now)));
+            }
+            Step::Sync { broker, sixteenths } => self.sync(broker, sixteenths),
+            Step::Checkpoint(at) => self.brokers[at].checkpoint(),
+            Step::Metadata { broker, ahead } => self.deliver_metadata(broker, ahead),
+            Step::OldMetadata { choice, back } => self.at_leader(choice, |w, at| w.deliver_old_metadata(at, back)),
+            Step::StallMetadata(at) => self.stalled = at,
+            Step::Heartbeat(at) => self.heartbeat(at),
+            Step::Time { ms, broker } => self.advance_time(Duration::from_millis(ms), broker),
+            Step::Calm { rounds } => (0..rounds).for_each(|_| self.calm_round(None)),
+            Step::Recover => self.recover_fully(),
+            Step::Fence(at) => self.fence(at),
+            Step::FenceAll => {
+                (0..self.brokers.len()).for_each(|at| self.fence(at));
+                (0..self.brokers.len()).for_each(|at| self.deliver_metadata(at, usize::MAX));
+            }
+            Step::Shutdown(at) => {
+                self.brokers[at].process.iter_mut().for_each(|process| process.wants_shutdown = true);
+                self.heartbeat(at);
+            }
+            Step::StopCleanly(at) => self.brokers[at].stop_cleanly(),
+            Step::Crash(at) => self.brokers[at].process = None,
+            Step::Start { choice, ready } => self.at_stopped(choice, |w, at| w.start_and_report(at, ready)),
+            Step::Disk { brokers, fault, restart } => {
+                self.select(brokers).for_each(|at| self.inject(at, fault));
+                self.select(brokers).filter(|_| restart).for_each(|at| self.start_and_report(at, true));
+            }
+            Step::Backup(at) => self.back_up(at),
+            Step::RestoreMetadata { back, broker } => self.restore_metadata(back, broker),
+            Step::Elect(at) => self.elect(at),
+            Step::Failover { broker, count } => {
+                self.elect(broker);
+                self.deliver_metadata(broker, usize::MAX);
+                self.append(broker, count, false);
+            }
+            Step::ElectUncleanly => {
+                if self.controller.newest().view.leader.is_none() {
+                    self.excuses.force_election();
+                    self.elect_uncleanly();
                 }
             }
-            Step::Fetch(node) => self.fetch(node % count),
-            Step::Exchange(node) => self.exchange(node % count),
-            Step::Message { of, at, delivery } => self.handle_message(of, at, delivery),
-            Step::AwaitingResponse(at) => {
-                if !self.calls.is_empty() {
-                    let call = self.calls[at % self.calls.len()].id;
-                    self.deliver_decision(call, ProposalOutcome::Unknown);
-                }
+            Step::MinInsync(replicas) => {
+                self.excuses.lower_copies(replicas);
+                self.execute(controller::set_min_insync(replicas)).unwrap();
             }
-            Step::Sync { node, sixteenths } => self.sync(node % count, sixteenths),
-            Step::Metadata { node, all } => {
-                let node = node % count;
-                let newest = self.controller.images.len() - 1;
-                let next = if all { newest } else { newest.min(self.nodes[node].image + 1) };
-                self.deliver_metadata(node, next);
+            Step::Move { brokers } => {
+                let target: Vec<BrokerId> = self.select(brokers).map(|at| self.brokers[at].id).collect();
+                self.excuses.lower_copies(target.len());
+                self.reassign(Some(target));
             }
-            Step::OldMetadata { node, back } => self.deliver_old_metadata(node % count, back),
-            Step::Time { ms } => self.advance_time(Duration::from_millis(ms)),
-            Step::SessionClosed { leader, follower } => {
-                let now = self.now;
-                let follower = self.nodes[follower % count].id;
-                if let Some(node) = self.choose_leader(leader)
-                    && let Some(leadership) = self.nodes[node].leadership_mut()
-                {
-                    let effects = leadership.leader.on_session_closed(follower, now);
-                    self.carry_out(node, effects);
-                }
-            }
-            Step::Crash(node) => {
-                let node = node % count;
-                self.stop(node, 16);
-            }
-            Step::PowerLoss { node, sixteenths } => {
-                let node = node % count;
-                if self.nodes[node].up {
-                    self.nodes[node].lost_power |= self.setup.durability == Durability::Replicated;
-                }
-                self.stop(node, sixteenths);
-            }
-            Step::Restart { node, unfence, choice } => self.restart(node % count, unfence, choice),
-            Step::Fence { node, choice } => self.controller.set_fenced(self.nodes[node % count].id, true, choice),
-            Step::Unfence { node, choice } => self.unfence(node % count, choice),
-            Step::Shutdown { node, choice } => {
-                let Node { id, up, .. } = self.nodes[node % count];
-                if up && !self.controller.brokers[&id].fenced {
-                    self.controller.begin_shutdown(id, choice);
-                }
-            }
-            Step::Elect(node) => self.controller.elect(self.nodes[node % count].id),
-            Step::Failover { node, count: records } => {
-                let node = node % count;
-                self.controller.elect(self.nodes[node].id);
-                self.deliver_metadata(node, self.controller.images.len() - 1);
-                self.append(node, records, false);
-            }
-            Step::DeleteRecords { leader, sixteenths } => {
-                if let Some(node) = self.choose_leader(leader) {
-                    self.delete_records(node, sixteenths);
-                }
-            }
-            Step::Checkpoint(node) => {
-                let node = &mut self.nodes[node % count];
-                node.checkpointed = node.high_watermark();
-            }
+            Step::CancelMove => self.reassign(None),
+        }
+        invariants::check(self);
+    }
+
+    /// Returns the indexes of the brokers whose bits are set.
+    fn select(&self, bits: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.brokers.len()).filter(move |at| bits >> at & 1 == 1)
+    }
+
+    fn at_leader(&mut self, choice: usize, action: impl FnOnce(&mut Self, usize)) {
+        self.at_one_of(|broker| broker.leadership().is_some(), choice, action);
+    }
+
+    fn at_stopped(&mut self, choice: usize, action: impl FnOnce(&mut Self, usize)) {
+        self.at_one_of(|broker| broker.process.is_none(), choice, action);
+    }
+
+    fn at_one_of(&mut self, is_candidate: fn(&Broker) -> bool, choice: usize, action: impl FnOnce(&mut Self, usize)) {
+        let candidates = || (0..self.brokers.len()).filter(|at| is_candidate(&self.brokers[*at]));
+        if let Some(at) = candidates().nth(choice % candidates().count().max(1)) {
+            action(self, at);
         }
     }
 
-    fn choose_leader(&self, choice: usize) -> Option<usize> {
-        let leaders: Vec<usize> = (0..self.nodes.len()).filter(|n| self.nodes[*n].leadership().is_some()).collect();
-        (!leaders.is_empty()).then(|| leaders[choice % leaders.len()])
+    /// Lets the controller decide a command, and checks what that does to the partition.
+    pub fn execute(&mut self, command: impl Into<Command>) -> Result<CommandResponse, CommandError> {
+        let before = self.controller.versions.last().cloned();
+        let response = self.controller.execute(command);
+        if let Some(before) = before.filter(|before| before.index != self.controller.newest().index) {
+            self.on_decision(&before, &Rc::clone(self.controller.newest()));
+        }
+        response
     }
 
-    pub fn append(&mut self, node: usize, count: usize, acks_all: bool) {
-        let now = self.now;
-        let value = self.next_value;
-        let Node { role: Role::Leader(leadership), log, .. } = &mut self.nodes[node] else { return };
+    fn on_decision(&mut self, before: &Metadata, after: &Metadata) {
+        invariants::on_decision(before, after);
+        let old = before.state();
+        let new = after.state();
+        let has_let_go = |leaving: &[BrokerId]| !new.is_moving() && leaving.iter().any(|id| !new.replicas.contains(id));
+        self.coverage.count_if(has_let_go(&old.original_replicas()), State::MoveEnded);
+        self.coverage.count_if(has_let_go(&old.adding), State::MoveCancelled);
+        let Some(leader) = new.leader.filter(|_| new.leader != old.leader) else { return };
+        if new.unclean == old.unclean {
+            self.coverage.count(if old.isr.contains(&leader) { State::Election } else { State::ElectionFromElr });
+            return;
+        }
+        // The election can't know of a fault that has changed the log since the report.
+        let at = position(leader);
+        let elected = if self.excuses.is_unreported(at) { &self.reported_logs[at] } else { &self.brokers[at].dir.log };
+        let kept = invariants::on_unclean_election(self, elected.as_ref().unwrap());
+        self.coverage.count(State::UncleanElection);
+        self.coverage.count_if(kept < self.committed.end(), State::LossExcused);
+        self.committed.give_up(kept, new.leader_epoch);
+    }
+
+    /// Starts a process, which registers. If the controller can't tell that the last one is gone, that one is fenced first.
+    pub fn start(&mut self, at: usize) {
+        self.stalled.take_if(|stalled| *stalled == at);
+        if !self.setup.is_sync() && self.brokers[at].has_aborted_run() && !self.brokers[at].has_begun_last_run() {
+            // A known limit: the page cache counts only if it is that of the last run, or of the last unfenced one.
+            self.excuses.take_proof(at);
+        }
+        let command = NodeCommand::RegisterBroker(self.brokers[at].registration());
+        let mut response = self.execute(command.clone());
+        if matches!(response, Err(CommandError::DuplicateRegistration { .. })) {
+            self.fence(at);
+            response = self.execute(command);
+        }
+        let Ok(CommandResponse::Registered { broker_epoch, .. }) = response else {
+            panic!("a broker can't register: {response:?}")
+        };
+        self.brokers[at].on_registered(broker_epoch, self.controller.versions.len().saturating_sub(1));
+    }
+
+    pub fn start_and_report(&mut self, at: usize, ready: bool) {
+        self.start(at);
+        if ready {
+            self.deliver_metadata(at, usize::MAX);
+            self.heartbeat(at);
+        }
+    }
+
+    fn fence(&mut self, at: usize) {
+        let broker = self.brokers[at].id;
+        let broker_epoch = self.controller.image.broker(broker).unwrap().broker_epoch;
+        self.execute(NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+        // The next session repeats the report.
+        self.brokers[at].process.iter_mut().for_each(|process| process.reported = None);
+    }
+
+    /// Turns a heartbeat into commands, in the same order as the active controller does.
+    pub fn heartbeat(&mut self, at: usize) {
+        let Some(process) = self.brokers[at].process.as_ref().filter(|process| process.metadata.is_some()) else {
+            return;
+        };
+        let broker = self.brokers[at].id;
+        let broker_epoch = process.broker_epoch;
+        let wants_shutdown = process.wants_shutdown;
+        let partition = self.controller.newest().partition;
+        if let Some(report) = self.brokers[at].take_new_report() {
+            let replicas = vec![(partition, report)];
+            self.execute(NodeCommand::ReportReplicas { broker, broker_epoch, replicas }).unwrap();
+        }
+        self.excuses.on_heartbeat(at);
+        if !wants_shutdown && !self.controller.image.is_unfenced(broker) {
+            self.brokers[at].ready_in = broker_epoch;
+            self.execute(NodeCommand::UnfenceBroker { broker, broker_epoch }).unwrap();
+        }
+        if let Some(end) = self.brokers[at].awaited_log_end() {
+            self.reported_logs[at].clone_from(&self.brokers[at].dir.log);
+            let is_searched = self.controller.newest().state().unheard_brokers().contains(&broker);
+            self.coverage.count_if(is_searched && end.has_log(), State::LogFoundElsewhere);
+            self.execute(NodeCommand::ReportLogEnds { broker, broker_epoch, ends: vec![end] }).unwrap();
+        }
+        if wants_shutdown {
+            self.execute(NodeCommand::BeginControlledShutdown { broker, broker_epoch }).unwrap();
+        }
+    }
+
+    pub fn deliver_metadata(&mut self, at: usize, ahead: usize) {
+        let Some(process) = &self.brokers[at].process else { return };
+        let known = process.metadata.as_ref().map(|metadata| metadata.index);
+        let next = known.map_or(process.first_version, |known| known + 1).saturating_add(ahead - 1);
+        let metadata = Rc::clone(self.controller.versions.get(next).unwrap_or(self.controller.newest()));
+        if known != Some(metadata.index) && self.stalled != Some(at) {
+            let effects = self.brokers[at].apply(&metadata, self.now);
+            self.check_deletions(at);
+            self.carry_out(at, effects);
+        }
+    }
+
+    fn deliver_old_metadata(&mut self, at: usize, back: usize) {
+        let current = Rc::clone(self.brokers[at].metadata().unwrap());
+        let old = Rc::clone(&self.controller.versions[current.index.saturating_sub(back)]);
+        // A broker never passes metadata of another leader epoch to a leader.
+        if old.view.leader_epoch == current.view.leader_epoch {
+            self.lead(at, |leader, now| leader.on_view(&old.view, current.config, &current.alive, now));
+        }
+    }
+
+    pub fn check_deletions(&mut self, at: usize) {
+        for deleted in std::mem::take(&mut self.brokers[at].deleted) {
+            invariants::on_deletion(self, self.brokers[at].id, &deleted);
+        }
+    }
+
+    fn reassign(&mut self, target: Option<Vec<BrokerId>>) {
+        self.execute(controller::reassign(self.controller.newest().partition, target)).unwrap();
+    }
+
+    fn elect(&mut self, at: usize) {
+        let mut target = self.controller.newest().state().target_replicas();
+        let Some(rank) = target.iter().position(|id| position(*id) == at) else { return };
+        target[..=rank].rotate_right(1);
+        self.reassign(Some(target));
+        self.execute(controller::elect(self.controller.newest().partition, Election::Preferred)).unwrap();
+    }
+
+    pub fn elect_uncleanly(&mut self) {
+        self.execute(controller::elect(self.controller.newest().partition, Election::Unclean)).unwrap();
+    }
+
+    pub fn append(&mut self, at: usize, count: usize, acks_all: bool) {
+        let Some((leadership, log)) = self.brokers[at].as_leader() else { return };
         // T15: too few replicas are in sync.
         if acks_all && !leadership.leader.has_min_isr() {
             return;
         }
-        for value in (value..).take(count) {
-            let entry = LogRecord { epoch: leadership.leader.leader_epoch(), value };
+        for _ in 0..count {
+            self.next_record += 1;
+            let previous = log.records().last().map(|record| record.id);
+            let record = Record { epoch: leadership.leader.leader_epoch(), id: self.next_record, previous };
             if acks_all {
-                leadership.waiting.insert(offset(log.end() + 1), (log.end(), entry));
+                leadership.waiting.insert(offset(log.end() + 1), (log.end(), record));
             }
-            log.append(entry);
+            log.append(record);
         }
-        self.next_value += u64::try_from(count).unwrap();
-        let effects = leadership.leader.on_append(offset(log.end()), now);
-        self.carry_out(node, effects);
+        let end = offset(log.end());
+        self.lead(at, |leader, now| leader.on_append(end, now));
     }
 
-    fn next_fetch(&self, node: usize) -> Option<(BrokerId, FollowerFetch)> {
-        let node = &self.nodes[node];
-        match &node.role {
-            Role::Follower(follower) if node.up => {
-                let fetch = follower.fetch(node.broker_epoch, node.log.ends(), &node.log.epochs);
-                follower.leader().map(|leader| (leader, fetch))
-            }
-            _ => None,
-        }
-    }
-
-    fn fetch(&mut self, node: usize) {
-        if let Some(sent) = self.next_fetch(node) {
-            push_message(&mut self.fetches, sent);
-        }
-    }
-
-    pub fn exchange(&mut self, node: usize) {
-        if let Some((to, fetch)) = self.next_fetch(node)
-            && let Some(response) = self.serve_fetch(to, &fetch)
-        {
-            self.deliver_response(&response);
-        }
-        self.sync(node, 16);
-    }
-
-    fn serve_fetch(&mut self, to: BrokerId, fetch: &FollowerFetch) -> Option<FetchReply> {
-        let now = self.now;
-        let durability = self.setup.durability;
-        let node = index_of(to);
-        if !self.nodes[node].up {
-            return None;
-        }
-        let (body, effects) = self.nodes[node].on_fetch(fetch, durability, now);
-        self.carry_out(node, effects);
-        Some(FetchReply { to: fetch.follower, to_epoch: fetch.broker_epoch, body })
-    }
-
-    fn deliver_response(&mut self, response: &FetchReply) {
-        let node = &mut self.nodes[index_of(response.to)];
-        // The response is lost if the process that asked has ended.
-        if node.up && node.broker_epoch == response.to_epoch {
-            node.on_response(&response.body);
-        }
-    }
-
-    fn handle_message(&mut self, of: MessageKind, at: usize, delivery: Delivery) {
-        match of {
-            MessageKind::Fetches => {
-                if let Some((to, fetch)) = take_message(&mut self.fetches, at, delivery)
-                    && let Some(response) = self.serve_fetch(to, &fetch)
-                {
-                    push_message(&mut self.responses, response);
-                }
-            }
-            MessageKind::Responses => {
-                if let Some(response) = take_message(&mut self.responses, at, delivery) {
-                    self.deliver_response(&response);
-                }
-            }
-            MessageKind::Proposals => {
-                let sent = take_message(&mut self.proposals, at, delivery);
-                if let (Some(sent), Delivery::Repeats) = (&sent, delivery) {
-                    self.repeated.insert(sent.call);
-                }
-                if let Some(sent) = sent
-                    && let Some(outcome) = self.deliver_proposal(&sent)
-                {
-                    push_message(&mut self.decisions, (sent.call, outcome));
-                }
-            }
-            MessageKind::Decisions => {
-                if let Some((call, outcome)) = take_message(&mut self.decisions, at, delivery) {
-                    self.deliver_decision(call, outcome);
-                }
-            }
-        }
-    }
-
-    fn deliver_proposal(&mut self, sent: &SentProposal) -> Option<ProposalOutcome> {
-        // The deadline of the proposal has passed, so the controller ignores it.
-        if self.now > sent.sent_at + self.config.proposal_lifetime {
-            return None;
-        }
-        let before = self.controller.view.isr.clone();
-        let outcome = self.controller.alter(sent.from, sent.from_epoch, &sent.proposal);
-        self.joined.extend(self.controller.view.isr.iter().copied().filter(|b| !before.contains(b)));
-        // If one attempt is rejected, the other one may still be accepted when it arrives.
-        let is_open = outcome == ProposalOutcome::Rejected && self.repeated.contains(&sent.call);
-        Some(if is_open { ProposalOutcome::Unknown } else { outcome })
-    }
-
-    fn deliver_decision(&mut self, call: u64, outcome: ProposalOutcome) {
-        // Only the first response to a proposal counts.
-        let Some(open) = self.calls.iter().position(|c| c.id == call) else { return };
-        let call = self.calls.swap_remove(open);
-        let now = self.now;
-        let node = index_of(call.from);
-        if self.nodes[node].broker_epoch != call.from_epoch {
-            return;
-        }
-        if let Some(leadership) = self.nodes[node].leadership_mut()
-            && leadership.leader.leader_epoch() == call.leader_epoch
-        {
-            let effects = leadership.leader.on_proposal_result(call.partition_epoch, outcome, now);
-            self.carry_out(node, effects);
-        }
-    }
-
-    pub fn sync(&mut self, node: usize, sixteenths: usize) {
-        let now = self.now;
-        let Node { role, log, up: true, .. } = &mut self.nodes[node] else { return };
-        log.sync(log.durable() + (log.end() - log.durable()) * sixteenths / 16);
-        if let Role::Leader(leadership) = role {
-            let effects = leadership.leader.on_local_durable(offset(log.durable()), now);
-            self.carry_out(node, effects);
-        }
-    }
-
-    pub fn deliver_metadata(&mut self, node: usize, image: usize) {
-        if self.nodes[node].up {
-            self.nodes[node].image = image;
-            let effects = self.nodes[node].on_metadata(&self.controller.images[image], self.config, self.now);
-            self.carry_out(node, effects);
-        }
-    }
-
-    fn deliver_old_metadata(&mut self, node: usize, back: usize) {
-        if !self.nodes[node].up || self.nodes[node].leadership().is_none() {
-            return;
-        }
-        let newest = self.nodes[node].image;
-        let alive = self.controller.images[newest].alive.clone();
-        let view = self.controller.images[newest.saturating_sub(back)].view.clone();
-        let image = Image { view, alive };
-        // The broker never passes metadata of another leader epoch to this leader.
-        if self.nodes[node].leadership().is_some_and(|r| r.leader.leader_epoch() == image.view.leader_epoch) {
-            let effects = self.nodes[node].on_metadata(&image, self.config, self.now);
-            self.carry_out(node, effects);
-        }
-    }
-
-    pub fn advance_time(&mut self, time: Duration) {
-        self.now += time;
-        for node in 0..self.nodes.len() {
-            let now = self.now;
-            if let Some(leadership) = self.nodes[node].leadership_mut() {
-                let effects = leadership.leader.tick(now);
-                self.carry_out(node, effects);
-            }
-        }
-    }
-
-    fn stop(&mut self, node: usize, sixteenths: usize) {
-        let node = &mut self.nodes[node];
-        if node.up {
-            let durable = node.log.durable();
-            let end = node.log.end();
-            node.stop(durable + (end - durable) * sixteenths / 16);
-        }
-    }
-
-    pub fn restart(&mut self, node: usize, unfence: bool, choice: usize) {
-        self.stop(node, 16);
-        let lost = self.nodes[node].lost_power;
-        let id = self.nodes[node].id;
-        let broker_epoch = self.controller.register(id, lost, choice);
-        self.nodes[node].broker_epoch = broker_epoch;
-        self.nodes[node].lost_power = false;
-        self.nodes[node].up = true;
-        self.deliver_metadata(node, self.controller.images.len() - 1);
-        if unfence {
-            self.unfence(node, choice);
-        }
-    }
-
-    pub fn unfence(&mut self, node: usize, choice: usize) {
-        let Node { id, up, broker_epoch, .. } = self.nodes[node];
-        if up && broker_epoch == self.controller.epoch_of(id) && !self.controller.brokers[&id].shutting_down {
-            self.controller.set_fenced(id, false, choice);
-        }
-    }
-
-    fn delete_records(&mut self, node: usize, sixteenths: usize) {
-        let Node { role: Role::Leader(leadership), log, .. } = &mut self.nodes[node] else { return };
-        let high_watermark = index(leadership.leader.high_watermark());
-        let start = log.start() + (high_watermark - log.start()) * sixteenths / 16;
+    fn delete_records(&mut self, at: usize, sixteenths: usize) {
+        let (leadership, log) = self.brokers[at].as_leader().unwrap();
+        let start = log.start() + (index(leadership.leader.high_watermark()) - log.start()) * sixteenths / 16;
         log.advance_start(start);
-        let effects = leadership.leader.on_log_start(offset(start));
-        self.carry_out(node, effects);
+        self.committed.deleted_below = self.committed.deleted_below.max(start);
+        self.lead(at, |leader, _| leader.on_log_start(offset(start)));
     }
 
-    fn carry_out(&mut self, node: usize, effects: Effects) {
-        let high_watermark = effects.high_watermark;
-        let (acknowledged, proposal) = self.nodes[node].carry_out(effects);
-        let Node { id, broker_epoch, log, .. } = &self.nodes[node];
-        if let Some(high_watermark) = high_watermark {
-            for at in log.start()..index(high_watermark) {
-                let Some(entry) = log.get(at) else {
-                    self.rewritten = Some(format!("{id:?} shows {high_watermark}, past its log's end"));
-                    break;
-                };
-                match self.shown.get(at) {
-                    Some(shown) if *shown != entry => {
-                        self.rewritten = Some(format!("{id:?} shows {entry:?} at {at}, where {shown:?} was shown"));
-                    }
-                    Some(_) => {}
-                    None => self.shown.push(entry),
-                }
+    pub fn sync(&mut self, at: usize, sixteenths: usize) {
+        let broker = &mut self.brokers[at];
+        let Some(log) = broker.dir.log.as_mut().filter(|_| broker.process.is_some()) else { return };
+        log.sync(sixteenths);
+        let durable = offset(log.durable());
+        self.lead(at, |leader, now| leader.on_local_durable(durable, now));
+    }
+
+    pub fn advance_time(&mut self, time: Duration, only_at: Option<usize>) {
+        self.now += time;
+        for at in (0..self.brokers.len()).filter(|at| only_at.is_none_or(|only| only == *at)) {
+            self.lead(at, Leader::tick);
+        }
+    }
+
+    /// Passes an event to the broker's leader, if it has one, and carries out the effects.
+    pub fn lead(&mut self, at: usize, event: impl FnOnce(&mut Leader, Duration) -> Effects) {
+        if let Some((leadership, _)) = self.brokers[at].as_leader() {
+            let effects = event(&mut leadership.leader, self.now);
+            self.carry_out(at, effects);
+        }
+    }
+
+    pub fn carry_out(&mut self, at: usize, effects: Effects) {
+        if let Some(high_watermark) = effects.high_watermark {
+            invariants::on_high_watermark(self, &self.brokers[at]);
+            let (leadership, log) = self.brokers[at].as_leader().unwrap();
+            self.committed.advance(leadership.leader.leader_epoch(), log, index(high_watermark));
+            let completed = leadership.waiting.complete(high_watermark, leadership.leader.has_min_isr());
+            for ((at, record), _) in completed.filter(|(_, outcome)| *outcome == AckOutcome::Committed) {
+                let is_committed = offset(at) < high_watermark && log.get(at) == Some(record);
+                assert!(is_committed, "an acknowledged record is not committed: {record:?} at offset {at}");
+                self.coverage.count(State::Acknowledged);
             }
-            self.advanced.push(*id);
         }
-        self.acknowledged.extend(acknowledged);
-        if let Some(proposal) = proposal {
-            let call = self.next_call;
-            self.next_call += 1;
-            self.proposed += 1;
-            let Proposal { leader_epoch, partition_epoch, .. } = proposal;
-            self.calls.push(ProposalCall {
-                id: call,
-                from: *id,
-                from_epoch: *broker_epoch,
-                leader_epoch,
-                partition_epoch,
-            });
-            let from = *id;
-            let from_epoch = *broker_epoch;
-            let sent_at = self.now;
-            push_message(&mut self.proposals, SentProposal { call, from, from_epoch, proposal, sent_at });
+        if let Some(proposal) = effects.propose_isr {
+            self.send_proposal(at, proposal);
         }
     }
 
-    /// Loses all messages in flight. Leaders that wait for the response to a proposal are told that none came.
-    pub fn lose_all_messages(&mut self) {
-        self.fetches.clear();
-        self.responses.clear();
-        self.proposals.clear();
-        self.decisions.clear();
-        for call in self.calls.clone() {
-            self.deliver_decision(call.id, ProposalOutcome::Unknown);
-        }
-    }
-
-    /// Delivers every proposal and every response to it.
-    pub fn deliver_all_decisions(&mut self) {
-        while !self.proposals.is_empty() {
-            self.handle_message(MessageKind::Proposals, 0, Delivery::Arrives);
-        }
-        while !self.decisions.is_empty() {
-            self.handle_message(MessageKind::Decisions, 0, Delivery::Arrives);
-        }
+    pub fn total_coverage(&self) -> Coverage {
+        let mut total = self.coverage.clone();
+        self.brokers.iter().for_each(|broker| total.add(&broker.coverage));
+        total
     }
 }
 
-fn index_of(broker: BrokerId) -> usize {
-    usize::try_from(broker.get()).unwrap() - 1
-}
-
-fn push_message<T>(messages: &mut Vec<T>, message: T) {
-    if messages.len() == IN_FLIGHT_MAX {
-        messages.remove(0);
-    }
-    messages.push(message);
-}
-
-fn take_message<T: Clone>(messages: &mut Vec<T>, at: usize, delivery: Delivery) -> Option<T> {
-    if messages.is_empty() {
-        return None;
-    }
-    let at = at % messages.len();
-    match delivery {
-        Delivery::Arrives => Some(messages.remove(at)),
-        Delivery::Repeats => Some(messages[at].clone()),
-        Delivery::Lost => {
-            messages.remove(at);
-            None
+/// Describes the partition and each broker in one line. A log is `start..end/durable`, with its last leader epoch.
+impl fmt::Display for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = self.controller.newest().state();
+        let ids = |list: &[BrokerId]| list.iter().map(BrokerId::to_string).collect::<String>();
+        write!(f, "epoch {} leader [{}] ", state.leader_epoch, ids(state.leader.as_slice()))?;
+        write!(f, "replicas [{}] isr [{}] elr [{}] ", ids(&state.replicas), ids(&state.isr), ids(&state.elr))?;
+        write!(f, "last known [{}] committed {}", ids(&state.last_known_elr), self.committed.end())?;
+        for broker in &self.brokers {
+            let role = match broker.role() {
+                Role::None if broker.process.is_none() => "down",
+                Role::None => "up",
+                Role::Leader(_) => "leads",
+                Role::Follower(_) => "follows",
+            };
+            write!(f, " | {} {role}", broker.id)?;
+            if let Some(log) = &broker.dir.log {
+                let epoch = log.extent().last_record_epoch;
+                write!(f, " {}..{}/{} e{epoch} hw {}", log.start(), log.end(), log.durable(), broker.high_watermark())?;
+            }
         }
+        Ok(())
     }
 }

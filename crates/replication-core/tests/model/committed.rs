@@ -1,0 +1,76 @@
+//! The records that clients may have seen: all that were ever below the high watermark of a leader. They include every
+//! record that was acknowledged with `acks=all`.
+
+use std::collections::BTreeSet;
+
+use highwater_types::LeaderEpoch;
+
+use crate::log::{Log, Record};
+
+#[derive(Debug)]
+pub struct Committed {
+    /// The records by offset. After an unclean election, a record is `None` if the new leader had deleted it.
+    records: Vec<Option<Record>>,
+    /// The ids of all records that were ever committed, also of those that an unclean election gave up.
+    ids: BTreeSet<u32>,
+    /// The highest high watermark of any leader.
+    pub high_watermark_max: usize,
+    /// The highest offset below which a client has deleted records.
+    pub deleted_below: usize,
+    /// The leader epoch of the last unclean election. Earlier leaders and their followers may have another history.
+    pub since: LeaderEpoch,
+}
+
+impl Committed {
+    pub fn new() -> Self {
+        Self {
+            records: Vec::new(),
+            ids: BTreeSet::new(),
+            high_watermark_max: 0,
+            deleted_below: 0,
+            since: LeaderEpoch::NONE,
+        }
+    }
+
+    pub fn end(&self) -> usize {
+        self.records.len()
+    }
+
+    pub fn was_ever_committed(&self, record: Record) -> bool {
+        self.ids.contains(&record.id)
+    }
+
+    /// Returns the offset of the first committed record that `log` does not have below `end`. If it has all, returns
+    /// [`Self::end`]. Records before the log's start count as present.
+    pub fn first_missing(&self, log: &Log, end: usize) -> usize {
+        let start = log.start().min(self.end());
+        let end = end.clamp(start, self.end());
+        let mut pairs = self.records[start..end].iter().zip(log.records());
+        let differs = pairs.position(|(committed, own)| committed.is_some_and(|committed| committed.id != own.id));
+        differs.map_or(end, |position| start + position)
+    }
+
+    /// Notes the high watermark of the leader of `epoch`. An offset below a high watermark keeps its record (P2).
+    pub fn advance(&mut self, epoch: LeaderEpoch, log: &Log, high_watermark: usize) {
+        assert!(high_watermark <= log.end(), "a high watermark is beyond the log: {high_watermark} in {log:?}");
+        self.high_watermark_max = self.high_watermark_max.max(high_watermark);
+        if epoch < self.since {
+            return;
+        }
+        let missing = self.first_missing(log, high_watermark);
+        assert!(
+            missing >= high_watermark.min(self.end()),
+            "a committed record has changed: the leader of epoch {epoch} shows another one at offset {missing}"
+        );
+        for at in self.end()..high_watermark {
+            self.records.push(log.get(at));
+            self.ids.extend(log.get(at).map(|record| record.id));
+        }
+    }
+
+    /// Gives up the records from `end` on, because of the unclean election that begins `epoch`.
+    pub fn give_up(&mut self, end: usize, epoch: LeaderEpoch) {
+        self.records.truncate(end);
+        self.since = epoch;
+    }
+}

@@ -1,0 +1,117 @@
+//! Notes the injected faults and the operator's commands, and says what they excuse. Nothing here reads the ISR, or
+//! anything else that the product has concluded.
+//!
+//! The cluster promises `min.insync.replicas` copies of each committed record. So it has to survive faults on fewer
+//! disks than that, without a loss and without an operator. The count begins again once the cluster has recovered.
+//!
+//! **Example** with `min.insync.replicas` 2: broker 1 gets an empty disk, which excuses nothing. Then the log of broker
+//! 2 is corrupt from offset 40 on. Now an unclean election is excused, and so is the loss of offset 40, but not of 39.
+
+use highwater_types::UncleanElection;
+
+use crate::steps::Setup;
+
+#[derive(Debug)]
+pub struct Excuses {
+    /// The lowest `min.insync.replicas` or number of replicas that the operator has asked for.
+    copies: usize,
+    /// For each broker, the lowest offset from which a fault has taken its records; `None` if no fault has hit its disk.
+    /// It is `usize::MAX` if a fault has taken only the proof that the log is complete, as a power loss can.
+    taken_from: Vec<Option<usize>>,
+    /// For each broker, whether a fault has changed its disk since it last sent a heartbeat.
+    is_unreported: Vec<bool>,
+    /// The topic's policy allows elections that do not wait for the replicas that are away.
+    is_proactive: bool,
+    /// The operator has asked for such an election.
+    is_election_forced: bool,
+    has_unmounted: bool,
+    is_metadata_restored: bool,
+    /// The number of all events so far that can have taken records from a log.
+    events: u32,
+}
+
+impl Excuses {
+    /// Returns the excuses of a cluster that has just recovered with this effective `min.insync.replicas`.
+    pub fn none(setup: &Setup, min_insync: usize) -> Self {
+        Self {
+            copies: min_insync,
+            taken_from: vec![None; setup.brokers],
+            is_unreported: vec![false; setup.brokers],
+            is_proactive: setup.unclean_election == UncleanElection::Proactive,
+            is_election_forced: false,
+            has_unmounted: false,
+            is_metadata_restored: false,
+            events: 0,
+        }
+    }
+
+    pub fn lower_copies(&mut self, copies: usize) {
+        self.copies = self.copies.min(copies);
+    }
+
+    /// Notes that a broker's disk may lack its records from `offset` on.
+    pub fn take_records(&mut self, broker: usize, offset: usize) {
+        self.taken_from[broker] = Some(self.taken_from[broker].map_or(offset, |known| known.min(offset)));
+        self.change_disk(broker);
+    }
+
+    /// Notes that a broker has all its records, but can't prove it. That excuses an operator, and no loss.
+    pub fn take_proof(&mut self, broker: usize) {
+        self.take_records(broker, usize::MAX);
+    }
+
+    /// Notes that a broker has another disk for now, and that its records are still on the first one.
+    pub fn hide_records(&mut self, broker: usize) {
+        self.has_unmounted = true;
+        self.change_disk(broker);
+    }
+
+    fn change_disk(&mut self, broker: usize) {
+        self.is_unreported[broker] = true;
+        self.events += 1;
+    }
+
+    pub fn on_heartbeat(&mut self, broker: usize) {
+        self.is_unreported[broker] = false;
+    }
+
+    pub fn force_election(&mut self) {
+        self.is_election_forced = true;
+        self.events += 1;
+    }
+
+    /// Notes a restore of the metadata. After it, all replicas but the elected one may have to begin again.
+    pub fn restore_metadata(&mut self) {
+        self.is_metadata_restored = true;
+        self.copies = 1;
+    }
+
+    pub fn is_metadata_restored(&self) -> bool {
+        self.is_metadata_restored
+    }
+
+    pub fn events(&self) -> u32 {
+        self.events
+    }
+
+    /// Returns whether the controller can't know yet what the broker's disk has.
+    pub fn is_unreported(&self, broker: usize) -> bool {
+        self.is_unreported[broker]
+    }
+
+    /// Returns whether the faults may have left no replica that certainly has all committed records. A forced
+    /// election may have chosen a log on an empty mount point, which is hidden once the disk is mounted again.
+    pub fn allow_operator(&self) -> bool {
+        self.taken_from.iter().flatten().count() >= self.copies || (self.is_election_forced && self.has_unmounted)
+    }
+
+    pub fn allow_unclean_election(&self) -> bool {
+        self.allow_operator() || self.is_proactive || self.is_election_forced || self.is_metadata_restored
+    }
+
+    /// Returns whether an unclean election may choose a log that ends before the committed record at `offset`.
+    pub fn allow_loss(&self, offset: usize) -> bool {
+        let taken = self.taken_from.iter().flatten().filter(|from| **from <= offset).count();
+        taken >= self.copies || self.is_proactive || self.is_election_forced
+    }
+}
