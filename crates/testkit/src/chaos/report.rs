@@ -7,8 +7,9 @@ use serde::Serialize;
 
 use super::availability::{Impact, KindSummary, Stalls};
 use super::verdict::ChaosFinding;
+use crate::oracle::Suppressed;
 
-/// The numbers of records and transactions.
+/// The numbers of records, of transactions and of suppressed checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Counts {
     pub sent: u64,
@@ -18,6 +19,7 @@ pub struct Counts {
     pub read: u64,
     /// The numbers of transactions that were committed, that were aborted, and whose outcome is unknown.
     pub transactions: [u64; 3],
+    pub suppressed: Suppressed,
 }
 
 /// The result of one round.
@@ -66,6 +68,8 @@ impl Report {
     pub fn new(seed: u64, left_out: Vec<String>, rounds: Vec<Round>) -> Self {
         let all = || rounds.iter().map(|round| &round.counts);
         let sum = |of: fn(&Counts) -> u64| all().map(of).sum();
+        let mut suppressed = Suppressed::default();
+        all().for_each(|counts| suppressed.merge(&counts.suppressed));
         let counts = Counts {
             sent: sum(|it| it.sent),
             acknowledged: sum(|it| it.acknowledged),
@@ -73,6 +77,7 @@ impl Report {
             unknown: sum(|it| it.unknown),
             read: sum(|it| it.read),
             transactions: [0, 1, 2].map(|index| all().map(|it| it.transactions[index]).sum()),
+            suppressed,
         };
         let impacts: Vec<Impact> = rounds.iter().flat_map(|round| round.impacts.iter().cloned()).collect();
         let most = |of: fn(&Round) -> f64| rounds.iter().map(of).fold(0.0, f64::max);
@@ -126,7 +131,7 @@ impl fmt::Display for Report {
         if skipped > 0 {
             writeln!(f, "{skipped} fault(s) found nobody to hit.")?;
         }
-        let Counts { sent, acknowledged, rejected, unknown, read, transactions: [committed, aborted, unclear] } =
+        let Counts { sent, acknowledged, rejected, unknown, read, transactions: [committed, aborted, unclear], .. } =
             self.counts;
         writeln!(
             f,
@@ -140,6 +145,7 @@ impl fmt::Display for Report {
             "stalls of a partition: {}, p50 {:.2} s, p99 {:.2} s, max {:.2} s; of all at once: {:.2} s at most",
             self.stalls.count, self.stalls.p50, self.stalls.p99, self.stalls.max, self.stall_overall
         )?;
+        writeln!(f, "{}", self.counts.suppressed)?;
         match self.whole_after {
             Some(seconds) => write!(f, "whole again within {seconds:.1} s of the last fault")?,
             None => {

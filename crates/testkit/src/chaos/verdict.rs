@@ -71,6 +71,7 @@ pub async fn read_back_and_check(
         unknown: report.unknown,
         read: report.read,
         transactions: report.transactions,
+        suppressed: report.suppressed,
     };
     CheckedHistory { counts, findings }
 }

@@ -1,25 +1,53 @@
 //! The losses that the injected faults excuse ([`Event::Destroyed`]), and their consequences.
 //!
-//! - A record is excused if it was sent before the event, and has one of the destroyed offsets.
-//! - Transactions are not judged in a topic that has lost records, because markers may be among them. None is judged if
-//!   the coordinators of transactions have lost records.
-//! - The same holds for groups, with the topic that they read and with their coordinators.
-//! - A queue may forget what it knew of a lost record, and what its coordinator had stored before a loss.
+//! A loss has a partition and a time. An anomaly has an interval: from the oldest fact that the cluster must have forgotten,
+//! to the last observation that shows it. A loss excuses an anomaly only if it is in a partition on which the anomaly
+//! depends, and within that interval.
+//!
+//! **Example**: partition 3 of `__consumer_offsets` loses records at 40 s. A group on that partition has confirmed a commit at
+//! 38 s, and lacks it at 45 s. That is excused. It is not excused for a group on partition 4, for a commit that is missing
+//! at 39 s already, or for a commit at 70 s.
+//!
+//! Some consequences do not end, so their interval begins with the history. A coordinator that has forgotten an epoch may give
+//! it out again, and a committed offset may stay beyond the end of a truncated log.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use highwater_record::partition_for_key;
 use highwater_types::{Offset, PartitionId};
 
+use super::Excuse;
 use crate::history::{Event, PartitionName, Timed};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
+/// The excuses that follow from losses. An anomaly that several of them cover counts for the first.
+pub(super) const OF_LOSSES: &[Excuse] = &[
+    Excuse::LostRecord,
+    Excuse::TruncatedLog,
+    Excuse::BrokenTransaction,
+    Excuse::LostGroupState,
+    Excuse::BrokenPipeline,
+];
+
+/// The times at which a loss explains an anomaly, counted from the start of the history.
+pub type Interval = RangeInclusive<Duration>;
+
+/// A topic and one of its partitions. `None`: the history does not tell which.
+pub type Location<'t> = (&'t str, Option<PartitionId>);
+
 /// The excused losses of a history.
-#[derive(Debug, Default)]
-pub struct Excuses<'a>(BTreeMap<&'a str, Vec<Loss>>);
+#[derive(Debug)]
+pub struct Excuses<'a> {
+    losses: BTreeMap<&'a str, Vec<Loss>>,
+    /// The number of partitions of each internal topic, if the history has the controllers' decisions.
+    internal_partitions: BTreeMap<&'a str, u32>,
+    /// Other excuses cover nothing.
+    granted: &'static [Excuse],
+}
 
 #[derive(Debug)]
 struct Loss {
@@ -30,107 +58,117 @@ struct Loss {
 
 impl<'a> Excuses<'a> {
     pub fn gather(events: &'a [Timed]) -> Self {
-        let mut excuses = Self::default();
+        let mut excuses = Self { losses: BTreeMap::new(), internal_partitions: BTreeMap::new(), granted: OF_LOSSES };
         let mut synced_topics = Vec::new();
         for timed in events {
-            if let Event::Topic { topic, synced: true, .. } = &timed.event {
-                synced_topics.push(topic);
-            } else if let Event::Destroyed { partition, from, by_power_loss } = &timed.event
-                && !(*by_power_loss && synced_topics.contains(&&partition.topic))
-            {
-                let loss = Loss { partition: partition.partition, from: *from, at: timed.at };
-                excuses.0.entry(&partition.topic).or_default().push(loss);
+            match &timed.event {
+                Event::Topic { topic, synced: true, .. } => synced_topics.push(topic),
+                Event::Destroyed { partition, from, by_power_loss }
+                    if !(*by_power_loss && synced_topics.contains(&&partition.topic)) =>
+                {
+                    let loss = Loss { partition: partition.partition, from: *from, at: timed.at };
+                    excuses.losses.entry(&partition.topic).or_default().push(loss);
+                }
+                Event::Decided { partition, .. } => {
+                    // The metadata's events name a topic as `name (id)`.
+                    if let Some(topic @ (OFFSETS_TOPIC | TRANSACTIONS_TOPIC)) = partition.topic.split(' ').next() {
+                        let count = excuses.internal_partitions.entry(topic).or_default();
+                        *count = (*count).max(partition.partition.get() + 1);
+                    }
+                }
+                _ => {}
             }
         }
         excuses
     }
 
-    /// The losses of a topic, and of all others that had its name.
-    fn of_topic(&self, topic: &str) -> &[Loss] {
-        self.0.get(topic.split_once('#').map_or(topic, |(name, _)| name)).map_or(&[], Vec::as_slice)
+    /// Withdraws all other excuses, so that the checkers report what those have suppressed.
+    pub(super) fn grant_only(&mut self, excuses: &'static [Excuse]) {
+        self.granted = excuses;
     }
 
-    /// Returns whether the record at `offset`, which was sent at `sent_at`, may be lost.
-    pub fn covers(&self, partition: &PartitionName, offset: Offset, sent_at: Duration) -> bool {
-        let covers = |loss: &Loss| loss.partition == partition.partition && loss.from <= offset && sent_at <= loss.at;
-        self.of_topic(&partition.topic).iter().any(covers)
+    /// Returns whether the record at `offset` may be lost. `time` begins when it was sent.
+    pub fn covers_record(&self, partition: &PartitionName, offset: Offset, time: Interval) -> bool {
+        self.granted.contains(&Excuse::LostRecord)
+            && self.losses_in(location_of(partition), time).any(|loss| loss.from <= offset)
     }
 
-    /// Returns whether any record of the partition may be lost.
-    pub fn covers_any(&self, partition: &PartitionName) -> bool {
-        self.covers(partition, Offset::MAX, Duration::ZERO)
+    /// Returns whether the partition may have lost any record.
+    pub fn covers_log(&self, partition: &PartitionName, time: Interval) -> bool {
+        self.granted.contains(&Excuse::TruncatedLog) && self.has_loss(location_of(partition), time)
     }
 
-    /// Returns whether any record of the topic may be lost.
-    pub fn covers_topic(&self, topic: &str) -> bool {
-        !self.of_topic(topic).is_empty()
+    /// Like [`Self::covers_log`], for an anomaly that may depend on any partition of the topic.
+    pub fn covers_topic(&self, topic: &str, time: Interval) -> bool {
+        self.granted.contains(&Excuse::TruncatedLog) && self.has_loss((topic, None), time)
     }
 
-    /// Returns whether the transactions that write to `topic` may be broken.
-    pub fn covers_transactions(&self, topic: &str) -> bool {
-        self.covers_topic(topic) || self.covers_topic(TRANSACTIONS_TOPIC)
+    /// Returns whether a transaction may have lost a record or a marker in a partition that it wrote to.
+    pub fn covers_transaction_in(&self, written: Location<'_>, time: Interval) -> bool {
+        self.granted.contains(&Excuse::BrokenTransaction) && self.has_loss(written, time)
     }
 
-    /// Returns whether the groups that read `topic` may have wrong offsets or owners.
-    pub fn covers_groups(&self, topic: &str) -> bool {
-        self.covers_topic(topic) || self.covers_topic(OFFSETS_TOPIC)
+    /// Returns whether the coordinator of a transactional id may have lost records up to `seen_at`. `None`: the history does not
+    /// tell the id.
+    pub fn covers_transactional_id(&self, id: Option<&str>, seen_at: Duration) -> bool {
+        self.granted.contains(&Excuse::BrokenTransaction)
+            && self.has_loss(self.coordinator(TRANSACTIONS_TOPIC, id), Duration::ZERO..=seen_at)
     }
 
-    /// Returns whether the coordinators of groups may have lost records within this time.
-    pub fn covers_group_state(&self, time: RangeInclusive<Duration>) -> bool {
-        self.of_topic(OFFSETS_TOPIC).iter().any(|loss| time.contains(&loss.at))
+    /// Returns whether the coordinator of a group or queue may have lost records.
+    pub fn covers_group(&self, group: &str, time: Interval) -> bool {
+        self.granted.contains(&Excuse::LostGroupState)
+            && self.has_loss(self.coordinator(OFFSETS_TOPIC, Some(group)), time)
     }
 
-    /// Returns whether a pipeline from topic `from` to topic `to` may skip or repeat records.
-    pub fn covers_pipeline(&self, from: &str, to: &str) -> bool {
-        self.covers_groups(from) || self.covers_transactions(to)
+    /// Returns whether the pipeline of `group` may skip or repeat a record of `input` in topic `to`. `time` begins when the
+    /// record was sent. Only a loss in the output spares the records that are sent after it.
+    pub fn covers_copy(&self, group: &str, input: Location<'_>, to: &str, time: Interval) -> bool {
+        let lasting = [input, self.coordinator(OFFSETS_TOPIC, Some(group)), (TRANSACTIONS_TOPIC, None)];
+        let until = *time.end();
+        self.granted.contains(&Excuse::BrokenPipeline)
+            && (lasting.into_iter().any(|location| self.has_loss(location, Duration::ZERO..=until))
+                || self.has_loss((to, None), time))
+    }
+
+    /// Returns whether a workload does not wait until its group has read all of `topic`. Any loss in the topic or in the
+    /// coordinators ends that wait.
+    pub fn ends_wait_for_group(&self, topic: &str) -> bool {
+        [topic, OFFSETS_TOPIC].into_iter().any(|topic| self.has_loss((topic, None), Duration::ZERO..=Duration::MAX))
+    }
+
+    /// Like [`Self::ends_wait_for_group`], for a pipeline from topic `from` to topic `to`.
+    pub fn ends_wait_for_pipeline(&self, from: &str, to: &str) -> bool {
+        self.granted.contains(&Excuse::BrokenPipeline)
+            && [from, to, TRANSACTIONS_TOPIC].into_iter().any(|topic| self.ends_wait_for_group(topic))
     }
 
     /// The topics that may have lost records.
     pub fn topics(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().copied()
+        self.losses.keys().copied()
     }
+
+    /// The partition of an internal topic that stores a group id or a transactional id.
+    fn coordinator(&self, topic: &'static str, id: Option<&str>) -> Location<'static> {
+        let known = id.zip(self.internal_partitions.get(topic));
+        (topic, known.map(|(id, partitions)| partition_for_key(id.as_bytes(), *partitions)))
+    }
+
+    fn has_loss(&self, location: Location<'_>, time: Interval) -> bool {
+        self.losses_in(location, time).next().is_some()
+    }
+
+    /// The losses in a location, also those of other topics that had its name.
+    fn losses_in(&self, (topic, partition): Location<'_>, time: Interval) -> impl Iterator<Item = &Loss> {
+        let name = topic.split_once('#').map_or(topic, |(name, _)| name);
+        let losses = self.losses.get(name).into_iter().flatten();
+        losses.filter(move |loss| partition.is_none_or(|id| id == loss.partition) && time.contains(&loss.at))
+    }
+}
+
+pub(super) fn location_of(partition: &PartitionName) -> Location<'_> {
+    (&partition.topic, Some(partition.partition))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::Anomaly;
-    use super::super::history_builder::{HistoryBuilder, id, partition};
-    use super::*;
-
-    fn destroyed(partition: PartitionName, from: i64) -> Event {
-        Event::Destroyed { partition, from: Offset::new(from), by_power_loss: false }
-    }
-
-    #[test]
-    fn only_the_destroyed_records_may_be_lost() {
-        let written = |made: HistoryBuilder| made.stored(id(1, 1), 0).sent(id(1, 2)).acked(id(1, 2), 1);
-        let lost_after = |event| written(HistoryBuilder::default()).event(event).whole(0, 1).anomalies();
-        assert_eq!(lost_after(destroyed(partition(), 1)), []);
-        assert_eq!(lost_after(destroyed(partition(), 2)), [Anomaly::Lost]);
-        assert_eq!(lost_after(destroyed(PartitionName::new("t", 1), 0)), [Anomaly::Lost]);
-        let later = written(HistoryBuilder::default().event(destroyed(partition(), 0)));
-        assert_eq!(later.whole(0, 1).anomalies(), [Anomaly::Lost]);
-    }
-
-    #[test]
-    fn a_destroyed_offset_that_a_reader_has_passed_may_get_a_record() {
-        let reused_after = |event| {
-            let passed = HistoryBuilder::default().stored(id(1, 1), 0).stored(id(1, 2), 2).event(event);
-            passed.sent(id(2, 1)).acked(id(2, 1), 1).read_by(1, id(2, 1), 1).anomalies()
-        };
-        assert_eq!(reused_after(destroyed(partition(), 1)), []);
-        assert_eq!(reused_after(destroyed(partition(), 2)), [Anomaly::Disappeared]);
-    }
-
-    #[test]
-    fn only_a_loss_of_their_coordinators_or_their_topic_excuses_groups() {
-        let assigned = |member| Event::Assigned { group: "g".into(), member, partition: partition() };
-        let two_owners_after = |topic| {
-            let made = HistoryBuilder::default().event(destroyed(PartitionName::new(topic, 0), 0));
-            made.event(assigned(1)).event(assigned(2)).anomalies()
-        };
-        assert_eq!(two_owners_after(OFFSETS_TOPIC), []);
-        assert_eq!(two_owners_after(TRANSACTIONS_TOPIC), [Anomaly::TwoOwners]);
-    }
-}
+mod tests;

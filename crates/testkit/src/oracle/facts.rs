@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use highwater_types::Offset;
 
+use super::excuses::Location;
 use super::{Excuses, Expectations};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReportedResult, Timed, TransactionId};
 
@@ -127,6 +128,9 @@ pub struct Facts<'a> {
     pub partitions: BTreeMap<&'a PartitionName, PartitionFacts>,
     /// The offsets at which readers found each record.
     pub stored: BTreeMap<RecordId, Vec<(&'a PartitionName, Offset)>>,
+    /// The offsets at which readers of committed records found each record, with the time of the first such read. Unlike
+    /// `stored`, this also has a record that took the offset of a lost one.
+    pub committed: BTreeMap<RecordId, BTreeMap<(&'a PartitionName, Offset), Duration>>,
     pub transactions: BTreeMap<TransactionId, TransactionFacts<'a>>,
     pub copies: Vec<Copies<'a>>,
     pub faults: Vec<Duration>,
@@ -147,6 +151,7 @@ impl<'a> Facts<'a> {
             outcomes: BTreeMap::new(),
             partitions: BTreeMap::new(),
             stored: BTreeMap::new(),
+            committed: BTreeMap::new(),
             transactions: BTreeMap::new(),
             copies: Vec::new(),
             faults: Vec::new(),
@@ -235,21 +240,11 @@ impl<'a> Facts<'a> {
             Event::ReadsCommitted { reader } => _ = self.committed_readers.insert(*reader),
             Event::Read { reader, partition, offset, id, checksum, timestamp_ms } => {
                 let committed_at = self.committed_readers.contains(reader).then_some(at);
-                let known = self.partitions.entry(partition).or_default();
-                known.by_reader.entry(*reader).or_default().insert(*offset);
                 let reader = *reader;
                 let id = *id;
                 let checksum = *checksum;
                 let timestamp_ms = *timestamp_ms;
-                let seen = known.seen.entry(*offset).or_insert(SeenRecord {
-                    id,
-                    checksum,
-                    reader,
-                    at,
-                    committed_at: None,
-                    timestamp_ms,
-                });
-                seen.committed_at = seen.committed_at.or(committed_at);
+                self.add_read(partition, *offset, SeenRecord { id, checksum, reader, at, committed_at, timestamp_ms });
             }
             Event::ReadWhole { reader, partition, from, to, began } => {
                 let whole = WholeRead { reader: *reader, from: *from, to: *to, began: *began, at };
@@ -273,6 +268,16 @@ impl<'a> Facts<'a> {
         }
     }
 
+    fn add_read(&mut self, partition: &'a PartitionName, offset: Offset, read: SeenRecord) {
+        let known = self.partitions.entry(partition).or_default();
+        known.by_reader.entry(read.reader).or_default().insert(offset);
+        let first = known.seen.entry(offset).or_insert(read);
+        first.committed_at = first.committed_at.or(read.committed_at);
+        if let Some((id, at)) = read.id.zip(read.committed_at) {
+            self.committed.entry(id).or_default().entry((partition, offset)).or_insert(at);
+        }
+    }
+
     pub fn acks(&self, writer: u32) -> AckedBy {
         self.writers.get(&writer).map_or(self.expectations.acks, |(acks, _)| *acks)
     }
@@ -290,27 +295,66 @@ impl<'a> Facts<'a> {
         self.topic(topic).removal
     }
 
-    /// Returns whether every offset of the partition must hold a record. After an excused loss, the only copy of a
-    /// record that is left may be corrupt, and then its offset stays without one.
+    /// Returns whether every offset of the partition must hold a record.
     pub fn is_dense(&self, partition: &PartitionName) -> bool {
         let topic = self.topic(&partition.topic);
-        topic.dense && topic.removal != Removal::Compaction && !self.excuses.covers_any(partition)
+        topic.dense && topic.removal != Removal::Compaction
     }
 
-    /// Returns whether the faults excuse the loss of a record that a reader was given at `offset`.
-    pub fn may_be_lost(&self, partition: &PartitionName, offset: Offset, seen: &SeenRecord) -> bool {
-        let outcome = || seen.id.and_then(|id| self.outcomes.get(&id));
-        self.excuses.covers_any(partition)
-            && self.excuses.covers(partition, offset, outcome().map_or(seen.at, |outcome| outcome.sent_at))
+    /// When a record that a reader was given was sent. For an unknown record, when it was read.
+    pub fn sent_at(&self, seen: &SeenRecord) -> Duration {
+        seen.id.and_then(|id| self.outcomes.get(&id)).map_or(seen.at, |outcome| outcome.sent_at)
+    }
+
+    /// A time before which the log had not reached `position`. An earlier loss can't have outdated that position.
+    pub fn reached_at(&self, partition: &PartitionName, position: Offset) -> Duration {
+        let last = self.partitions.get(partition).and_then(|known| known.seen.range(..position).next_back());
+        last.filter(|(offset, _)| offset.next() == position).map_or(Duration::ZERO, |(_, seen)| self.sent_at(seen))
+    }
+
+    /// Returns whether the faults excuse that a record which a reader was given at `offset` is lost at `missed_at`.
+    pub fn may_be_lost(
+        &self,
+        partition: &PartitionName,
+        offset: Offset,
+        seen: &SeenRecord,
+        missed_at: Duration,
+    ) -> bool {
+        self.excuses.covers_record(partition, offset, self.sent_at(seen)..=missed_at)
+    }
+
+    /// Returns whether the faults excuse that a transaction is not atomic, as observations up to `seen_at` show.
+    pub fn may_be_broken(&self, transaction: TransactionId, seen_at: Duration) -> bool {
+        let Some(transaction) = self.transactions.get(&transaction) else { return false };
+        let mut written = transaction.records.iter().filter_map(|id| self.location_of(*id));
+        self.excuses.covers_transactional_id(transaction.producer.map(|(id, _)| &**id), seen_at)
+            || written.any(|location| self.excuses.covers_transaction_in(location, transaction.began_at..=seen_at))
+    }
+
+    /// Returns whether, at `seen_at`, the coordinator of `group` may have forgotten what a client learned at `told_at`. The
+    /// response may have been under way during the loss, and a member acts on it until its next heartbeat.
+    pub fn may_have_lost_group(&self, group: &str, told_at: Duration, seen_at: Duration) -> bool {
+        self.excuses.covers_group(group, told_at.saturating_sub(self.expectations.settle)..=seen_at)
+    }
+
+    /// The topic that a record was sent to, and its partition there.
+    pub fn location_of(&self, id: RecordId) -> Option<Location<'a>> {
+        let outcome = self.outcomes.get(&id)?;
+        let stored = self.stored.get(&id).into_iter().flatten().map(|(partition, _)| *partition);
+        let mut known = outcome.acknowledged.iter().map(|ack| ack.partition).chain(stored);
+        let topic: &'a Arc<str> = outcome.topic;
+        Some((topic, known.find(|partition| partition.topic == *topic).map(|partition| partition.partition)))
     }
 
     pub fn may_be_deleted_on_request(&self, partition: &PartitionName, offset: Offset) -> bool {
         self.partitions.get(partition).is_some_and(|known| offset < known.requested_start)
     }
 
-    /// Returns whether the faults excuse the loss of an acknowledged record.
-    pub fn is_ack_void(&self, outcome: &RecordOutcome<'_>) -> bool {
-        outcome.acknowledged.as_ref().is_some_and(|ack| self.excuses.covers(ack.partition, ack.offset, outcome.sent_at))
+    /// Returns whether the faults excuse that an acknowledged record is lost at `missed_at`.
+    pub fn is_ack_void(&self, outcome: &RecordOutcome<'_>, missed_at: Duration) -> bool {
+        let is_lost =
+            |ack: &Ack<'_>| self.excuses.covers_record(ack.partition, ack.offset, outcome.sent_at..=missed_at);
+        outcome.acknowledged.as_ref().is_some_and(is_lost)
     }
 
     /// Returns whether no wall clock was wrong up to `at`.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use highwater_types::Offset;
+use highwater_types::{LeaderEpoch, Offset};
 
 use super::{Anomaly, Expectations, Report, check};
-use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, Timed};
+use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReplicaRoles, Timed};
 
 /// Builds a history, by default of partition 0 of topic `t`. One second passes between two events. The checksum of a
 /// record is `100 * writer + number`.
@@ -45,6 +45,22 @@ impl HistoryBuilder {
     }
     pub fn topic(self, synced: bool, removal: Removal) -> Self {
         self.event(Event::Topic { topic: "t".into(), synced, removal, dense: true })
+    }
+    /// The controllers have created a partition. It has no replicas.
+    pub fn created(self, topic: &str, partition: u32) -> Self {
+        let roles = Box::new(ReplicaRoles {
+            replicas: Vec::new(),
+            leader: None,
+            leader_epoch: LeaderEpoch::FIRST,
+            unclean_epoch: None,
+            isr: Vec::new(),
+            eligible: Vec::new(),
+            min_insync: 0,
+            willing: Vec::new(),
+            drained: Vec::new(),
+            unregistered: Vec::new(),
+        });
+        self.event(Event::Decided { partition: PartitionName::new(&format!("{topic} (7)"), partition), roles })
     }
     pub fn sent(self, id: RecordId) -> Self {
         self.event(Event::sent(id, &"t".into(), sum(id)))

@@ -3,8 +3,8 @@
 //! one, `metadata`, checks the decisions of the controllers, if the history has them.
 //! [`Excuses`] are the losses that the injected faults allow, and [`disks`] judges the disks of a simulation.
 //!
-//! The oracle shares only ids, offsets and the format of batches with the product's code. It reports only what is certainly wrong. If the
-//! outcome of a request is unknown, every possible outcome is allowed.
+//! The oracle shares only ids, offsets, the format of batches and the hash of keys with the product's code. It reports only what is
+//! certainly wrong. If the outcome of a request is unknown, every possible outcome is allowed.
 
 mod deletions;
 pub mod disks;
@@ -29,6 +29,7 @@ mod queues;
 mod report;
 mod restore;
 mod stock_producers;
+mod suppressed;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,6 +41,7 @@ pub use excuses::Excuses;
 use facts::Facts;
 pub use lives::split_lives;
 pub use report::{Anomaly, Promise, Report, Stall, Violation};
+pub use suppressed::{Excuse, Suppressed};
 
 /// The oracle's assumptions about a history, where the history itself does not say.
 #[derive(Debug, Clone)]
@@ -101,8 +103,31 @@ impl Expectations {
 /// the whole partition ([`Event::ReadWhole`](crate::Event::ReadWhole)).
 pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
     let events = split_lives(events);
-    let facts = Facts::gather(&events, expectations);
+    let mut facts = Facts::gather(&events, expectations);
     let mut report = Report::from_facts(&facts);
+    report.violations = find_violations(&facts);
+    report.violations.sort();
+    if facts.excuses.topics().next().is_some() {
+        report.suppressed = count_suppressed(&mut facts, report.violations.len());
+    }
+    report
+}
+
+/// Withdraws one excuse after the other, and counts the violations that appear with each. `reported` is their number with
+/// all excuses.
+fn count_suppressed(facts: &mut Facts<'_>, mut reported: usize) -> Suppressed {
+    let mut suppressed = Suppressed::default();
+    for (index, excuse) in excuses::OF_LOSSES.iter().enumerate().rev() {
+        facts.excuses.grant_only(&excuses::OF_LOSSES[..index]);
+        let more = find_violations(facts).len().saturating_sub(reported);
+        suppressed.count(*excuse, more as u64);
+        reported += more;
+    }
+    suppressed
+}
+
+fn find_violations(facts: &Facts<'_>) -> Vec<Violation> {
+    let mut violations = Vec::new();
     for checker in [
         p1_durable::check,
         p2_immutable::check,
@@ -121,8 +146,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
         disks::check,
         restore::check,
     ] {
-        checker(&facts, &mut report.violations);
+        checker(facts, &mut violations);
     }
-    report.violations.sort();
-    report
+    violations
 }

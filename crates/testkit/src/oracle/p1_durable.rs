@@ -18,7 +18,7 @@ use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal};
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for (id, outcome) in &facts.outcomes {
         let Some(ack) = &outcome.acknowledged else { continue };
-        if facts.removal(&ack.partition.topic) == Removal::Compaction || !must_survive(facts, *id, outcome) {
+        if facts.removal(&ack.partition.topic) == Removal::Compaction {
             continue;
         }
         let Some(known) = facts.partitions.get(ack.partition) else { continue };
@@ -26,7 +26,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let start = if facts.expectations.knows_all_deletions { known.start } else { known.start.max(whole.from) };
         let is_due = ack.at <= whole.began && ack.offset >= start;
         let was_given = known.by_reader.get(&whole.reader).is_some_and(|read| read.contains(&ack.offset));
-        if is_due && !was_given {
+        if is_due && !was_given && must_survive(facts, *id, outcome, whole) {
             let partition = ack.partition;
             let offset = ack.offset;
             let at = ack.at;
@@ -52,12 +52,12 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Returns whether the record's acknowledgement promised that it survives this history.
-fn must_survive(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
+/// Returns whether the record's acknowledgement promised that it survives until the read `whole`.
+fn must_survive(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, whole: &WholeRead) -> bool {
     match facts.acks(id.writer) {
         AckedBy::Nobody => false,
         AckedBy::Leader => facts.faults.iter().all(|fault| *fault + facts.expectations.settle < outcome.sent_at),
-        AckedBy::All => !facts.is_ack_void(outcome),
+        AckedBy::All => !facts.is_ack_void(outcome, whole.at),
     }
 }
 
@@ -82,14 +82,16 @@ fn check_compacted(facts: &Facts<'_>, partition: &PartitionName, whole: &WholeRe
     for (id, outcome) in &facts.outcomes {
         let Some(key) = outcome.key.filter(|_| outcome.topic == &partition.topic) else { continue };
         match &outcome.acknowledged {
-            Some(ack) if ack.partition == partition && ack.at <= whole.began && must_survive(facts, *id, outcome) => {
+            Some(ack)
+                if ack.partition == partition && ack.at <= whole.began && must_survive(facts, *id, outcome, whole) =>
+            {
                 let entry = newest.entry(key).or_insert((ack.offset, *id));
                 *entry = (*entry).max((ack.offset, *id));
             }
             None if outcome.unknown.is_some() || outcome.acknowledged_without_offset.is_some() => {
                 unknown.entry(key).or_default().push(outcome);
             }
-            Some(_) if facts.is_ack_void(outcome) => unknown.entry(key).or_default().push(outcome),
+            Some(_) if facts.is_ack_void(outcome, whole.at) => unknown.entry(key).or_default().push(outcome),
             _ => {}
         }
     }

@@ -8,10 +8,12 @@
 //! record that others have seen.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use highwater_types::Offset;
 
 use super::deletions::{BindingStart, Deletions};
+use super::excuses::location_of;
 use super::facts::{Facts, PartitionFacts, SeenRecord, WholeRead};
 use super::{Anomaly, Violation};
 use crate::history::{Event, PartitionName, Removal, Timed};
@@ -110,12 +112,14 @@ impl<'a> Readers<'a> {
         };
         entry.last = Some(offset);
         let Some(known) = facts.partitions.get(partition) else { return };
-        for (passed, was) in records_due_between(facts, partition, known, reader, next, offset) {
+        for (passed, was) in records_due_between(facts, known, reader, next, offset) {
+            // The record may be lost. Or the reader has passed a marker, whose offset the record took after a loss.
+            let since = facts.sent_at(&was).min(at);
+            let until = was.committed_at.unwrap_or(was.at).max(at);
             let may_be_gone = passed < known.start
                 || facts.removal(&partition.topic) == Removal::Compaction
-                || facts.may_be_lost(partition, passed, &was)
-                // The reader has passed a marker, whose offset a record took after an excused loss.
-                || (at < was.at && facts.excuses.covers(partition, passed, at));
+                || facts.excuses.covers_record(partition, passed, since..=until)
+                || may_lack_marker(facts, partition, reader, since.min(facts.reached_at(partition, next)), until);
             if !may_be_gone {
                 let what = format!(
                     "reader {reader} of {partition} was given offset {offset} without {was} at offset {passed}, which \
@@ -128,23 +132,30 @@ impl<'a> Readers<'a> {
     }
 }
 
+/// Returns whether `reader` reads committed records, and a marker may be lost in this time. Its transaction may then end
+/// differently.
+fn may_lack_marker(
+    facts: &Facts<'_>,
+    partition: &PartitionName,
+    reader: u32,
+    since: Duration,
+    until: Duration,
+) -> bool {
+    facts.reads_committed(reader) && facts.excuses.covers_transaction_in(location_of(partition), since..=until)
+}
+
 /// The records from `from` (inclusive) to `to` (exclusive) that `reader` must be given too. A reader of committed
 /// records must be given what other such readers were, and any other reader what anybody was.
 fn records_due_between(
     facts: &Facts<'_>,
-    partition: &PartitionName,
     known: &PartitionFacts,
     reader: u32,
     from: Offset,
     to: Offset,
 ) -> impl Iterator<Item = (Offset, SeenRecord)> {
     let committed = facts.reads_committed(reader);
-    // A transaction whose marker was destroyed may be aborted later.
-    let are_markers_kept = !facts.excuses.covers_any(partition);
     let range = known.seen.range(from.min(to)..to);
-    range
-        .filter(move |(_, seen)| !committed || (are_markers_kept && seen.committed_at.is_some()))
-        .map(|(offset, seen)| (*offset, *seen))
+    range.filter(move |(_, seen)| !committed || seen.committed_at.is_some()).map(|(offset, seen)| (*offset, *seen))
 }
 
 /// Checks one record alone: it was sent with this content and to this topic, and no reader found another record at
@@ -174,7 +185,7 @@ fn check_content(
     }
     if let Some(was) = facts.partitions.get(partition).and_then(|known| known.seen.get(&offset))
         && (was.id, was.checksum) != (is.id, is.checksum)
-        && !facts.may_be_lost(partition, offset, was)
+        && !facts.may_be_lost(partition, offset, was, at)
     {
         let what = format!(
             "{partition}@{offset} was {was} for reader {} at {:?}, and is {is} for reader {reader}",
@@ -202,13 +213,14 @@ fn check_disappeared(
     };
     let from = whole.from.max(known.start);
     let given = known.by_reader.get(&whole.reader);
-    for (offset, seen) in records_due_between(facts, partition, known, whole.reader, from, Offset::MAX) {
+    for (offset, seen) in records_due_between(facts, known, whole.reader, from, Offset::MAX) {
         let seen_before =
             if facts.reads_committed(whole.reader) { seen.committed_at.unwrap_or(seen.at) } else { seen.at };
         if seen_before < whole.began
             && must_stay(&seen)
             && given.is_none_or(|given| !given.contains(&offset))
-            && !facts.may_be_lost(partition, offset, &seen)
+            && !facts.may_be_lost(partition, offset, &seen, whole.at)
+            && !may_lack_marker(facts, partition, whole.reader, facts.sent_at(&seen), whole.at)
         {
             let what = format!(
                 "reader {} was given {seen} at {partition}@{offset} at {seen_before:?}; reader {}, which read {} up to \
@@ -243,6 +255,8 @@ fn check_gaps(
     if next < whole.to {
         gaps.push((next, whole.to));
     }
+    // After a loss, the only copy of a record that is left may be corrupt. Its offset then stays without a record.
+    gaps.retain(|(from, _)| !facts.excuses.covers_log(partition, facts.reached_at(partition, *from)..=whole.at));
     for (from, to) in gaps {
         let what = format!(
             "no reader was given a record of {partition} from offset {from} to {to} (exclusive), which reader {} has \
@@ -272,8 +286,6 @@ fn check_log_starts(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
 

@@ -8,17 +8,18 @@
 //! has accepted.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use highwater_types::Offset;
 
 use super::facts::Facts;
 use super::{Anomaly, Violation};
-use crate::history::{Event, PartitionName, Removal, ResetCause};
+use crate::history::{Event, PartitionName, Removal, ResetCause, Timed};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     // The offsets before which clients have asked to delete records so far.
     let mut deletable: BTreeMap<&PartitionName, Offset> = BTreeMap::new();
-    for timed in facts.events {
+    for (index, timed) in facts.events.iter().enumerate() {
         match &timed.event {
             Event::DeleteRecords { partition, before } => {
                 let known = deletable.entry(partition).or_insert(*before);
@@ -32,7 +33,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             }
             Event::DivergenceMissed { partition, offset, leader_epoch }
                 if facts.partitions.get(partition).is_some_and(|known| known.start < *offset)
-                    && !facts.excuses.covers_any(partition) =>
+                    && !facts.excuses.covers_log(partition, Duration::ZERO..=timed.at) =>
             {
                 let what = format!("{partition} was read from {offset} after epoch {leader_epoch}, which ends earlier");
                 violations.push(Violation::new(Anomaly::DivergenceMissed, timed.at, what));
@@ -47,7 +48,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
                         deletable.get(partition).is_some_and(is_deletable)
                     }
                 };
-                if from != to && !may_be_deleted && !facts.excuses.covers_any(partition) {
+                let since = || position_since(facts, &facts.events[..index], *reader, partition, *from);
+                if from != to && !may_be_deleted && !facts.excuses.covers_log(partition, since()..=timed.at) {
                     let harm = if to > from { "skips" } else { "repeats" };
                     let what = format!(
                         "reader {reader} moved from {partition}@{from} to {to} because {cause}; it {harm} records that \
@@ -58,6 +60,29 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             }
             _ => {}
         }
+    }
+}
+
+/// When the record was sent that has brought `reader` to `position`, according to the `earlier` events. Zero if the reader got
+/// there in another way: such a position may be of any age.
+fn position_since(
+    facts: &Facts<'_>,
+    earlier: &[Timed],
+    reader: u32,
+    partition: &PartitionName,
+    position: Offset,
+) -> Duration {
+    let last_move = earlier.iter().rev().find(|timed| match &timed.event {
+        Event::Read { reader: who, partition: of, .. } | Event::Sought { reader: who, partition: of, .. } => {
+            (*who, of) == (reader, partition)
+        }
+        _ => false,
+    });
+    match last_move.map(|timed| &timed.event) {
+        Some(Event::Read { offset, id: Some(id), .. }) if offset.next() == position => {
+            facts.outcomes.get(id).map_or(Duration::ZERO, |outcome| outcome.sent_at)
+        }
+        _ => Duration::ZERO,
     }
 }
 

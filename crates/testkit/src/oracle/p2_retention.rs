@@ -23,19 +23,17 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     // Offsets up to which the ages of deleted records were checked.
     let mut checked_to: BTreeMap<&PartitionName, Offset> = BTreeMap::new();
     for timed in facts.events {
-        let (partition, start, end) = match &timed.event {
-            Event::Starts { partition, offset, .. } => (partition, *offset, None),
-            Event::OutOfRange { partition, start, end, .. } => (partition, *start, Some(*end)),
+        let (partition, start, end, asked) = match &timed.event {
+            Event::Starts { partition, offset, asked } => (partition, *offset, None, *asked),
+            Event::OutOfRange { partition, start, end, .. } => (partition, *start, Some(*end), Duration::ZERO),
             _ => continue,
         };
-        if facts.excuses.covers_any(partition) {
-            continue;
-        }
         let Some(RetentionRule { records: least, age }) = facts.kept.get(&partition.topic) else { continue };
         if let (Some(least), Some(end)) = (least, end)
             && start > Offset::ZERO
             && !facts.may_be_deleted_on_request(partition, Offset::new(start.get() - 1))
             && u64::try_from(end.get() - start.get()).is_ok_and(|left| left < *least)
+            && !facts.excuses.covers_log(partition, Duration::ZERO..=timed.at)
         {
             let what =
                 format!("{partition} began at {start} and ended at {end}: its last {least} offsets are to be kept");
@@ -45,7 +43,11 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         if let Some(age) = age.filter(|_| facts.are_clocks_correct(timed.at) && *from < start) {
             let known = records.get(partition).map(|known| known.range(*from..start));
             for (offset, (id, sent_at)) in known.into_iter().flatten() {
-                if *sent_at + age > timed.at + AGE_TOLERANCE && !facts.may_be_deleted_on_request(partition, *offset) {
+                // After a loss, a young record may take an offset that was deleted before.
+                if *sent_at + age > timed.at + AGE_TOLERANCE
+                    && !facts.may_be_deleted_on_request(partition, *offset)
+                    && !facts.excuses.covers_log(partition, asked.min(*sent_at)..=timed.at.max(*sent_at))
+                {
                     let what = format!(
                         "{partition} began at {start}: {id}, at {offset}, was sent at {sent_at:?}, and is to be kept \
                          for {age:?}"

@@ -15,14 +15,16 @@ use super::{Anomaly, Violation};
 use crate::history::{AckedBy, PartitionName, RecordId};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
-    // Ids are sorted by writer, then by number. So the last record noted for a writer and a partition was sent before
+    // Ids are sorted by writer, then by number. So the records noted for a writer and a partition were sent before
     // this one.
-    let mut last: BTreeMap<(u32, &PartitionName), (RecordId, Offset)> = BTreeMap::new();
+    let mut noted: BTreeMap<(u32, &PartitionName), Vec<(RecordId, Offset)>> = BTreeMap::new();
     for (id, partitions) in &facts.stored {
         let Some(outcome) = facts.outcomes.get(id) else { continue };
+        let last_seen = seen_at(facts, partitions);
         // A producer may send a destroyed record again, and later records may take the offsets before it.
-        let is_kept =
-            |(partition, offset): &(&PartitionName, Offset)| !facts.excuses.covers(partition, *offset, outcome.sent_at);
+        let is_kept = |(partition, offset): &(&PartitionName, Offset)| {
+            !facts.excuses.covers_record(partition, *offset, outcome.sent_at..=last_seen)
+        };
         let partitions: &Vec<_> = &partitions.iter().copied().filter(is_kept).collect();
         if facts.copies_of(*id, partitions) > 1 && !is_duplicate_allowed(facts, *id, outcome) {
             let mut what = format!("{id} is at");
@@ -36,16 +38,22 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             *first = (*first).min(*offset);
         }
         for (partition, offset) in firsts {
-            match last.get(&(id.writer, partition)) {
+            let earlier = noted.entry((id.writer, partition)).or_default();
+            let is_overtaken_after_loss = |(before, at): &(RecordId, Offset)| {
+                let until = last_seen.max(seen_at(facts, &[(partition, *at)]));
+                *at > offset && facts.excuses.covers_record(partition, *at, facts.outcomes[before].sent_at..=until)
+            };
+            while earlier.last().is_some_and(is_overtaken_after_loss) {
+                earlier.pop();
+            }
+            match earlier.last() {
                 Some((before, at)) if *at > offset => {
                     let what = format!(
                         "in {partition}, {before} is at offset {at}, after {id} at {offset}, which was sent later"
                     );
                     violations.push(Violation::new(Anomaly::Reordered, seen_at(facts, partitions), what));
                 }
-                _ if facts.is_idempotent(id.writer) || outcome.unknown.is_none() => {
-                    last.insert((id.writer, partition), (*id, offset));
-                }
+                _ if facts.is_idempotent(id.writer) || outcome.unknown.is_none() => earlier.push((*id, offset)),
                 // The record may have arrived late, so its offset says nothing about the order of others.
                 _ => {}
             }

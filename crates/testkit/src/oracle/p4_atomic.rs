@@ -20,15 +20,11 @@ use crate::history::{Event, PartitionName, RecordId, ReportedResult, Transaction
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let accepted = accepted_instances(facts);
     for (id, transaction) in &facts.transactions {
-        let mut outcomes = transaction.records.iter().filter_map(|id| facts.outcomes.get(id));
-        if outcomes.any(|outcome| facts.excuses.covers_transactions(outcome.topic)) {
-            continue;
-        }
         check_atomicity(facts, *id, transaction, violations);
         check_fencing(facts, &accepted, *id, transaction, violations);
     }
     check_order(facts, violations);
-    for copies in facts.copies.iter().filter(|copies| !facts.excuses.covers_pipeline(copies.from, copies.to)) {
+    for copies in &facts.copies {
         if !keeps_offsets_of_deleted_topic(facts, copies) {
             check_copies(facts, copies, violations);
         }
@@ -46,13 +42,9 @@ fn keeps_offsets_of_deleted_topic(facts: &Facts<'_>, copies: &Copies<'_>) -> boo
 /// The offsets of `topic` at which readers of committed records were given the record, with the time of the first
 /// such read.
 fn committed_reads<'f>(facts: &'f Facts<'_>, id: RecordId, topic: &str) -> Vec<(&'f PartitionName, Offset, Duration)> {
-    let partitions = facts.stored.get(&id).map_or(&[][..], Vec::as_slice);
-    let of_topic = partitions.iter().filter(|(partition, _)| &*partition.topic == topic);
-    let seen = of_topic.filter_map(|(partition, offset)| {
-        let committed_at = facts.partitions.get(partition)?.seen.get(offset)?.committed_at?;
-        Some((*partition, *offset, committed_at))
-    });
-    seen.collect()
+    let reads = facts.committed.get(&id).into_iter().flatten();
+    let of_topic = reads.filter(|((partition, _), _)| &*partition.topic == topic);
+    of_topic.map(|((partition, offset), at)| (*partition, *offset, *at)).collect()
 }
 
 /// Returns whether a reader of committed records has read every partition of the topic whole, in reads that began at
@@ -81,7 +73,8 @@ fn check_atomicity(
         })
         .collect();
     if ended.reported == ReportedResult::Aborted
-        && let Some((record, partition, offset, at)) = found.first()
+        && let Some((record, partition, offset, at)) = found.iter().min_by_key(|(.., at)| *at)
+        && !facts.may_be_broken(id, ended.at.max(*at))
     {
         let what = format!(
             "{record} at {partition}@{offset} was given to a reader of committed records; {id} was aborted, as its \
@@ -93,7 +86,9 @@ fn check_atomicity(
     if !outcomes.iter().all(|(_, outcome)| is_read_whole_since(facts, outcome.topic, ended.at)) {
         return;
     }
-    if outcomes.iter().any(|(id, outcome)| may_be_deleted(facts, *id, outcome.topic)) {
+    if outcomes.iter().any(|(id, outcome)| may_be_deleted(facts, *id, outcome.topic))
+        || facts.may_be_broken(id, Duration::MAX)
+    {
         return;
     }
     let there = found.len();
@@ -158,11 +153,10 @@ fn check_fencing(
     let Some((successor, since)) = successors.iter().find(|(other, at)| *other > instance && *at < ended.asked) else {
         return;
     };
-    let is_visible = || {
-        let topic_of = |id: &RecordId| Some((*id, facts.outcomes.get(id)?.topic));
-        transaction.records.iter().filter_map(topic_of).any(|(id, topic)| !committed_reads(facts, id, topic).is_empty())
-    };
-    if ended.reported == ReportedResult::Committed || is_visible() {
+    let topics = transaction.records.iter().filter_map(|id| Some((*id, facts.outcomes.get(id)?.topic)));
+    let reads = topics.flat_map(|(id, topic)| committed_reads(facts, id, topic)).map(|(.., at)| at);
+    let known_at = reads.chain((ended.reported == ReportedResult::Committed).then_some(ended.at)).min();
+    if known_at.is_some_and(|at| !facts.may_be_broken(id, at.max(ended.at))) {
         let what = format!(
             "{id} is committed (its producer was told {:?}) although instance {instance} of {producer:?} was fenced: \
              it asked at {:?}, and instance {successor} had been accepted at {since:?}",
@@ -176,9 +170,11 @@ fn check_fencing(
 /// before those of a newer one.
 fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for (partition, known) in &facts.partitions {
-        if facts.excuses.covers_transactions(&partition.topic) {
-            continue;
-        }
+        let is_excused = |both: [(TransactionId, Offset); 2]| {
+            let seen = both.iter().map(|(_, offset)| &known.seen[offset]);
+            let until = seen.map(|seen| seen.committed_at.unwrap_or(seen.at)).max().unwrap_or_default();
+            both.iter().any(|(transaction, _)| facts.may_be_broken(*transaction, until))
+        };
         let mut newest: BTreeMap<u32, (TransactionId, Offset)> = BTreeMap::new();
         let mut instances: BTreeMap<&Arc<str>, (u32, TransactionId, Offset)> = BTreeMap::new();
         for (offset, seen) in &known.seen {
@@ -186,25 +182,25 @@ fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
                 seen.id.and_then(|id| facts.outcomes.get(&id)).filter(|outcome| *outcome.topic == partition.topic);
             let Some(transaction) = outcome.and_then(|outcome| outcome.transaction) else { continue };
             let before = newest.entry(transaction.writer).or_insert((transaction, *offset));
-            if before.0 > transaction {
+            if before.0 <= transaction {
+                *before = (transaction, *offset);
+            } else if !is_excused([*before, (transaction, *offset)]) {
                 let what =
                     format!("in {partition}, {transaction} has offset {offset}, after {} at {}", before.0, before.1);
                 violations.push(Violation::new(Anomaly::Interleaved, seen.at, what));
-            } else {
-                *before = (transaction, *offset);
             }
             let producer = facts.transactions.get(&transaction).and_then(|known| known.producer);
             let Some((producer, instance)) = producer.filter(|_| seen.committed_at.is_some()) else { continue };
             let before = instances.entry(producer).or_insert((instance, transaction, *offset));
-            if before.0 > instance {
+            if before.0 <= instance {
+                *before = (instance, transaction, *offset);
+            } else if !is_excused([(before.1, before.2), (transaction, *offset)]) {
                 let what = format!(
                     "in {partition}, {transaction} of instance {instance} of {producer:?} has offset {offset}, after \
                      {} of its successor at {}",
                     before.1, before.2
                 );
                 violations.push(Violation::new(Anomaly::Interleaved, seen.at, what));
-            } else {
-                *before = (instance, transaction, *offset);
             }
         }
     }
@@ -212,32 +208,38 @@ fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 
 /// A pipeline copies each input record exactly once, and the group's committed offsets agree with what it copied.
 fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Violation>) {
+    let is_excused = |id: RecordId, seen_at: Duration| {
+        let input = facts.location_of(id).zip(facts.outcomes.get(&id));
+        input.is_some_and(|(input, sent)| {
+            facts.excuses.covers_copy(copies.group, input, copies.to, sent.sent_at..=seen_at)
+        })
+    };
     let mut outputs: BTreeSet<RecordId> = BTreeSet::new();
-    for (partition, known) in facts.partitions.iter().filter(|(partition, _)| partition.topic == *copies.to) {
-        for (offset, seen) in known.seen.iter().filter(|(_, seen)| seen.committed_at.is_some()) {
-            let Some(id) = seen.id else { continue };
-            let went_in =
-                facts.outcomes.get(&id).filter(|outcome| outcome.topic == copies.from && outcome.rejected.is_none());
-            if went_in.is_none() {
-                let what = format!("{id} came out at {partition}@{offset}, and never went into {}", copies.from);
-                violations.push(Violation::new(Anomaly::CopiedFromNothing, seen.at, what));
-            }
-            if !outputs.insert(id) {
-                let partitions: Vec<_> = committed_reads(facts, id, copies.to)
-                    .iter()
-                    .map(|(partition, offset, _)| format!("{partition}@{offset}"))
-                    .collect();
-                let what = format!("{id} came out more than once: at {}", partitions.join(" "));
-                violations.push(Violation::new(Anomaly::CopiedTwice, seen.at, what));
-            }
+    for id in facts.committed.keys().copied() {
+        let reads = committed_reads(facts, id, copies.to);
+        let Some((partition, offset, at)) = reads.iter().max_by_key(|(.., at)| *at) else { continue };
+        outputs.insert(id);
+        let went_in =
+            facts.outcomes.get(&id).filter(|outcome| outcome.topic == copies.from && outcome.rejected.is_none());
+        if went_in.is_none() {
+            let what = format!("{id} came out at {partition}@{offset}, and never went into {}", copies.from);
+            violations.push(Violation::new(Anomaly::CopiedFromNothing, *at, what));
+        }
+        if reads.len() > 1 && !is_excused(id, *at) {
+            let partitions: Vec<_> =
+                reads.iter().map(|(partition, offset, _)| format!("{partition}@{offset}")).collect();
+            let what = format!("{id} came out more than once: at {}", partitions.join(" "));
+            violations.push(Violation::new(Anomaly::CopiedTwice, *at, what));
         }
     }
+    // A pipeline that was stopped early still must not have committed an offset past a record that it has not copied.
+    let has_finished = !facts.excuses.ends_wait_for_pipeline(copies.from, copies.to);
     for (id, outcome) in
         facts.outcomes.iter().filter(|(_, outcome)| outcome.topic == copies.from && outcome.transaction.is_none())
     {
         let Some(ack) = &outcome.acknowledged else { continue };
         let is_kept = facts.partitions.get(ack.partition).is_none_or(|known| ack.offset >= known.start);
-        if is_kept && !outputs.contains(id) && is_read_whole_since(facts, copies.to, ack.at) {
+        if has_finished && is_kept && !outputs.contains(id) && is_read_whole_since(facts, copies.to, ack.at) {
             let what = format!(
                 "{id}, acknowledged at {}@{} at {:?}, did not come out in {}",
                 ack.partition, ack.offset, ack.at, copies.to
@@ -259,6 +261,9 @@ fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Vio
                     (false, true) => (Anomaly::RecordsWithoutOffsets, "not past", "came out"),
                     _ => continue,
                 };
+                if is_excused(id, Duration::MAX) {
+                    continue;
+                }
                 let what = format!("group {group} is at {partition}@{offset}, {is} {id} at {at}, which {came_out}");
                 violations.push(Violation::new(anomaly, timed.at, what));
             }

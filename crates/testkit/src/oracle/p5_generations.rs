@@ -52,14 +52,15 @@ struct Fetch {
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for ((group, partition), register) in registers(facts) {
-        if facts.excuses.covers_pipeline(&partition.topic, &partition.topic) {
-            continue;
-        }
+        let is_forgotten = |told_at, seen_at| facts.may_have_lost_group(group, told_at, seen_at);
+        // The history does not tell which transactional id a commit had.
+        let is_changed =
+            |told_at, seen_at| is_forgotten(told_at, seen_at) || facts.excuses.covers_transactional_id(None, seen_at);
         let mut found = |anomaly, at, what: String| {
             violations.push(Violation::new(anomaly, at, format!("{partition} in group {group}: {what}")));
         };
-        register.check_owners(&mut found);
-        register.check_fetches(&mut found);
+        register.check_owners(is_forgotten, &mut found);
+        register.check_fetches(is_changed, &mut found);
     }
 }
 
@@ -102,10 +103,18 @@ fn registers<'a>(facts: &Facts<'a>) -> BTreeMap<(&'a Arc<str>, &'a PartitionName
 }
 
 impl Register {
-    fn check_owners(&self, found: &mut impl FnMut(Anomaly, Duration, String)) {
+    /// `is_excused`: whether a loss between two times explains an anomaly. Generations repeat after such a loss.
+    fn check_owners(
+        &self,
+        is_excused: impl Fn(Duration, Duration) -> bool,
+        found: &mut impl FnMut(Anomaly, Duration, String),
+    ) {
         let mut owners = BTreeMap::new();
         for Assignment { member, generation, at } in &self.assignments {
-            if let Some(other) = owners.insert(generation, member).filter(|other| *other != member) {
+            if let Some((other, since)) = owners.insert(generation, (member, *at))
+                && other != member
+                && !is_excused(since, *at)
+            {
                 let what = format!("members {other} and {member} were both assigned it in generation {generation}");
                 found(Anomaly::TwoOwners, *at, what);
             }
@@ -114,21 +123,29 @@ impl Register {
             let Some(succeeded) = commit.succeeded else { continue };
             let member = commit.id.client;
             let before = || self.assignments.iter().filter(|assignment| assignment.at <= commit.sent);
-            let own = before().filter(|assignment| assignment.member == member).map(|own| own.generation).max();
+            let own = before().filter(|assignment| assignment.member == member).max_by_key(|own| own.generation);
             if let Some(own) = own
-                && let Some(next) = before().find(|next| next.generation > own && next.at < commit.sent)
+                && let Some(next) = before().find(|next| {
+                    next.generation > own.generation
+                        && next.at < commit.sent
+                        && !is_excused(own.at.min(next.at), succeeded)
+                })
             {
                 let what = format!(
-                    "member {member}, which had it in generation {own}, began to commit offset {} at {:?} and \
+                    "member {member}, which had it in generation {}, began to commit offset {} at {:?} and \
                      succeeded; member {} had it in generation {} since {:?}",
-                    commit.offset, commit.sent, next.member, next.generation, next.at
+                    own.generation, commit.offset, commit.sent, next.member, next.generation, next.at
                 );
                 found(Anomaly::CommitByFormerOwner, succeeded, what);
             }
         }
     }
 
-    fn check_fetches(&self, found: &mut impl FnMut(Anomaly, Duration, String)) {
+    fn check_fetches(
+        &self,
+        is_excused: impl Fn(Duration, Duration) -> bool,
+        found: &mut impl FnMut(Anomaly, Duration, String),
+    ) {
         let text = |offset: Option<Offset>| offset.map_or("no offset".to_owned(), |offset| format!("offset {offset}"));
         for (index, fetch) in self.fetches.iter().enumerate() {
             let is_due = |commit: &&Commit| commit.succeeded.is_some_and(|succeeded| succeeded < fetch.asked);
@@ -138,9 +155,13 @@ impl Register {
             let sources: Vec<_> = sources.collect();
             let returned = text(fetch.offset);
             if fetch.offset.is_some() && sources.is_empty() {
-                found(Anomaly::OffsetNeverCommitted, fetch.at, format!("OffsetFetch returned {returned}"));
+                // An aborted commit whose marker is lost may take effect with any later transaction of its producer.
+                if !is_excused(Duration::ZERO, fetch.at) {
+                    found(Anomaly::OffsetNeverCommitted, fetch.at, format!("OffsetFetch returned {returned}"));
+                }
             } else if let Some(newest) = newest
                 && sources.iter().all(|source| source.written.is_some_and(|written| written < newest.sent))
+                && !is_excused(newest.sent, fetch.at)
             {
                 let what = format!(
                     "OffsetFetch returned {returned}, though client {} had committed offset {} after that, at {:?}",
@@ -152,6 +173,7 @@ impl Register {
                 && sources
                     .iter()
                     .all(|source| source.written.and(source.succeeded).is_some_and(|at| at < earlier.asked))
+                && !is_excused(earlier.asked, fetch.at)
             {
                 let what = format!(
                     "OffsetFetch returned {} at {:?}, and then {returned}, which nobody committed in between",

@@ -15,11 +15,6 @@ use crate::history::{Event, PartitionName, Removal, Timed, member_of};
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut groups = Groups::default();
     for timed in facts.events {
-        if let Event::Assigned { partition, .. } | Event::Committed { partition, .. } = &timed.event
-            && facts.excuses.covers_groups(&partition.topic)
-        {
-            continue;
-        }
         groups.on_event(facts, timed, violations);
     }
 }
@@ -38,15 +33,17 @@ struct Groups<'a> {
 struct Partition {
     /// The member that has the partition, as far as the member itself knows.
     owner: Option<u32>,
+    /// When the partition last got another owner.
+    owned_since: Duration,
     /// When the partition was assigned, and to which member, in order.
     given: Vec<(Duration, u32)>,
     /// Offsets of the records that the group's members were given.
     read: BTreeSet<Offset>,
     /// The highest offset that was committed, and when.
     committed: Option<(Offset, Duration)>,
-    /// The offset that was committed when the last owner lost the partition. The next owner must not start before
-    /// this offset.
-    settled: Offset,
+    /// The value of `committed` when the last owner lost the partition. The next owner must not start before
+    /// that offset.
+    settled: Option<(Offset, Duration)>,
     /// True if the current owner has not read anything yet.
     is_fresh: bool,
 }
@@ -58,12 +55,16 @@ impl<'a> Groups<'a> {
             Event::Assigned { group, member, partition: tp } => {
                 self.members.entry(*member).or_default().insert(group);
                 let partition = self.partitions.entry((group, tp)).or_default();
-                if let Some(first) = partition.owner.filter(|first| first != member) {
+                if let Some(first) = partition.owner.filter(|first| first != member)
+                    && !facts.may_have_lost_group(group, partition.owned_since, at)
+                {
                     let what =
                         format!("{tp} of group {group} was given to member {member} while member {first} had it");
                     violations.push(Violation::new(Anomaly::TwoOwners, at, what));
                 }
-                partition.owner = Some(*member);
+                if partition.owner.replace(*member) != Some(*member) {
+                    partition.owned_since = at;
+                }
                 partition.given.push((at, *member));
                 partition.is_fresh = true;
             }
@@ -81,11 +82,14 @@ impl<'a> Groups<'a> {
                     let Some(partition) = self.partitions.get_mut(&(*group, tp)) else { continue };
                     partition.read.insert(*offset);
                     let is_first = partition.owner == Some(member) && std::mem::take(&mut partition.is_fresh);
-                    if is_first && *offset < partition.settled {
+                    if let Some((settled, reported)) = partition.settled
+                        && is_first
+                        && *offset < settled
+                        && !may_be_outdated(facts, (group, tp), (settled, reported), at)
+                    {
                         let what = format!(
-                            "member {member} of group {group} began {tp} at {offset}, though {} was committed \
-                             before",
-                            partition.settled
+                            "member {member} of group {group} began {tp} at {offset}, though {settled} was committed \
+                             before"
                         );
                         violations.push(Violation::new(Anomaly::CommitForgotten, at, what));
                     }
@@ -94,6 +98,11 @@ impl<'a> Groups<'a> {
             Event::Committed { group, member, partition: tp, offset, began } => {
                 let partition = self.partitions.entry((group, tp)).or_default();
                 if let Some(violation) = partition.check_committer(group, tp, *member, *offset, *began, at) {
+                    // A coordinator that has lost records may take a former member for a current one.
+                    let given = partition.given.iter().rfind(|(_, owner)| owner == member);
+                    if facts.may_have_lost_group(group, given.map_or(*began, |(since, _)| *since), at) {
+                        return;
+                    }
                     violations.push(violation);
                 }
                 partition.check_committed_offset(facts, group, tp, *member, *offset, *began, at, violations);
@@ -103,12 +112,24 @@ impl<'a> Groups<'a> {
     }
 }
 
+/// Returns whether a loss up to `seen_at` has made a committed offset meaningless, which was confirmed at `reported`. The
+/// coordinator may have lost the commit, or the log the records before that offset.
+fn may_be_outdated(
+    facts: &Facts<'_>,
+    (group, partition): PartitionOfGroup<'_>,
+    (offset, reported): (Offset, Duration),
+    seen_at: Duration,
+) -> bool {
+    facts.may_have_lost_group(group, reported, seen_at)
+        || facts.excuses.covers_log(partition, facts.reached_at(partition, offset)..=seen_at)
+}
+
 impl Partition {
     /// Notes that the owner has lost the partition, if `of` returns true for it.
     fn end_ownership(&mut self, of: impl Fn(u32) -> bool) {
         if self.owner.is_some_and(of) {
             self.owner = None;
-            self.settled = self.settled.max(self.committed.map_or(Offset::ZERO, |(offset, _)| offset));
+            self.settled = self.committed;
         }
     }
 
@@ -151,10 +172,11 @@ impl Partition {
         at: Duration,
         violations: &mut Vec<Violation>,
     ) {
-        let before = self.committed.map_or(Offset::ZERO, |(offset, _)| offset);
-        if let Some((was, reported)) = self.committed.filter(|(was, reported)| *was > offset && *reported < began) {
+        let (before, reported) = self.committed.unwrap_or_default();
+        let is_excused = |seen_at| may_be_outdated(facts, (group, partition), (before, reported), seen_at);
+        if before > offset && reported < began && !is_excused(at) {
             let what = format!(
-                "group {group} had committed {partition}@{was} at {reported:?}, and member {member} {offset} after it"
+                "group {group} had committed {partition}@{before} at {reported:?}, and member {member} {offset} after it"
             );
             violations.push(Violation::new(Anomaly::CommitWentBack, at, what));
         }
@@ -162,7 +184,11 @@ impl Partition {
             facts.partitions.get(partition).filter(|_| facts.removal(&partition.topic) == Removal::OnRequest)
         {
             let passed = known.seen.range(before.max(known.start).min(offset)..offset);
-            for (skipped, seen) in passed.filter(|(offset, _)| !self.read.contains(offset)) {
+            let unread = passed.filter(|(offset, _)| !self.read.contains(offset));
+            let due = unread.filter(|(offset, seen)| {
+                !is_excused(at.max(seen.at)) && !facts.may_be_lost(partition, **offset, seen, at)
+            });
+            for (skipped, seen) in due {
                 let what = format!(
                     "member {member} of group {group} committed {partition}@{offset}; no member was given {seen} at \
                      {skipped}"

@@ -5,22 +5,30 @@ use std::time::Duration;
 
 use highwater_types::Offset;
 
-use super::facts::{Facts, RecordOutcome};
+use super::facts::{Facts, RecordOutcome, SeenRecord};
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReportedResult};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
-    let mut acknowledged: BTreeMap<(&PartitionName, Offset), RecordId> = BTreeMap::new();
+    let mut acknowledged: BTreeMap<(&PartitionName, Offset), Vec<RecordId>> = BTreeMap::new();
     for (id, outcome) in &facts.outcomes {
         check_responded(facts, *id, outcome, violations);
         check_rejected(facts, *id, outcome, violations);
-        let Some(ack) = outcome.acknowledged.as_ref().filter(|_| is_offset_final(facts, *id, outcome)) else {
+        let Some(ack) = outcome.acknowledged.as_ref().filter(|_| facts.acks(id.writer) == AckedBy::All) else {
             continue;
         };
-        let other = acknowledged.insert((ack.partition, ack.offset), *id).filter(|other| other != id);
+        // Of two records at one offset, the older one may have been destroyed.
+        let is_excused = |sent_at: Duration, seen_at: Duration| {
+            facts.excuses.covers_record(ack.partition, ack.offset, sent_at.min(outcome.sent_at)..=seen_at.max(ack.at))
+        };
+        let others = acknowledged.entry((ack.partition, ack.offset)).or_default();
+        let other = others.iter().copied().rfind(|other| {
+            let other = &facts.outcomes[other];
+            other.acknowledged.as_ref().is_some_and(|ack| !is_excused(other.sent_at, ack.at))
+        });
+        others.push(*id);
         let found = facts.partitions.get(ack.partition).and_then(|known| known.seen.get(&ack.offset));
-        // A record that was seen here may have been destroyed, and this one may have taken its offset.
-        let found = found.filter(|seen| !facts.may_be_lost(ack.partition, ack.offset, seen));
+        let found = found.filter(|seen| !is_excused(facts.sent_at(seen), seen.at));
         let instead = found.and_then(|seen| seen.id).filter(|found| found != id).or(other);
         if let Some(instead) = instead {
             let partition = ack.partition;
@@ -41,11 +49,6 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for timed in facts.events {
         check_response(facts, timed.at, &timed.event, violations);
     }
-}
-
-/// Returns whether the record keeps the offset at which it was acknowledged.
-fn is_offset_final(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
-    facts.acks(id.writer) == AckedBy::All && !facts.is_ack_void(outcome)
 }
 
 fn check_responded(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, violations: &mut Vec<Violation>) {
@@ -99,14 +102,17 @@ fn check_response(facts: &Facts<'_>, at: Duration, event: &Event, violations: &m
                 violations.push(Violation::new(Anomaly::FalselyOutOfRange, at, what));
             }
         }
-        Event::CommitConfirmed { group, partition, offset, stored, .. }
-            if *stored < Some(*offset) && !facts.excuses.covers_groups(&partition.topic) =>
+        // Subscribers reset their group in all partitions once one of them is truncated.
+        Event::CommitConfirmed { group, partition, offset, stored, began }
+            if *stored < Some(*offset)
+                && !facts.excuses.covers_group(group, *began..=at)
+                && !facts.excuses.covers_topic(&partition.topic, Duration::ZERO..=at) =>
         {
             let what = format!("a commit of {partition}@{offset} was confirmed, and then group {group} had {stored:?}");
             violations.push(Violation::new(Anomaly::CommitForgotten, at, what));
         }
         Event::FoundByTime { partition, timestamp_ms, offset, asked } => {
-            if let Some(why_not) = why_not_first(facts, partition, *timestamp_ms, *offset, *asked) {
+            if let Some(why_not) = why_not_first(facts, partition, *timestamp_ms, *offset, *asked, at) {
                 let offset = offset.map_or("nothing".to_owned(), |offset| offset.to_string());
                 let what = format!(
                     "the first record of {partition} from {timestamp_ms} ms on was said to be {offset}: {why_not}"
@@ -140,7 +146,7 @@ fn why_in_range(
         .get(partition)?
         .seen
         .get(&offset)
-        .filter(|seen| seen.at < at && offset > end && !facts.may_be_lost(partition, offset, seen))?;
+        .filter(|seen| seen.at < at && offset > end && !facts.may_be_lost(partition, offset, seen, at))?;
     Some(format!("reader {} was given {seen} there at {:?}", seen.reader, seen.at))
 }
 
@@ -152,19 +158,25 @@ fn why_not_first(
     timestamp_ms: i64,
     found: Option<Offset>,
     asked: Duration,
+    at: Duration,
 ) -> Option<String> {
     let known = facts.partitions.get(partition)?;
-    if facts.removal(&partition.topic) != Removal::OnRequest || facts.excuses.covers_any(partition) {
+    if facts.removal(&partition.topic) != Removal::OnRequest {
         return None;
     }
+    let is_comparable =
+        |seen: &SeenRecord| !facts.excuses.covers_log(partition, facts.sent_at(seen).min(asked)..=seen.at.max(at));
     let mut before = known.seen.range(known.start..found.unwrap_or(Offset::MAX).max(known.start));
     let earlier = before.find(|(_, seen)| {
-        (found.is_some() || seen.at < asked) && seen.timestamp_ms.is_some_and(|time| time >= timestamp_ms)
+        (found.is_some() || seen.at < asked)
+            && seen.timestamp_ms.is_some_and(|time| time >= timestamp_ms)
+            && is_comparable(seen)
     });
     if let Some((offset, seen)) = earlier {
         return Some(format!("{seen} at {offset} has {:?} ms", seen.timestamp_ms.unwrap_or_default()));
     }
-    let itself = known.seen.get(&found?)?.timestamp_ms.filter(|time| *time < timestamp_ms)?;
+    let itself =
+        known.seen.get(&found?).filter(|seen| is_comparable(seen))?.timestamp_ms.filter(|time| *time < timestamp_ms)?;
     Some(format!("it has {itself} ms"))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use super::Suppressed;
 use super::facts::Facts;
 use crate::history::{Event, PartitionName, QueueEvent, ReportedResult};
 
@@ -332,6 +333,8 @@ pub struct Report {
     pub recovered_after: Option<Duration>,
     /// The topics in which the faults excuse a loss.
     pub excused: Vec<String>,
+    /// The violations that would be reported without each excuse.
+    pub suppressed: Suppressed,
     /// Sorted by guarantee, then by anomaly, then by time.
     pub violations: Vec<Violation>,
 }
@@ -365,6 +368,7 @@ impl Report {
             stalls: stalls(facts),
             recovered_after,
             excused: facts.excuses.topics().map(str::to_owned).collect(),
+            suppressed: Suppressed::default(),
             violations: Vec::new(),
         }
     }

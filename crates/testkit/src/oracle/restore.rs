@@ -4,6 +4,7 @@
 //! Partitions end at different moments. So a transaction may be restored in part, but no aborted one becomes visible.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use highwater_types::Offset;
 
@@ -69,8 +70,9 @@ impl Comparison<'_> {
         let is_missing = |(offset, seen): &(&Offset, &SeenRecord)| {
             let Some(sent) = seen.id.and_then(|id| facts.outcomes.get(&id)) else { return false };
             let is_replaced = sent.tombstone || sent.key.is_some_and(|key| replaced_below.get(&**key) > Some(offset));
-            let is_committed = sent.transaction.is_none()
-                || (seen.committed_at.is_some() && !facts.excuses.covers_transactions(&name.topic));
+            let is_committed = sent
+                .transaction
+                .is_none_or(|id| seen.committed_at.is_some() && !facts.may_be_broken(id, Duration::MAX));
             let may_be_gone = (is_compacted && is_replaced) || self.may_have_changed(**offset);
             !may_be_gone
                 && ((is_tiered && !given.contains(offset)) || (is_committed && !restored.committed.contains(offset)))
@@ -112,12 +114,12 @@ impl Comparison<'_> {
     }
 
     fn aborted_record(&self) -> Option<String> {
-        let Self { facts, restored, name, .. } = self;
+        let Self { facts, restored, .. } = self;
         let mut visible = restored.records.iter().filter(|(offset, ..)| restored.committed.contains(offset));
         visible.find_map(|(offset, id, _)| {
             let transaction = facts.outcomes.get(id.as_ref()?)?.transaction?;
             let is_aborted = facts.transactions.get(&transaction)?.reported() == Some(ReportedResult::Aborted);
-            (is_aborted && !facts.excuses.covers_transactions(&name.topic) && !self.may_copy_aborted_records())
+            (is_aborted && !facts.may_be_broken(transaction, Duration::MAX) && !self.may_copy_aborted_records())
                 .then(|| format!("the record at {offset} is visible, although {transaction} was aborted"))
         })
     }
@@ -128,8 +130,7 @@ impl Comparison<'_> {
         self.facts.events.iter().any(|timed| {
             let Event::Queue { what, .. } = &timed.event else { return false };
             let QueueEvent::Created(rules) = &**what else { return false };
-            rules.dead_letters.as_ref() == Some(&self.name.topic)
-                && (!rules.reads_committed || self.facts.excuses.covers_transactions(&rules.topic))
+            rules.dead_letters.as_ref() == Some(&self.name.topic) && !rules.reads_committed
         })
     }
 
@@ -138,9 +139,10 @@ impl Comparison<'_> {
         Some(format!("group {group} is at {offset}, and would skip new records"))
     }
 
-    /// Returns whether the offset may have had two records, because faults have destroyed the first.
+    /// Returns whether the offset may have had two records, because faults have destroyed the first. The bucket may
+    /// have been copied before or after that loss.
     fn may_have_changed(&self, offset: Offset) -> bool {
-        self.facts.excuses.covers(self.name, offset, std::time::Duration::ZERO)
+        self.facts.excuses.covers_record(self.name, offset, Duration::ZERO..=Duration::MAX)
     }
 }
 

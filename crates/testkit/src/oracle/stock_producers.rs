@@ -34,8 +34,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         }
         // A log that has lost a producer's batches must reject the next one. By a wrong clock, transactions and
         // transactional ids expire early.
-        let is_excused = facts.excuses.covers_topic(topic)
-            || *transactional && facts.excuses.covers_transactions(topic)
+        let is_excused = facts.excuses.covers_topic(topic, Duration::ZERO..=timed.at)
+            || *transactional && facts.excuses.covers_transactional_id(None, timed.at)
             || *transactional && !facts.are_clocks_correct(timed.at);
         if !is_excused {
             violations.push(Violation::new(Anomaly::FatalError, timed.at, format!("{client} of {topic}: {why}")));
@@ -53,15 +53,14 @@ fn check_stored(
 ) -> Option<Violation> {
     // If anybody was given the record, P2 checks that it stays.
     let was_seen = facts.stored.get(&id).is_some_and(|found| found.iter().any(|(other, _)| *other == partition));
-    let may_be_gone = facts.removal(&partition.topic) == Removal::Compaction
-        || facts.excuses.covers(partition, Offset::MAX, outcome.sent_at);
-    if was_seen || may_be_gone {
+    if was_seen || facts.removal(&partition.topic) == Removal::Compaction {
         return None;
     }
     let known = facts.partitions.get(partition)?;
     let whole = decisive_read(facts, outcome, known).filter(|whole| at <= whole.began)?;
     let lowest = lowest_offset(facts, partition, outcome.sent_at);
-    (lowest >= known.start.max(whole.from)).then(|| {
+    let may_be_lost = facts.excuses.covers_record(partition, Offset::MAX, outcome.sent_at..=whole.at);
+    (lowest >= known.start.max(whole.from) && !may_be_lost).then(|| {
         let what = format!(
             "{id} was acknowledged in {partition} at {at:?}, without an offset; nobody was ever given it, although \
              reader {} read {} up to {}",

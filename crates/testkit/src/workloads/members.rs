@@ -121,7 +121,7 @@ pub async fn run_member(
             Err(error)
                 if error.code() == ErrorCode::FencedInstanceId
                     && Excuses::gather(&recorder.history.events())
-                        .covers_group_state(Duration::ZERO..=Duration::MAX) =>
+                        .covers_group(&recorder.group, Duration::ZERO..=Duration::MAX) =>
             {
                 let _ = consumer.close().await;
                 consumer = join();

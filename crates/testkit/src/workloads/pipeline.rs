@@ -214,7 +214,7 @@ pub fn copies_event(group: &str, from: &str, to: &str) -> Event {
 /// The records that were acknowledged in topic `from`, and of which no reader of committed records has found a copy in
 /// topic `to`. Other readers also find the copies of aborted transactions. Empty if the faults excuse that.
 pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> {
-    if Excuses::gather(events).covers_pipeline(from, to) {
+    if Excuses::gather(events).ends_wait_for_pipeline(from, to) {
         return BTreeSet::new();
     }
     let mut waiting: BTreeSet<_> = acknowledged_and_kept(&split_lives(events), from).into_keys().collect();

@@ -388,7 +388,7 @@ fn unread_in<'a>(
     topic: &str,
     is_one: impl Fn(u32) -> bool,
 ) -> BTreeMap<RecordId, &'a PartitionName> {
-    if Excuses::gather(events).covers_groups(topic) {
+    if Excuses::gather(events).ends_wait_for_group(topic) {
         return BTreeMap::new();
     }
     let mut unread = acknowledged_and_kept(events, topic);

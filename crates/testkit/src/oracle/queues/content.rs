@@ -23,14 +23,16 @@ fn fault_of<'a>(queue: &Queue<'a>, place: &Place<'a>, delivery: &Delivery<'a>) -
     };
     if let Some(seen) = facts.partitions.get(place.partition).and_then(|known| known.seen.get(&place.offset))
         && seen.id != place.id
-        && !queue.may_be_lost(place)
-        && !facts.may_be_lost(place.partition, place.offset, seen)
+        && !queue.may_be_lost(place, delivery.at.max(seen.at))
+        && !facts.may_be_lost(place.partition, place.offset, seen, delivery.at.max(seen.at))
     {
         return Some((Anomaly::Changed, format!("has another record than reader {} was given: {seen}", seen.reader)));
     }
-    let is_judged = queue.rules.reads_committed && !facts.excuses.covers_transactions(sent.topic);
-    let transaction = sent.transaction.filter(|_| is_judged)?;
+    let transaction = sent.transaction.filter(|_| queue.rules.reads_committed)?;
     let ended = facts.transactions.get(&transaction)?.ended.as_ref()?;
+    if facts.may_be_broken(transaction, delivery.at.max(ended.at)) {
+        return None;
+    }
     let state = match ended.reported {
         ReportedResult::Aborted => "aborted",
         ReportedResult::Committed | ReportedResult::Unknown if delivery.at < ended.asked => "still open",

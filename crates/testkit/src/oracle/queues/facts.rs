@@ -194,13 +194,14 @@ impl<'a> Queue<'a> {
     /// Returns whether the record may have used up its deliveries. Its dead letter says so, if the queue has them.
     pub fn may_be_exhausted(&self, place: &Place<'a>) -> bool {
         let seen = self.deliveries_of(place).iter().map(|delivery| delivery.record.count).max().unwrap_or(0);
-        let unseen = if self.has_all_dead_letters() { 0 } else { UNSEEN_DELIVERIES_MAX };
+        let unseen = if self.has_dead_letters_of(place) { 0 } else { UNSEEN_DELIVERIES_MAX };
         seen.saturating_add(unseen).max(self.dead_letter(place).unwrap_or(0)) >= self.rules.delivery_limit
     }
 
-    /// Returns whether the queue writes dead letters, and the history has all of them.
-    pub fn has_all_dead_letters(&self) -> bool {
-        let is_whole = |topic: &Arc<str>| !self.facts.excuses.covers_topic(topic);
+    /// Returns whether the queue writes dead letters, and the history has all of those that the record got.
+    pub fn has_dead_letters_of(&self, place: &Place<'a>) -> bool {
+        let sent_at = self.sent(place).map_or(Duration::ZERO, |sent| sent.sent_at);
+        let is_whole = |topic: &Arc<str>| !self.facts.excuses.covers_topic(topic, sent_at..=Duration::MAX);
         !self.drained.is_empty() && self.rules.dead_letters.as_ref().is_some_and(is_whole)
     }
 
@@ -228,11 +229,12 @@ impl<'a> Queue<'a> {
     fn may_be_skipped(&self, place: &Place<'a>) -> bool {
         let excuses = &self.facts.excuses;
         // A queue that has lost its start offset begins again at the end of the log.
-        let is_start_lost = self.rules.starts_at_latest && excuses.covers_group_state(Duration::ZERO..=Duration::MAX);
-        let is_transactional = self.sent(place).is_some_and(|sent| sent.transaction.is_some());
+        let is_start_lost =
+            self.rules.starts_at_latest && excuses.covers_group(self.group, Duration::ZERO..=Duration::MAX);
+        let transaction = self.sent(place).and_then(|sent| sent.transaction).filter(|_| self.rules.reads_committed);
         is_start_lost
             || self.may_precede_start(place)
-            || is_transactional && self.rules.reads_committed && excuses.covers_transactions(&self.rules.topic)
+            || transaction.is_some_and(|id| self.facts.may_be_broken(id, Duration::MAX))
     }
 
     /// With `share.auto.offset.reset=latest`, a partition that is created while the queue has no workers begins at its end, as
@@ -250,12 +252,13 @@ impl<'a> Queue<'a> {
     /// Returns whether faults may have destroyed what the queue knew at `from` about a record, until `to`. They may have
     /// destroyed the coordinator's log, or the record, whose state a leader then discards.
     pub fn may_have_forgotten(&self, place: &Place<'a>, from: Duration, to: Duration) -> bool {
-        self.facts.excuses.covers_group_state(from..=to) || self.may_be_lost(place)
+        self.facts.excuses.covers_group(self.group, from..=to) || self.may_be_lost(place, to)
     }
 
-    /// Returns whether faults excuse the loss of the record.
-    pub fn may_be_lost(&self, place: &Place<'a>) -> bool {
-        self.sent(place).is_some_and(|sent| self.facts.excuses.covers(place.partition, place.offset, sent.sent_at))
+    /// Returns whether faults excuse that the record is lost at `missed_at`.
+    pub fn may_be_lost(&self, place: &Place<'a>, missed_at: Duration) -> bool {
+        let since = self.sent(place).map(|sent| sent.sent_at);
+        since.is_some_and(|since| self.facts.excuses.covers_record(place.partition, place.offset, since..=missed_at))
     }
 
     /// The newest leader epoch of the partition that the controllers had committed at `at`, if the history tells.

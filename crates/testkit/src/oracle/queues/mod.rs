@@ -14,7 +14,7 @@ mod q5_not_early;
 mod q6_dead_letters;
 mod q7_counts;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use super::Violation;
 use super::facts::Facts;

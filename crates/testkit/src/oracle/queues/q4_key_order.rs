@@ -2,6 +2,7 @@
 //! finished. A key may see the offsets 10, 10, 12, but never 10, 12, 10.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::facts::{Delivery, Place, Queue};
 use crate::oracle::{Anomaly, Violation};
@@ -16,9 +17,9 @@ pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
     for place in all {
         let Some(key) = queue.sent(place).and_then(|sent| sent.key) else { continue };
         let earlier = by_key.entry((place.partition, key)).or_default();
-        // The first delivery is the one that can be too early.
+        // The first delivery is the one that can be too early. After a loss, newer records take the offsets before this one.
         if let Some(delivery) = queue.deliveries_of(place).first()
-            && !queue.may_be_lost(place)
+            && !queue.may_be_lost(place, Duration::MAX)
             && let Some(why) = earlier.iter().rev().find_map(|other| why_unfinished(queue, &kept, other, delivery))
         {
             let what = format!("queue {}: {place} of key {key:?} had {delivery}, although {why}", queue.group);
@@ -46,6 +47,6 @@ fn why_unfinished<'a>(
     }
     let may_be_finished = queue.acknowledgements_of(place).any(|(_, one)| one.finishes() && one.decided <= next.at)
         || queue.may_be_exhausted(place)
-        || queue.may_be_lost(place);
+        || queue.may_be_lost(place, next.at);
     (kept.contains(place) && !may_be_finished).then(|| format!("nobody had finished {place}"))
 }

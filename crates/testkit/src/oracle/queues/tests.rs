@@ -104,6 +104,12 @@ impl HistoryBuilder {
     }
 }
 
+/// Continues `start` with a queue that delivers a record again after its acceptance. `between` adds events before that.
+pub fn redelivered(start: HistoryBuilder, between: &dyn Fn(HistoryBuilder) -> HistoryBuilder) -> HistoryBuilder {
+    let written = start.then(queue(ordered(), &["a"]));
+    between(written.given(1, 0, 1).confirmed(1, Accept)).given(2, 0, 2)
+}
+
 const STATE: &str = "__consumer_offsets";
 
 #[test]
@@ -140,6 +146,26 @@ fn q1_a_lost_start_offset_excuses_only_a_queue_that_starts_at_the_latest_offset(
     assert_eq!(skipped(true).destroyed(STATE).drained(0, 1).anomalies(), []);
     assert_eq!(skipped(true).drained(0, 1).anomalies(), [Anomaly::NeverDelivered]);
     assert_eq!(skipped(false).destroyed(STATE).drained(0, 1).anomalies(), [Anomaly::NeverDelivered]);
+}
+
+#[test]
+fn q1_a_queue_that_starts_at_the_latest_offset_may_begin_a_new_partition_at_its_end() {
+    let skipped = |start: HistoryBuilder, starts_at_latest| {
+        let written = start.then(queue(QueueRules { starts_at_latest, ..unordered() }, &["a", "b"]));
+        written.given(1, 1, 1).decides(1, Accept).drained(0, 2).anomalies()
+    };
+    let start = HistoryBuilder::default;
+    assert_eq!(skipped(start().fault().created("t", 0), true), []);
+    assert_eq!(skipped(start().fault().created("t", 0), false), [Anomaly::NeverDelivered]);
+    assert_eq!(skipped(start().created("t", 0).fault(), true), [Anomaly::NeverDelivered]);
+}
+
+#[test]
+fn q6_a_loss_of_dead_letters_excuses_only_records_from_before_it() {
+    let rejected = |made: HistoryBuilder| made.then(queue(ordered(), &["a"])).given(1, 0, 1).confirmed(1, Reject);
+    let start = HistoryBuilder::default;
+    assert_eq!(rejected(start()).destroyed("dlq.q").drained(0, 1).anomalies(), []);
+    assert_eq!(rejected(start().destroyed("dlq.q")).drained(0, 1).anomalies(), [Anomaly::DeadLetterMissing]);
 }
 
 #[test]
