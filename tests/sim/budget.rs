@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use highwater_testkit::oracle::Suppressed;
+
 use crate::args::Args;
 use crate::one::simulated_of;
 use crate::reach::Reach;
@@ -23,6 +25,7 @@ struct Totals {
     /// The arguments of the runs that failed.
     failed: Vec<String>,
     reach: Reach,
+    suppressed: Suppressed,
 }
 
 /// Returns whether all seeds passed.
@@ -51,6 +54,7 @@ pub fn run(args: &Args) -> io::Result<bool> {
     })?;
     let totals = totals.into_inner();
     totals.reach.print(args.reach);
+    println!("total of {}", totals.suppressed);
     let took = began.elapsed().as_secs_f64();
     println!(
         "{} seeds, {} failed, in {took:.0} s: {:.1} seeds a minute, {:.1} simulated hours per hour",
@@ -98,6 +102,7 @@ fn run_seeds(
         let printed = totals.reach.take_from(&printed, &run.flags);
         totals.runs += 1;
         totals.simulated += simulated_of(&printed);
+        totals.suppressed.merge(&Suppressed::find_in(&printed));
         // The lock is still held, so that the output of different runs is not mixed.
         print!("{printed}");
         if let Some(reason) = &run.reason {

@@ -7,13 +7,13 @@ use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use highwater_testkit::oracle::Violation;
+use highwater_testkit::oracle::{Report, Violation};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::args::Args;
-use crate::run::{Outcome, Progress, RunConfig, run as simulate, violations_so_far};
+use crate::run::{Outcome, Progress, RunConfig, report_of, run as simulate};
 use crate::shrink::{SYMPTOM, print_smallest_run};
 use crate::timeline;
 
@@ -38,6 +38,7 @@ pub fn run(args: &Args) -> io::Result<bool> {
             if !args.brief {
                 progress.event_log.print();
             }
+            println!("{}", outcome.report.suppressed);
             println!("seed {seed} passed: {}; {faults} faults; {simulated}", outcome.report);
             if let Some(file) = &args.history {
                 std::fs::write(file, outcome.history)?;
@@ -46,7 +47,8 @@ pub fn run(args: &Args) -> io::Result<bool> {
         }
         Err(why) => why,
     };
-    let violations = violations_so_far(&progress);
+    let Report { violations, suppressed, .. } = report_of(&progress);
+    println!("{suppressed}");
     let symptom = symptom(&violations, &why);
     for (at, line) in timeline::lines(&progress.history.events(), &violations) {
         progress.event_log.add_at(at, line);

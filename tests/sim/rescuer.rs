@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use highwater_client::{Admin, AdminError, TopicAlteration};
 use highwater_metadata::{PartitionState, TopicState};
+use highwater_testkit::oracle::Excuse;
 use highwater_types::UncleanElection;
 
 use crate::committed::CommittedMetadata;
@@ -44,7 +45,9 @@ impl Rescuer {
     }
 
     async fn rescue(&self, admin: &Admin) -> Result<(), AdminError> {
-        for topic in self.metadata.newest().topics.values().filter(|topic| self.needs_unclean_election(topic)) {
+        for topic in self.metadata.newest().topics.values() {
+            let Some(excuses) = self.excuses_for_unclean_election(topic) else { continue };
+            excuses.into_iter().for_each(|excuse| self.watch.borrow().count(excuse));
             let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
             self.event_log.add(format!("done: {elected} unclean elections in {}", topic.name));
         }
@@ -73,9 +76,11 @@ impl Rescuer {
             && topic.iter().any(|(partition, state)| waits(state) && self.watch.borrow().has_given_up(partition))
     }
 
-    /// The election is held for all partitions of the topic that have no leader, so each of them must need it.
-    fn needs_unclean_election(&self, topic: &TopicState) -> bool {
-        let mut offline = topic.iter().filter(|(_, state)| state.is_offline()).peekable();
-        offline.peek().is_some() && offline.all(|(partition, _)| self.watch.borrow().may_wait_for_operator(partition))
+    /// Returns the excuse of each partition of the topic that has no leader. The election is held for all of them, so this is
+    /// `None` if one has no excuse, or if there is no such partition.
+    fn excuses_for_unclean_election(&self, topic: &TopicState) -> Option<Vec<Excuse>> {
+        let offline = topic.iter().filter(|(_, state)| state.is_offline());
+        let excuses = offline.map(|(partition, _)| self.watch.borrow().excuse_to_wait_for_operator(partition));
+        excuses.collect::<Option<Vec<_>>>().filter(|excuses| !excuses.is_empty())
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use highwater_testkit::History;
 use highwater_testkit::history::Event;
-use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
+use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Suppressed};
+use parking_lot::Mutex;
 
 use crate::administration::Administrator;
 use crate::cluster;
@@ -47,6 +48,8 @@ pub struct Progress {
     pub history: History,
     /// The expectations of the last check. Set once the run has reached its end.
     expectations: Arc<OnceLock<Expectations>>,
+    /// The checks that the watch of the disks has suppressed.
+    suppressed: Arc<Mutex<Suppressed>>,
     /// Simulated milliseconds.
     simulated: Arc<AtomicU64>,
 }
@@ -54,7 +57,13 @@ pub struct Progress {
 impl Default for Progress {
     fn default() -> Self {
         let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
-        Self { event_log: EventLog::default(), history, expectations: Arc::default(), simulated: Arc::default() }
+        Self {
+            event_log: EventLog::default(),
+            history,
+            expectations: Arc::default(),
+            suppressed: Arc::default(),
+            simulated: Arc::default(),
+        }
     }
 }
 
@@ -84,7 +93,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &event_log));
-    let watch = DiskWatch::start(&nodes, &world, &history);
+    let watch = DiskWatch::start(&nodes, &world, &history, &progress.suppressed);
     let operator = Operator::start(&mut sim, &world, &event_log, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &history, &operator);
     let administrator = Administrator::start(&mut sim, &world, &history, &event_log);
@@ -157,7 +166,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let expectations = progress.expectations.get_or_init(|| {
         Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(RECOVERY, work.signals())
     });
-    let report = history.assert_keeps(expectations);
+    let mut report = history.assert_keeps(expectations);
+    report.suppressed.merge(&progress.suppressed.lock());
     Outcome { history: history.to_json_lines(), report }
 }
 
@@ -261,9 +271,11 @@ fn give_up(history: &History, why: &str, also: &str) -> ! {
     panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
 }
 
-/// The violations that the history of a run shows, even if the run was cut off. The gravest is the first.
-pub fn violations_so_far(progress: &Progress) -> Vec<Violation> {
-    report_so_far(&progress.history, progress.expectations.get().unwrap_or(&Expectations::default())).violations
+/// The report on a run, even if it was cut off. The gravest violation is the first.
+pub fn report_of(progress: &Progress) -> Report {
+    let mut report = report_so_far(&progress.history, progress.expectations.get().unwrap_or(&Expectations::default()));
+    report.suppressed.merge(&progress.suppressed.lock());
+    report
 }
 
 fn report_so_far(history: &History, expectations: &Expectations) -> Report {

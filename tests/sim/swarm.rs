@@ -146,7 +146,7 @@ impl Swarm {
         if rng.chance(20) {
             shape.configs.push(("segment.ms", "2000"));
         }
-        // A loss in a topic of groups or transactions would excuse them for the whole run.
+        // A loss in a topic of groups or transactions would excuse many checks of them.
         let is_plain = TOPICS_WITHOUT_COORDINATORS.contains(&name);
         let may_lose = loses_disks || has_any(&[Kind::Power, Kind::Disk, Kind::Unmounted]);
         if (is_plain || !may_lose) && rng.chance(40) {

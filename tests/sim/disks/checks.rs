@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use highwater_storage::sim::{Discard, View};
 use highwater_testkit::history::{DiskFinding, Event};
+use highwater_testkit::oracle::Excuse;
 use highwater_testkit::oracle::disks::{Harm, LogImage};
 use highwater_types::{BrokerId, Offset, TopicPartition};
 
@@ -40,6 +41,8 @@ impl DiskWatch {
             else {
                 continue;
             };
+            let image = Arc::clone(&self.image);
+            image.partition(partition).into_iter().for_each(|state| self.prolong_unnoticed(partition, state));
             let deleted = LogImage::parse(files);
             let left = self.segments(broker, partition);
             self.check_local_start(broker, partition, &left);
@@ -71,27 +74,22 @@ impl DiskWatch {
         let started_at = self.brokers[&broker].started_at;
         let proof_since = started_at.max(self.now.saturating_sub(PROOF_AGE_MAX));
         let others = || self.brokers.iter().filter(|(id, _)| **id != broker);
-        let is_unnoticed = |harm| matches!(harm, Harm::Corrupt | Harm::FilesRemoved);
-        // A fault may have destroyed the copy after it was confirmed, or without the knowledge of its broker.
-        if others().any(|(_, other)| other.harmed_at >= Some(proof_since))
-            || watched
-                .ledger
-                .impairments()
-                .iter()
-                .any(|impairment| impairment.broker != broker && is_unnoticed(impairment.harm))
-        {
-            return None;
-        }
+        // A fault may have destroyed a copy after it was confirmed, or without the knowledge of its broker.
+        let is_excused = |offset: Offset, is_relevant: &dyn Fn(BrokerId) -> bool| {
+            watched.unnoticed.excuse(offset, proof_since, is_relevant).inspect(|excuse| self.count(*excuse)).is_some()
+        };
         let witnesses = others().filter(|(_, other)| other.ended_at.is_none_or(|at| at >= started_at));
         copies.extend(witnesses.flat_map(|(id, _)| self.logs(*id, partition, View::Cached, &KEPT)));
         if let Some(offset) = deleted.first_missing_in(&copies, before, is_compacted) {
-            return Some(format!("offset {offset} is committed, and no broker has it that ran since {started_at:?}"));
+            let why = format!("offset {offset} is committed, and no broker has it that ran since {started_at:?}");
+            return (!is_excused(offset, &|id| id != broker)).then_some(why);
         }
         let departure = watched.departures.get(&broker)?;
-        departure.successors.iter().filter(|id| !watched.ledger.is_impaired(**id)).find_map(|successor| {
+        departure.successors.iter().filter(|id| !watched.ledger.may_lack_records(**id)).find_map(|successor| {
             let durable = [self.durable_log(*successor, partition)];
             let offset = deleted.first_missing_in(&durable, before.min(departure.durable), is_compacted)?;
-            Some(format!("it had fsynced offset {offset}, and broker {successor}, which is in sync, has not"))
+            let why = format!("it had fsynced offset {offset}, and broker {successor}, which is in sync, has not");
+            (!is_excused(offset, &|id| id == *successor)).then_some(why)
         })
     }
 
@@ -99,7 +97,7 @@ impl DiskWatch {
     pub(super) fn check_leader(&mut self, partition: TopicPartition, leader: BrokerId) {
         let watched = &self.partitions[&partition];
         // The controllers may elect a broker that has just died. It then serves nothing.
-        let has_died = self.brokers[&leader].ended_at.is_some() || watched.ledger.is_impaired(leader);
+        let has_died = self.brokers[&leader].ended_at.is_some() || watched.ledger.may_lack_records(leader);
         let committed = watched.committed.min(watched.given_up.unwrap_or(Offset::MAX));
         if has_died || committed == Offset::ZERO {
             return;
@@ -121,6 +119,7 @@ impl DiskWatch {
             let impairments = self.partitions[&partition].ledger.impairments();
             let is_corrupt = |id: BrokerId| impairments.iter().any(|one| one.broker == id && one.harm == Harm::Corrupt);
             let is_intact = |id: &&BrokerId| has_scrubber || !is_corrupt(**id);
+            state.isr.iter().filter(|id| !is_intact(id)).for_each(|_| self.count(Excuse::UnscrubbedReplica));
             let logs: Vec<_> = state.isr.iter().filter(is_intact).map(|id| (id, self.log(*id, partition))).collect();
             let committed = logs.iter().map(|(_, log)| log.committed_end()).max().unwrap_or_default();
             for (id, log) in &logs {

@@ -2,9 +2,10 @@
 //!
 //! The watch keeps an [`ImpairmentLedger`] for each partition. That tells the injector whether a fault would destroy a last
 //! copy, the operator whether a partition may need an unclean election, and the oracle which loss is excusable.
-//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket.
+//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket. [`excuses`] has what the faults excuse.
 
 mod checks;
+mod excuses;
 mod tiers;
 
 use std::cell::RefCell;
@@ -18,10 +19,11 @@ use highwater_metadata::{ClusterImage, PartitionState, TopicState};
 use highwater_storage::JOURNAL_FILE;
 use highwater_storage::sim::{SimDisk, View};
 use highwater_testkit::History;
-use highwater_testkit::history::{Event, PartitionName};
-use highwater_testkit::oracle::disks::{Harm, Impairment, ImpairmentLedger, LogImage};
+use highwater_testkit::oracle::disks::{Harm, Impairment, ImpairmentLedger, LogImage, UnnoticedFaults};
+use highwater_testkit::oracle::{Excuse, Suppressed};
 use highwater_tier::SimulatedBucket;
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition, UncleanElection};
+use parking_lot::Mutex;
 
 use crate::cluster::{DATA_DIRS, Nodes, broker_of};
 use crate::committed::MetadataChange;
@@ -42,6 +44,7 @@ pub struct DiskWatch {
     image: Arc<ClusterImage>,
     bucket: SimulatedBucket,
     history: History,
+    suppressed: Arc<Mutex<Suppressed>>,
     now: Duration,
     has_found_violation: bool,
     /// The run has faults after which a broker can't count on its page cache.
@@ -56,8 +59,6 @@ struct WatchedBroker {
     ended_at: Option<Duration>,
     /// The metadata's registration of the broker is that of its latest process.
     is_registered: bool,
-    /// When a fault last took records from its disk.
-    harmed_at: Option<Duration>,
     /// Files were removed under the broker's latest process.
     has_lost_files: bool,
     /// The broker runs on empty mount points. Records that it fetches there are lost when its disk is mounted again.
@@ -67,6 +68,7 @@ struct WatchedBroker {
 #[derive(Default)]
 struct WatchedPartition {
     ledger: ImpairmentLedger,
+    unnoticed: UnnoticedFaults,
     tier: tiers::WatchedTier,
     /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them.
     committed: Offset,
@@ -76,8 +78,6 @@ struct WatchedPartition {
     /// metadata does not tell which replicas have the records.
     restored_after: Option<LeaderEpoch>,
     departures: BTreeMap<BrokerId, Departure>,
-    /// The brokers that have got a withheld log back, each with its broker epoch at that time.
-    remounted: BTreeMap<BrokerId, BrokerEpoch>,
     /// The holders that have restarted before they could create their log, until they join the ISR again.
     uncreated: BTreeSet<BrokerId>,
     /// The batches in whose leader epoch a bit has flipped, each with its wrong epoch.
@@ -93,7 +93,13 @@ struct Departure {
 }
 
 impl DiskWatch {
-    pub fn start(nodes: &Nodes, world: &World, history: &History) -> SharedDiskWatch {
+    /// The watch counts in `suppressed` the checks that its excuses suppress.
+    pub fn start(
+        nodes: &Nodes,
+        world: &World,
+        history: &History,
+        suppressed: &Arc<Mutex<Suppressed>>,
+    ) -> SharedDiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
             let disk = node.disk()?.clone();
             let switch = node.switch.clone();
@@ -104,7 +110,6 @@ impl DiskWatch {
                 started_at: Duration::ZERO,
                 ended_at: None,
                 is_registered: false,
-                harmed_at: None,
                 has_lost_files: false,
                 is_unmounted: false,
             };
@@ -116,6 +121,7 @@ impl DiskWatch {
             image: Arc::default(),
             bucket: world.bucket.clone(),
             history: history.clone(),
+            suppressed: Arc::clone(suppressed),
             now: Duration::ZERO,
             has_found_violation: false,
             may_lose_page_cache: world.swarm.kinds.iter().any(|kind| kind.may_take_page_cache()),
@@ -137,13 +143,15 @@ impl DiskWatch {
     }
 
     pub fn on_process_start(&mut self, host: &str) {
-        if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
+        let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) else { return };
+        for (partition, _) in Arc::clone(&self.image).partitions() {
+            self.note_restored_files(id, partition);
+        }
+        self.brokers.entry(id).and_modify(|broker| {
             (broker.started_at, broker.ended_at) = (self.now, None);
             (broker.is_registered, broker.has_lost_files) = (false, false);
-        }
-        if let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) {
-            self.note_uncreated_logs(id);
-        }
+        });
+        self.note_uncreated_logs(id);
     }
 
     pub fn on_process_end(&mut self, host: &str) {
@@ -206,26 +214,23 @@ impl DiskWatch {
         let logs: Vec<_> = hit.filter(has_replica).filter(is_at_risk).map(|tp| (tp, self.log(broker, tp))).collect();
         fault();
         let broker_epoch = self.epoch_of(broker);
-        let mut is_harmed = harm != Harm::PowerLoss;
         for (partition, before) in logs {
             let after =
                 if harm == Harm::Corrupt { self.segments(broker, partition) } else { self.log(broker, partition) };
             let had = before.last_end();
             let kept = after.common_end(&before);
             if harm != Harm::PowerLoss || kept < had {
-                is_harmed = true;
                 let watched = self.partitions.entry(partition).or_default();
                 watched.committed = watched.committed.max(before.committed_end());
-                watched.ledger.on_impairment(Impairment { broker, harm, had, kept, broker_epoch });
+                let impairment = Impairment { broker, harm, had, kept, broker_epoch };
+                watched.ledger.on_impairment(impairment);
+                watched.unnoticed.on_impairment(impairment, self.now);
                 if harm == Harm::Corrupt {
                     watched.flipped_epochs.extend(after.first_other_epoch(&before).map(|batch| (broker, batch)));
                 }
             }
         }
-        if let Some(watched) = self.brokers.get_mut(&broker).filter(|_| is_harmed) {
-            watched.harmed_at = Some(self.now);
-            watched.has_lost_files |= harm == Harm::FilesRemoved;
-        }
+        self.brokers.entry(broker).and_modify(|watched| watched.has_lost_files |= harm == Harm::FilesRemoved);
     }
 
     /// Lets `unmount` hide data dirs of `broker`, which have the partitions that `is_hit` selects.
@@ -238,16 +243,12 @@ impl DiskWatch {
     /// and that have joined the ISR in the meantime are replaced by older ones.
     pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
         self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = false);
-        let is_withheld = |impairment: &Impairment| impairment.broker == broker && impairment.harm == Harm::Withheld;
+        let broker_epoch = self.epoch_of(broker);
         let returned: Vec<TopicPartition> = self
             .partitions
             .iter_mut()
-            .filter_map(|(tp, watched)| watched.ledger.repair(is_withheld).then_some(*tp))
+            .filter_map(|(tp, watched)| watched.ledger.on_remount(broker, broker_epoch).then_some(*tp))
             .collect();
-        let broker_epoch = self.epoch_of(broker);
-        for partition in &returned {
-            self.partitions.entry(*partition).or_default().remounted.insert(broker, broker_epoch);
-        }
         self.harm(
             broker,
             Harm::Destroyed,
@@ -274,6 +275,7 @@ impl DiskWatch {
             watched.committed = watched.committed.max(committed.unwrap_or_default());
             watched.restored_after = Some(LeaderEpoch::new(state.leader_epoch.get() + EPOCHS_SKIPPED_MIN));
             watched.departures.clear();
+            watched.ledger.on_restore(self.brokers.keys().copied());
         }
     }
 
@@ -298,10 +300,10 @@ impl DiskWatch {
         self.partitions.values().any(|watched| watched.given_up.is_some())
     }
 
-    /// Returns whether the partition may stay without a leader until an operator asks for an unclean election, although
+    /// Returns why the partition may stay without a leader until an operator asks for an unclean election, although
     /// all brokers that are in use run.
-    pub fn may_wait_for_operator(&self, partition: TopicPartition) -> bool {
-        let Some(watched) = self.partitions.get(&partition) else { return false };
+    pub fn excuse_to_wait_for_operator(&self, partition: TopicPartition) -> Option<Excuse> {
+        let watched = self.partitions.get(&partition)?;
         let is_gone = |id: &BrokerId| !self.brokers[id].switch.is_used();
         let config = self.topic(partition).config();
         let is_in_doubt = self.may_lose_page_cache
@@ -315,17 +317,17 @@ impl DiskWatch {
             let broker_epoch = self.epoch_of(*id);
             ledger.on_impairment(Impairment { broker: *id, harm: Harm::Destroyed, had, kept, broker_epoch });
         }
-        // Nor can anybody tell whether a log that recovery has truncated is complete.
-        let is_doubtful =
-            |id: &BrokerId| self.image.partition(partition).is_some_and(|state| state.condition(*id).doubtful);
-        let holders = ledger.holders();
-        let has_only_doubtful_copies = holders.iter().any(|id| ledger.is_impaired(*id) && !is_doubtful(id))
-            && holders.iter().all(|id| ledger.is_impaired(*id) || is_doubtful(id));
-        is_in_doubt
-            || (has_only_doubtful_copies && holders.iter().any(is_doubtful))
-            || ledger.is_without_copy()
-            || watched.ledger.holders().iter().any(is_gone)
-            || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone))
+        let is_doubtful = |ledger: &ImpairmentLedger| ledger.has_only_doubtful_copies(|id| self.epoch_of(id));
+        let needs_gone_broker = watched.ledger.holders().iter().any(is_gone)
+            || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone));
+        let excuses = [
+            (Excuse::NoCopyLeft, watched.ledger.is_without_copy()),
+            (Excuse::BrokerGone, needs_gone_broker),
+            (Excuse::DoubtfulCopies, is_doubtful(&watched.ledger)),
+            (Excuse::LostPageCache, is_in_doubt),
+            (Excuse::UncreatedLog, ledger.is_without_copy() || is_doubtful(&ledger)),
+        ];
+        excuses.into_iter().find_map(|(excuse, holds)| holds.then_some(excuse))
     }
 
     /// Notes the partitions of which a starting broker is a holder without a segment or a placeholder, although no fault has taken one.
@@ -365,13 +367,14 @@ impl DiskWatch {
     }
 
     fn on_decided(&mut self, partition: TopicPartition, before: Option<&PartitionState>, after: &PartitionState) {
+        before.into_iter().for_each(|before| self.prolong_unnoticed(partition, before));
         self.note_repairs(partition);
         let mut watched = self.partitions.remove(&partition).unwrap_or_default();
         let restored = watched.restored_after.take_if(|epoch| after.leader.is_some() && after.leader_epoch > *epoch);
         let elected = after.leader.filter(|id| restored.is_some() || !watched.ledger.isr().contains(id));
         if watched.restored_after.is_none() {
             if elected.is_some() {
-                self.excuse_loss(partition, after, &mut watched);
+                self.excuse_loss(partition, &mut watched);
             }
             if let Some(before) = before.filter(|_| restored.is_none()) {
                 self.note_moves(partition, &mut watched, before, after);
@@ -379,52 +382,16 @@ impl DiskWatch {
             watched.uncreated.retain(|id| !after.isr.contains(id) || watched.ledger.isr().contains(id));
             let eligible = [&after.elr[..], &after.last_known_elr[..]].concat();
             watched.ledger.on_decided(&after.isr, &eligible, |id| self.epoch_of(id));
+            // A move can end before the new replica notices that its files were removed. No election follows that loss.
+            let has_moved = before.is_some_and(|before| before.replicas.iter().any(|id| !after.replicas.contains(id)));
+            if has_moved && after.isr.iter().any(|id| watched.ledger.is_unlinked(*id)) {
+                self.excuse_loss(partition, &mut watched);
+            }
         }
         self.partitions.insert(partition, watched);
         if let Some(leader) = elected.filter(|_| self.partitions[&partition].restored_after.is_none()) {
             self.check_leader(partition, leader);
         }
-    }
-
-    /// Tells the oracle which records an election may give up, if any.
-    fn excuse_loss(&self, partition: TopicPartition, state: &PartitionState, watched: &mut WatchedPartition) {
-        let topic = self.topic(partition);
-        let mut ledger = watched.ledger.clone();
-        self.unreachable_logs(partition, state, watched).into_iter().for_each(|log| ledger.on_impairment(log));
-        let Some(loss) = ledger.excused_loss(topic.config().unclean_election == UncleanElection::None) else {
-            return;
-        };
-        watched.given_up = Some(watched.given_up.map_or(loss.from, |from| from.min(loss.from)));
-        watched.ledger.on_given_up(loss.from);
-        let partition = PartitionName::new(topic.name.as_str(), partition.partition.get());
-        // No fault excuses the loss of a record that was uploaded.
-        let from = loss.from.max(watched.tier.offsets.end);
-        self.history.record_at(self.now, Event::Destroyed { partition, from, by_power_loss: loss.by_power_loss });
-    }
-
-    /// Returns the logs that an unclean election does not wait for, as withheld ones: their brokers are fenced, and the
-    /// controllers count their storage as lost because of a fault. Such a log is a backup, or is on a disk that is
-    /// mounted again without the knowledge of the controllers.
-    fn unreachable_logs(
-        &self,
-        partition: TopicPartition,
-        state: &PartitionState,
-        watched: &WatchedPartition,
-    ) -> Vec<Impairment> {
-        let unreachable = |id: &BrokerId| {
-            let known = self.image.broker(*id).filter(|known| known.fenced && state.lost_storage(*id).is_some())?;
-            let is_destroyed = |one: &Impairment| one.broker == *id && one.harm == Harm::Destroyed;
-            let is_explained = watched.ledger.impairments().iter().any(is_destroyed)
-                || watched.remounted.get(id).is_some_and(|epoch| known.served_epoch <= *epoch);
-            is_explained.then(|| Impairment {
-                broker: *id,
-                harm: Harm::Withheld,
-                had: self.log(*id, partition).last_end(),
-                kept: Offset::ZERO,
-                broker_epoch: known.broker_epoch,
-            })
-        };
-        watched.ledger.holders().iter().filter_map(unreachable).collect()
     }
 
     /// Notes what was on the disks when replicas were added or left.
@@ -451,6 +418,9 @@ impl DiskWatch {
 
     /// Forgets the impairment that running brokers have repaired.
     fn note_repairs(&mut self, partition: TopicPartition) {
+        for id in self.brokers.keys().copied().collect::<Vec<_>>() {
+            self.note_restored_files(id, partition);
+        }
         let Some(mut watched) = self.partitions.remove(&partition) else { return };
         watched.flipped_epochs.retain(|(id, (offset, epoch))| {
             self.brokers[id].is_unmounted || self.segments(*id, partition).epoch_at(*offset) == Some(*epoch)

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_storage::sim::{SimDisk, SimLatency};
-use highwater_testkit::oracle::disks::Harm;
 
 use super::disk_faults::{DiskFaults, Injected};
 use super::expand::Stage;
@@ -333,7 +332,7 @@ impl FaultInjector {
             let mut watch = self.watch.borrow_mut();
             watch.on_process_end(host);
             match broker_of(host).filter(|_| power_loss) {
-                Some(id) => watch.harm(id, Harm::PowerLoss, |_| true, || node.crash(true)),
+                Some(id) => watch.lose_power(id, || node.crash(true)),
                 None => node.crash(power_loss),
             }
             node.switch.take_end();

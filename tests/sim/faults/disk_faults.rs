@@ -200,7 +200,6 @@ impl DiskFaults {
         let [(one, one_disk), (other, other_disk)] = disks;
         for (id, disk, partner) in [(one, &one_disk, other), (other, &other_disk, one)] {
             disk.sync_all();
-            self.watch.borrow_mut().harm(id, Harm::Withheld, |_| false, || {});
             self.displaced.insert(id, Displaced::SwappedWith(partner));
         }
         self.watch.borrow_mut().swap_disks(one, other);

@@ -7,7 +7,7 @@
 //! nothing. If it is in the ISR again before broker 2 gets a backup that ends at 40, nothing is excused either.
 //! Otherwise the records from offset 40 on are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::{BrokerEpoch, BrokerId, Offset};
 
@@ -22,6 +22,9 @@ pub enum Harm {
     Withheld,
     /// Files were removed under the running broker, which may restore them without leaving the ISR.
     FilesRemoved,
+    /// The broker appends to removed files, so it can lose records that it did not have at the fault. The ledger adds this to each
+    /// [`Self::FilesRemoved`], and keeps it until the files are restored.
+    Unlinked,
     /// Bits have flipped. That excuses no loss, but the log is no substitute for the others until it is healed.
     Corrupt,
 }
@@ -55,6 +58,12 @@ pub struct ImpairmentLedger {
     impairments: Vec<Impairment>,
     /// No power loss excuses a record below this offset.
     fsynced: Offset,
+    /// The replicas whose segments a power loss has torn, each with its broker's epoch at that time.
+    torn: BTreeMap<BrokerId, BrokerEpoch>,
+    /// The replicas that have not been in the ISR since the metadata was restored.
+    restored: BTreeSet<BrokerId>,
+    /// The brokers that have registered without their log and then got it back, each with its epoch at that time.
+    remounted: BTreeMap<BrokerId, BrokerEpoch>,
 }
 
 impl ImpairmentLedger {
@@ -70,17 +79,29 @@ impl ImpairmentLedger {
         &self.impairments
     }
 
+    /// Returns whether a fault has taken or corrupted records that the replica had at that time.
     pub fn is_impaired(&self, broker: BrokerId) -> bool {
-        self.impairments.iter().any(|impairment| impairment.broker == broker)
+        self.impairments_of(broker).any(|impairment| impairment.harm != Harm::Unlinked)
+    }
+
+    pub fn is_unlinked(&self, broker: BrokerId) -> bool {
+        self.impairments_of(broker).any(|impairment| impairment.harm == Harm::Unlinked)
+    }
+
+    /// Returns whether the replica's disk may lack records that the broker has acknowledged, before or after a fault.
+    pub fn may_lack_records(&self, broker: BrokerId) -> bool {
+        self.impairments_of(broker).next().is_some()
     }
 
     /// Notes a committed change of the partition. A replica is whole again once a later process of its broker joins the
     /// ISR.
     pub fn on_decided(&mut self, isr: &[BrokerId], eligible: &[BrokerId], epoch_of: impl Fn(BrokerId) -> BrokerEpoch) {
-        self.impairments.retain(|impairment| {
-            let has_joined = isr.contains(&impairment.broker) && !self.isr.contains(&impairment.broker);
-            !has_joined || epoch_of(impairment.broker) == impairment.broker_epoch || impairment.harm == Harm::Corrupt
-        });
+        let has_joined = |broker: BrokerId, hit_in: BrokerEpoch| {
+            isr.contains(&broker) && !self.isr.contains(&broker) && epoch_of(broker) != hit_in
+        };
+        self.impairments.retain(|one| !has_joined(one.broker, one.broker_epoch) || one.harm == Harm::Corrupt);
+        self.torn.retain(|broker, hit_in| !has_joined(*broker, *hit_in));
+        self.restored.retain(|broker| !isr.contains(broker));
         self.isr = isr.to_vec();
         self.holders = isr.iter().chain(eligible).copied().collect();
     }
@@ -89,7 +110,7 @@ impl ImpairmentLedger {
     /// process, although the fault has happened in an earlier epoch.
     pub fn on_registered_without_files(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) {
         for impairment in &mut self.impairments {
-            if impairment.broker == broker && impairment.harm == Harm::FilesRemoved {
+            if impairment.broker == broker && matches!(impairment.harm, Harm::FilesRemoved | Harm::Unlinked) {
                 impairment.broker_epoch = broker_epoch;
             }
         }
@@ -108,6 +129,48 @@ impl ImpairmentLedger {
 
     pub fn on_impairment(&mut self, impairment: Impairment) {
         self.impairments.push(impairment);
+        if impairment.harm == Harm::FilesRemoved {
+            self.impairments.push(Impairment { harm: Harm::Unlinked, had: Offset::MAX, ..impairment });
+        }
+    }
+
+    /// Notes that the process under which files were removed has created them again.
+    pub fn on_files_restored(&mut self, broker: BrokerId) {
+        self.repair(|impairment| impairment.broker == broker && impairment.harm == Harm::Unlinked);
+    }
+
+    /// Notes that a power loss has taken batches from the segments of `broker`. Recovery can't always tell that they were not
+    /// fsynced. That excuses no loss.
+    pub fn on_torn(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) {
+        self.torn.insert(broker, broker_epoch);
+    }
+
+    /// Notes a restore of the metadata, which does not tell which of the `brokers` have complete logs.
+    pub fn on_restore(&mut self, brokers: impl IntoIterator<Item = BrokerId>) {
+        self.restored.extend(brokers);
+    }
+
+    /// Notes that `broker` has got its disk back in `broker_epoch`. Returns whether the log was withheld.
+    pub fn on_remount(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) -> bool {
+        let has_registered = self.has_registered_since_loss(broker, broker_epoch);
+        let was_withheld = self.repair(|impairment| impairment.broker == broker && impairment.harm == Harm::Withheld);
+        if was_withheld && has_registered {
+            self.remounted.insert(broker, broker_epoch);
+        }
+        was_withheld
+    }
+
+    /// Returns whether the controllers can have learned that `broker` has lost its log, and not yet what it has now: a backup, or
+    /// a disk that is mounted again. The broker is fenced in `broker_epoch`, and was last unfenced in `served_epoch`.
+    pub fn has_registered_without_log(
+        &self,
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        served_epoch: BrokerEpoch,
+    ) -> bool {
+        let is_destroyed = self.losses_of(broker).any(|impairment| impairment.harm == Harm::Destroyed);
+        (is_destroyed && self.has_registered_since_loss(broker, broker_epoch))
+            || self.remounted.get(&broker).is_some_and(|epoch| served_epoch <= *epoch)
     }
 
     /// Forgets the impairment for which `is_repaired` returns true. Returns whether there was any.
@@ -130,13 +193,26 @@ impl ImpairmentLedger {
         !self.holders.is_empty() && self.holders.iter().all(|holder| self.losses_of(*holder).next().is_some())
     }
 
+    /// Returns whether a holder may lack records, and faults have left no other that can prove that it has all. After a restore
+    /// no holder can, so the controllers must elect the longest log by themselves.
+    pub fn has_only_doubtful_copies(&self, epoch_of: impl Fn(BrokerId) -> BrokerEpoch) -> bool {
+        // Recovery truncates a corrupt log only when its broker restarts.
+        let is_truncated = |one: &Impairment| one.harm == Harm::Corrupt && one.broker_epoch != epoch_of(one.broker);
+        let is_doubtful = |id: &BrokerId| {
+            self.torn.contains_key(id) || self.restored.contains(id) || self.impairments_of(*id).any(is_truncated)
+        };
+        self.holders.iter().any(|id| self.may_lack_records(*id) && !self.restored.contains(id))
+            && self.holders.iter().any(is_doubtful)
+            && self.holders.iter().all(|id| self.may_lack_records(*id) || is_doubtful(id))
+    }
+
     /// Returns the records that may be lost now. `waits_for_disks`: the topic has `unclean.leader.election=none`, so a
     /// disk that will return has lost nothing.
     pub fn excused_loss(&self, waits_for_disks: bool) -> Option<ExcusedLoss> {
         let counts = |impairment: &&Impairment| !(waits_for_disks && impairment.harm == Harm::Withheld);
         let kept = |impairment: &Impairment| match impairment.harm {
             Harm::PowerLoss => impairment.kept.max(self.fsynced),
-            Harm::Destroyed | Harm::Withheld | Harm::FilesRemoved | Harm::Corrupt => impairment.kept,
+            Harm::Destroyed | Harm::Withheld | Harm::FilesRemoved | Harm::Unlinked | Harm::Corrupt => impairment.kept,
         };
         let kept_by = |holder: &BrokerId| self.losses_of(*holder).filter(counts).map(kept).min();
         let from = self.holders.iter().map(kept_by).collect::<Option<Vec<Offset>>>()?.into_iter().max()?;
@@ -145,10 +221,16 @@ impl ImpairmentLedger {
         losses().any(|impairment| impairment.had > from).then_some(ExcusedLoss { from, by_power_loss })
     }
 
+    fn has_registered_since_loss(&self, broker: BrokerId, broker_epoch: BrokerEpoch) -> bool {
+        self.losses_of(broker).any(|impairment| impairment.broker_epoch != broker_epoch)
+    }
+
     fn losses_of(&self, broker: BrokerId) -> impl Iterator<Item = &Impairment> {
-        self.impairments
-            .iter()
-            .filter(move |impairment| impairment.broker == broker && impairment.harm != Harm::Corrupt)
+        self.impairments_of(broker).filter(|impairment| impairment.harm != Harm::Corrupt)
+    }
+
+    fn impairments_of(&self, broker: BrokerId) -> impl Iterator<Item = &Impairment> {
+        self.impairments.iter().filter(move |impairment| impairment.broker == broker)
     }
 }
 
@@ -208,7 +290,67 @@ mod tests {
         ledger.on_decided(&[], &[ONE, TWO], |_| BrokerEpoch::new(1));
         ledger.on_registered_without_files(ONE, BrokerEpoch::new(2));
         ledger.on_decided(&[ONE], &[TWO], |_| BrokerEpoch::new(2));
-        assert!(ledger.is_impaired(ONE));
+        assert!(ledger.is_impaired(ONE) && ledger.is_unlinked(ONE));
+    }
+
+    #[test]
+    fn an_empty_log_whose_files_were_removed_is_no_copy_until_they_are_restored() {
+        let mut ledger = ImpairmentLedger::default();
+        let broker_epoch = BrokerEpoch::new(1);
+        ledger.on_decided(&[ONE], &[], |_| broker_epoch);
+        let empty = Offset::ZERO;
+        ledger.on_impairment(Impairment {
+            broker: TWO,
+            harm: Harm::FilesRemoved,
+            had: empty,
+            kept: empty,
+            broker_epoch,
+        });
+        // The removed log is as long as it was. Then it catches up, and the move from broker 1 ends.
+        ledger.repair(|impairment| impairment.had <= empty);
+        assert_eq!(lost_from(&ledger), None);
+        ledger.on_decided(&[TWO], &[], |_| broker_epoch);
+        assert_eq!(lost_from(&ledger), Some(0));
+        assert!(ledger.is_without_copy());
+        ledger.on_files_restored(TWO);
+        assert_eq!(lost_from(&ledger), None);
+    }
+
+    #[test]
+    fn only_a_fault_makes_a_copy_doubtful_and_only_until_it_joins_the_isr() {
+        let first = BrokerEpoch::new(1);
+        let second = BrokerEpoch::new(2);
+        let faults: [fn(&mut ImpairmentLedger); 2] =
+            [|ledger| ledger.on_torn(TWO, BrokerEpoch::new(1)), |ledger| ledger.on_restore([TWO])];
+        for fault in faults {
+            let mut ledger = impaired(&[(ONE, Harm::Destroyed, 0)]);
+            assert!(!ledger.has_only_doubtful_copies(|_| second));
+            fault(&mut ledger);
+            ledger.on_decided(&[], &[ONE, TWO], |_| second);
+            assert!(ledger.has_only_doubtful_copies(|_| second));
+            assert_eq!(lost_from(&ledger), None);
+            ledger.on_decided(&[TWO], &[ONE], |_| second);
+            assert!(!ledger.has_only_doubtful_copies(|_| second));
+        }
+        let corrupt = impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Corrupt, 40)]);
+        assert!(!corrupt.has_only_doubtful_copies(|_| first) && corrupt.has_only_doubtful_copies(|_| second));
+    }
+
+    #[test]
+    fn an_election_passes_over_a_log_only_if_its_broker_has_registered_without_it() {
+        let [first, second, third] = [1, 2, 3].map(BrokerEpoch::new);
+        let backup = impaired(&[(ONE, Harm::Destroyed, 40)]);
+        assert!(!backup.has_registered_without_log(ONE, first, first));
+        assert!(backup.has_registered_without_log(ONE, second, first));
+        assert!(!backup.has_registered_without_log(TWO, second, first));
+        let remounted_in = |broker_epoch| {
+            let mut ledger = impaired(&[(ONE, Harm::Withheld, 0)]);
+            assert!(ledger.on_remount(ONE, broker_epoch) && !ledger.is_impaired(ONE));
+            ledger
+        };
+        assert!(!remounted_in(first).has_registered_without_log(ONE, third, first));
+        assert!(remounted_in(second).has_registered_without_log(ONE, third, second));
+        assert!(!remounted_in(second).has_registered_without_log(ONE, third, third), "it has served with its disk");
     }
 
     #[test]

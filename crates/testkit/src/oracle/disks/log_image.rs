@@ -22,12 +22,15 @@ pub struct LogImage {
     high_watermark: Offset,
     /// In the order of their offsets. Corrupt batches are left out.
     batches: Vec<Batch>,
+    /// The directory has a checkpoint and a segment.
+    has_files: bool,
 }
 
 impl LogImage {
     pub fn parse(files: Files) -> Self {
         let (start, high_watermark) = files.get("checkpoint").and_then(|bytes| checkpoint(bytes)).unwrap_or_default();
-        let mut log = Self { start, high_watermark, batches: Vec::new() };
+        let has_files = files.contains_key("checkpoint") && files.keys().any(|name| name.ends_with(".log"));
+        let mut log = Self { start, high_watermark, batches: Vec::new(), has_files };
         // The names of segments sort as their base offsets do.
         for (name, bytes) in files {
             let Some(base_offset) = name.strip_suffix(".log") else { continue };
@@ -67,7 +70,7 @@ impl LogImage {
     #[must_use]
     pub fn with_positions_of(mut self, other: &Self) -> Self {
         self.batches.retain(|batch| batch.header().next_offset() > other.start);
-        Self { start: other.start, high_watermark: other.high_watermark, batches: self.batches }
+        Self { start: other.start, high_watermark: other.high_watermark, ..self }
     }
 
     pub(super) fn starting_at(self, start: Offset) -> Self {
@@ -93,6 +96,11 @@ impl LogImage {
     /// The offset up to which no batch is missing or corrupt.
     pub fn end(&self) -> Offset {
         self.prefix().last().map_or(self.start, BatchHeader::next_offset)
+    }
+
+    /// Returns whether the log exists and has no gap. Unlike its offsets, this tells an empty log from a removed one.
+    pub fn has_all_files(&self) -> bool {
+        self.has_files && self.end() == self.last_end()
     }
 
     /// An offset below which the log's records are certainly committed.
@@ -256,6 +264,25 @@ mod tests {
         segment[in_second] ^= 1;
         let log = LogImage::parse(files);
         assert_eq!([log.end(), log.committed_end(), log.last_end()], [1, 1, 3].map(Offset::new));
+    }
+
+    #[test]
+    fn a_removed_log_lacks_its_files_even_if_it_was_empty_or_has_a_new_segment() {
+        assert!(log(0, 0, &[]).has_all_files());
+        assert!(!LogImage::parse(Files::new()).has_all_files());
+        let mut rolled = files(0, 0, &[]);
+        rolled.remove("checkpoint");
+        assert!(!LogImage::parse(rolled).has_all_files());
+        let mut without_first_segment = files(5, 0, &[(5, 0, "k", None)]);
+        without_first_segment.extend(files(0, 0, &[]));
+        assert!(!LogImage::parse(without_first_segment).has_all_files());
+    }
+
+    #[test]
+    fn a_log_of_an_earlier_leader_epoch_does_not_continue_a_shorter_one() {
+        let shorter = log(1, 2, &[3]);
+        assert_eq!(log(2, 0, &[3, 4]).common_end(&shorter), Offset::new(4));
+        assert_eq!(log(2, 0, &[2, 2]).common_end(&shorter), Offset::new(1));
     }
 
     #[test]
