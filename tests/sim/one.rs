@@ -7,14 +7,14 @@ use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use highwater_testkit::oracle::Violation;
+use highwater_testkit::oracle::{Report, Violation};
 use highwater_tests::summary::Summary;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::args::Args;
-use crate::run::{Outcome, Progress, RunConfig, run as simulate, violations_so_far};
+use crate::run::{Outcome, Progress, RunConfig, report_of, run as simulate};
 use crate::shrink::{SYMPTOM, print_smallest_run};
 use crate::timeline;
 
@@ -49,12 +49,14 @@ pub fn run(args: &Args) -> io::Result<bool> {
             if !args.brief {
                 progress.event_log.print();
             }
+            println!("{}", outcome.report.suppressed);
             println!("seed {seed} passed: {}; {faults} faults; {simulated}", outcome.report);
             return Ok(true);
         }
         Err(why) => why,
     };
-    let violations = violations_so_far(&progress);
+    let Report { violations, suppressed, .. } = report_of(&progress);
+    println!("{suppressed}");
     let symptom = symptom(&violations, &why);
     for (at, line) in timeline::lines(&progress.history.events(), &violations) {
         progress.event_log.add_at(at, line);
@@ -69,7 +71,7 @@ pub fn run(args: &Args) -> io::Result<bool> {
 }
 
 fn summarize(seed: u64, failure: Option<String>, progress: &Progress) -> Summary {
-    let mut violations = if failure.is_some() { violations_so_far(progress) } else { Vec::new() };
+    let mut violations = if failure.is_some() { report_of(progress).violations } else { Vec::new() };
     violations.extend(progress.not_recovered());
     violations.sort();
     Summary { seed, failure, violations: violations.into_iter().map(Into::into).collect() }

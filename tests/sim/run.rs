@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use highwater_testkit::History;
 use highwater_testkit::history::Event;
-use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
+use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Suppressed, Violation};
+use parking_lot::Mutex;
 
 use crate::administration::Administrator;
 use crate::cluster;
@@ -49,6 +50,8 @@ pub struct Progress {
     expectations: Arc<OnceLock<Expectations>>,
     /// Set if the run was given up because something did not work again. The history does not show that.
     not_recovered: Arc<OnceLock<Violation>>,
+    /// The checks that the watch of the disks has suppressed.
+    suppressed: Arc<Mutex<Suppressed>>,
     /// Simulated milliseconds.
     simulated: Arc<AtomicU64>,
 }
@@ -61,6 +64,7 @@ impl Default for Progress {
             history,
             expectations: Arc::default(),
             not_recovered: Arc::default(),
+            suppressed: Arc::default(),
             simulated: Arc::default(),
         }
     }
@@ -97,7 +101,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &event_log));
-    let watch = DiskWatch::start(&nodes, &world, &history);
+    let watch = DiskWatch::start(&nodes, &world, &history, &progress.suppressed);
     let operator = Operator::start(&mut sim, &world, &event_log, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &history, &operator);
     let administrator = Administrator::start(&mut sim, &world, &history, &event_log);
@@ -170,7 +174,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let expectations = progress.expectations.get_or_init(|| {
         Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(RECOVERY, work.signals())
     });
-    let report = history.assert_keeps(expectations);
+    let mut report = history.assert_keeps(expectations);
+    report.suppressed.merge(&progress.suppressed.lock());
     Outcome { history: history.to_json_lines(), report }
 }
 
@@ -276,12 +281,14 @@ fn give_up(history: &History, why: &str, also: &str) -> ! {
     panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
 }
 
-/// The violations that the history of a run shows, even if the run was cut off. The gravest is the first.
-pub fn violations_so_far(progress: &Progress) -> Vec<Violation> {
-    match progress.expectations.get() {
-        Some(expectations) => oracle::check(&progress.history.events(), expectations).violations,
-        None => report_so_far(&progress.history).violations,
-    }
+/// The report on a run, even if it was cut off. The gravest violation is the first.
+pub fn report_of(progress: &Progress) -> Report {
+    let mut report = match progress.expectations.get() {
+        Some(expectations) => oracle::check(&progress.history.events(), expectations),
+        None => report_so_far(&progress.history),
+    };
+    report.suppressed.merge(&progress.suppressed.lock());
+    report
 }
 
 /// Checks the history of a run that was cut off.
