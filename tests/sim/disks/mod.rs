@@ -78,6 +78,8 @@ struct WatchedPartition {
     departures: BTreeMap<BrokerId, Departure>,
     /// The brokers that have got a withheld log back, each with its broker epoch at that time.
     remounted: BTreeMap<BrokerId, BrokerEpoch>,
+    /// The holders that have restarted before they could create their log, until they join the ISR again.
+    uncreated: BTreeSet<BrokerId>,
     /// The batches in whose leader epoch a bit has flipped, each with its wrong epoch.
     flipped_epochs: Vec<(BrokerId, (Offset, LeaderEpoch))>,
 }
@@ -138,6 +140,9 @@ impl DiskWatch {
         if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
             (broker.started_at, broker.ended_at) = (self.now, None);
             (broker.is_registered, broker.has_lost_files) = (false, false);
+        }
+        if let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) {
+            self.note_uncreated_logs(id);
         }
     }
 
@@ -225,7 +230,6 @@ impl DiskWatch {
 
     /// Lets `unmount` hide data dirs of `broker`, which have the partitions that `is_hit` selects.
     pub fn unmount(&mut self, broker: BrokerId, is_hit: impl Fn(TopicPartition) -> bool, unmount: impl FnOnce()) {
-        self.harm_uncreated_logs(broker);
         self.harm(broker, Harm::Withheld, is_hit, unmount);
         self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = true);
     }
@@ -250,7 +254,6 @@ impl DiskWatch {
             |partition| !returned.contains(&partition) && is_replaced(partition),
             remount,
         );
-        self.harm_uncreated_logs(broker);
     }
 
     /// Exchanges the contents of two brokers' disks. The watch follows the contents, so that it does not take the logs
@@ -304,8 +307,15 @@ impl DiskWatch {
         let is_in_doubt = self.may_lose_page_cache
             && config.durability == Durability::Replicated
             && config.unclean_election == UncleanElection::None;
-        let ledger = &watched.ledger;
-        // Nobody can tell whether a log that recovery has truncated is complete.
+        // Nobody can tell a log that was never created from one that was removed with its records.
+        let mut ledger = watched.ledger.clone();
+        for id in &watched.uncreated {
+            let had = Offset::ZERO;
+            let kept = Offset::ZERO;
+            let broker_epoch = self.epoch_of(*id);
+            ledger.on_impairment(Impairment { broker: *id, harm: Harm::Destroyed, had, kept, broker_epoch });
+        }
+        // Nor can anybody tell whether a log that recovery has truncated is complete.
         let is_doubtful =
             |id: &BrokerId| self.image.partition(partition).is_some_and(|state| state.condition(*id).doubtful);
         let holders = ledger.holders();
@@ -318,17 +328,27 @@ impl DiskWatch {
             || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone))
     }
 
-    /// Notes that a change of mounts takes from a broker the proof that it has never created the logs that it lacks.
-    fn harm_uncreated_logs(&mut self, broker: BrokerId) {
+    /// Notes the partitions of which a starting broker is a holder without a segment or a placeholder, although no fault has taken one.
+    /// That excuses no loss.
+    fn note_uncreated_logs(&mut self, broker: BrokerId) {
+        // Only faults of disks, descriptors or the metadata take a broker's proof that it has never created a log.
+        if !self.may_lose_page_cache {
+            return;
+        }
         let disk = &self.brokers[&broker].disk;
         let has_segment =
             |directory: &PathBuf| disk.names_in(directory, View::Cached).iter().any(|name| name.ends_with(".log"));
         let is_uncreated = |partition: &TopicPartition| {
-            !self.directories(broker, *partition, View::Cached, &["", "copied"]).iter().any(has_segment)
+            let ledger = &self.partitions[partition].ledger;
+            ledger.holders().contains(&broker)
+                && !ledger.is_impaired(broker)
+                && !self.directories(broker, *partition, View::Cached, &["", "copied"]).iter().any(has_segment)
                 && self.directories(broker, *partition, View::Cached, &[PLACEHOLDER]).is_empty()
         };
         let uncreated: Vec<TopicPartition> = self.partitions.keys().copied().filter(is_uncreated).collect();
-        self.harm(broker, Harm::Destroyed, |partition| uncreated.contains(&partition), || {});
+        for partition in uncreated {
+            self.partitions.entry(partition).or_default().uncreated.insert(broker);
+        }
     }
 
     /// Looks at the brokers whose registration `next` shows. They compare their disks with the metadata from then.
@@ -341,6 +361,7 @@ impl DiskWatch {
             // An epoch goes back only with a restore of the metadata.
             let is_new = epoch > self.epoch_of(id);
             self.brokers.entry(id).and_modify(|broker| broker.is_registered = is_new);
+            self.note_uncreated_logs(id);
             if self.brokers[&id].has_lost_files {
                 self.partitions.values_mut().for_each(|watched| watched.ledger.on_registered_without_files(id, epoch));
             }
@@ -359,6 +380,7 @@ impl DiskWatch {
             if let Some(before) = before.filter(|_| restored.is_none()) {
                 self.note_moves(partition, &mut watched, before, after);
             }
+            watched.uncreated.retain(|id| !after.isr.contains(id) || watched.ledger.isr().contains(id));
             let eligible = [&after.elr[..], &after.last_known_elr[..]].concat();
             watched.ledger.on_decided(&after.isr, &eligible, |id| self.epoch_of(id));
         }
