@@ -12,6 +12,7 @@
 //!   fsync, it is listed in the page cache before that.
 //! - Any other log is listed only once it is durable itself. So no power loss makes a new log look like a removed one.
 //! - A list that can't be continued is emptied durably. A list that is empty, corrupt or missing proves nothing.
+//!   Only the loss of appended entries is not noticed, because zeroes or a shorter file look like torn writes there.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -29,8 +30,9 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 const ENTRY_BYTES: usize = 34;
 /// The first and the last byte of an entry. A torn write leaves a 0 in one of these places, and a flipped bit does not.
 const ENTRY_MARK: u8 = 0xFF;
-/// The partition of the first entry, which has the run that has written the list.
-const HEADER: TopicPartition = TopicPartition::new(TopicId::from_u128(0), PartitionId::new(0));
+/// The topic of the first entry. That entry has the run that has written the list. Its partition is the number of
+/// entries with which the list was begun.
+const HEADER_TOPIC: TopicId = TopicId::from_u128(0);
 
 /// The content of a data dir's list of created logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,9 +48,10 @@ impl CreatedLogs {
     pub(crate) fn load(disk: &dyn Disk, data_dir: &Path) -> Option<Self> {
         let bytes = disk::read_small_file(disk, &data_dir.join(FILE_NAME), FILE_BYTES_MAX).ok()??;
         let mut entries = bytes.chunks_exact(ENTRY_BYTES);
-        let (_, run) = decode(entries.next()?).filter(|(partition, _)| *partition == HEADER)?;
-        let mut logs = BTreeMap::new();
-        // A torn entry was never synced, so nothing has relied on it.
+        let (header, run) = decode(entries.next()?).filter(|(header, _)| header.topic == HEADER_TOPIC)?;
+        let initial = (0..header.partition.get()).map(|_| decode(entries.next()?));
+        let mut logs: BTreeMap<_, _> = initial.collect::<Option<_>>()?;
+        // An appended entry that is torn was never synced, so nothing has relied on it.
         for entry in entries.filter(|entry| entry[0] != 0 && entry[ENTRY_BYTES - 1] != 0) {
             let (partition, since) = decode(entry)?;
             logs.entry(partition).or_insert(since);
@@ -97,7 +100,9 @@ impl CreatedLogsFile {
         let path = data_dir.join(FILE_NAME);
         let temporary = path.with_extension("tmp");
         let logs = list.logs.iter().map(|(partition, since)| (*partition, *since));
-        let bytes = encode([(HEADER, list.run)].into_iter().chain(logs));
+        let count = u32::try_from(list.logs.len()).map_err(io::Error::other)?;
+        let header = TopicPartition::new(HEADER_TOPIC, PartitionId::new(count));
+        let bytes = encode([(header, list.run)].into_iter().chain(logs));
         // On a full disk every byte counts, so an incomplete file is removed.
         let file = disk::write_file(disk, &temporary, &bytes).inspect_err(|_| _ = disk.remove_file(&temporary))?;
         file.sync_blocking()?;
@@ -176,6 +181,20 @@ mod tests {
             two_logs(&hardware);
             hardware.flip_bit(&Path::new("/").join(FILE_NAME), bit as u64 / 8, (bit % 8) as u8).unwrap();
             assert_eq!(load(&hardware), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn a_list_that_has_lost_an_initial_entry_proves_nothing() {
+        for is_zeroed in [false, true] {
+            let hardware = SimDisk::new(1);
+            let file = two_logs(&hardware).add(&[]).unwrap().unwrap();
+            if is_zeroed {
+                file.write_at(ENTRY_BYTES as u64, &[IoSlice::new(&[0; ENTRY_BYTES])]).unwrap();
+            } else {
+                file.truncate(ENTRY_BYTES as u64).unwrap();
+            }
+            assert_eq!(load(&hardware), None, "zeroed: {is_zeroed}");
         }
     }
 

@@ -174,7 +174,13 @@ impl Log {
         if !mutation::is_on(Mutation::ForgetProducersOnRestart) {
             log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         }
-        log.list_unless_synced_first().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
+        // A log that was closed cleanly needs no first sync, and may have been copied here since the list was begun.
+        let listed = if report.clean {
+            log.config.created_logs.add_durably(&[partition])
+        } else {
+            log.list_unless_synced_first()
+        };
+        listed.map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.
