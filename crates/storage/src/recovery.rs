@@ -62,8 +62,8 @@ struct Recovery<'a> {
     config: &'a LogConfig,
     checkpoint: Checkpoint,
     checkpoint_file: CheckpointFile,
-    /// The end offset of a log that was closed cleanly.
-    clean_end: Option<Offset>,
+    /// The broker was shut down cleanly.
+    was_clean: bool,
     epochs: EpochHistory,
     report: RecoveryReport,
     /// The leader epoch of the last batch that was scanned. If a batch above the recovery point has an older one, it
@@ -81,6 +81,8 @@ struct ScannedSegment {
     index: Indexer,
     end: Offset,
     len: u64,
+    /// The file continues after `len` with corrupt bytes, which were synced.
+    has_corrupt_tail: bool,
 }
 
 /// Opens the log in `dir`, or creates it. Also returns the index files that were written, and are not synced yet.
@@ -107,7 +109,7 @@ pub(crate) fn recover(
         config,
         checkpoint,
         checkpoint_file,
-        clean_end: checkpoint.closed_at.filter(|_| options.clean),
+        was_clean: options.clean,
         epochs: replayed.history,
         report: RecoveryReport::default(),
         latest_epoch: LeaderEpoch::NONE,
@@ -287,7 +289,7 @@ impl Recovery<'_> {
             let scanned = self.scan_segment(segment, &bases[index + 1..], &mut cut)?;
             segments.push(scanned);
         }
-        self.check_end(segments.last().map(|scanned| scanned.end))?;
+        self.check_end(segments.last())?;
         let end = segments.last().map_or(start, |scanned| scanned.end);
         if end < recovery_point && !mutation::is_on(Mutation::CorruptionTruncatedSilently) {
             reach::mark(Mark::SyncedTailMissing);
@@ -305,16 +307,18 @@ impl Recovery<'_> {
         Ok(segments)
     }
 
-    /// Puts the log in doubt if it may have gone further than the recovery point and the segments. `end` is where the
-    /// segments end; `None` if there is none.
-    fn check_end(&mut self, end: Option<Offset>) -> io::Result<()> {
-        let recovery_point = self.checkpoint.recovery_point;
-        let known_end = end.map_or(recovery_point, |end| end.max(recovery_point));
-        let has_lost_end = match self.clean_end {
-            Some(clean_end) => known_end < clean_end,
-            None => !self.report.created && end.is_none_or(|end| end < recovery_point),
+    /// Puts the log in doubt if it may have gone further than the recovery point and the segments. `last` is the last
+    /// segment.
+    fn check_end(&mut self, last: Option<&ScannedSegment>) -> io::Result<()> {
+        let Checkpoint { start_offset, recovery_point, closed_at, .. } = self.checkpoint;
+        let known_end = last.map_or(recovery_point, |last| last.end.max(recovery_point));
+        let has_lost_end = match (closed_at.filter(|_| self.was_clean), last) {
+            (Some(clean_end), _) => known_end < clean_end,
+            (None, None) => !self.report.created,
+            // If the recovery point is the start offset, segments that end before it are left from `Log::restart_at`.
+            (None, Some(last)) => last.end < recovery_point && start_offset < recovery_point && !last.has_corrupt_tail,
         };
-        if !has_lost_end || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
+        if !has_lost_end {
             return Ok(());
         }
         tracing::error!(
@@ -341,7 +345,7 @@ impl Recovery<'_> {
     fn empty_segment(&self, base: Offset) -> io::Result<ScannedSegment> {
         let segment = Segment::new(self.dir.clone(), base);
         self.disk.open(&segment.log_path(), OpenMode::Create)?.truncate(0)?;
-        Ok(ScannedSegment { segment, index: Indexer::default(), end: base, len: 0 })
+        Ok(ScannedSegment { segment, index: Indexer::default(), end: base, len: 0, has_corrupt_tail: false })
     }
 
     fn note_corruption(&mut self, from: Offset, to: Offset) {

@@ -220,7 +220,7 @@ fn is_listed_and_found(disk: &SimDisk, crash: Crash) -> (bool, bool) {
 
 #[test]
 fn after_a_power_loss_at_any_call_a_log_with_durable_records_is_listed_and_a_listed_log_exists() {
-    for (is_bulk, seed) in [false, true].into_iter().flat_map(|is_bulk| (0..8).map(move |seed| (is_bulk, seed))) {
+    for (is_bulk, seed) in [false, true].into_iter().flat_map(|is_bulk| (0..24).map(move |seed| (is_bulk, seed))) {
         for calls in 0.. {
             let disk = SimDisk::new(seed);
             let dir = start_listing(&disk);
@@ -238,6 +238,8 @@ fn after_a_power_loss_at_any_call_a_log_with_durable_records_is_listed_and_a_lis
             let is_durable = write_durably().is_some();
             let (is_listed, is_found) = is_listed_and_found(&disk, Crash::Power);
             assert!(is_durable <= is_listed && is_listed <= is_found, "bulk: {is_bulk}, seed {seed}, call {calls}");
+            let logs = recover(&disk, Crash::Process);
+            assert!(logs.iter().all(|(_, doubt)| doubt.is_none()), "bulk: {is_bulk}, seed {seed}, call {calls}");
             if is_durable {
                 break;
             }

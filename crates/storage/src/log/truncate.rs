@@ -8,7 +8,7 @@ use highwater_types::Offset;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 
-use super::Log;
+use super::{Log, remove_files};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{self, OpenMode};
 use crate::epoch_file::EpochRecord;
@@ -165,6 +165,8 @@ impl Log {
     }
 
     /// Replaces all segments by `empty`, whose file still has a temporary name.
+    ///
+    /// The directory has a segment at every moment, because recovery takes a log without one for one that has lost files.
     fn replace_segments(&mut self, empty: ActiveSegment) -> io::Result<()> {
         let offset = empty.base();
         let state = Checkpoint {
@@ -178,9 +180,16 @@ impl Log {
         self.checkpoint.write_durably(&*self.disk, state)?;
         self.sync_names_if_needed()?;
         let active = self.segment_at(self.end_offset());
-        self.sealed.iter().chain([&active]).try_for_each(|sealed| self.remove_segment(sealed))?;
+        let old: Vec<_> = self.sealed.iter().chain([&active]).collect();
+        // Later segments are removed first, newest first, so that a crash leaves no gap before intact batches.
+        let (earlier, later) = old.split_at(old.partition_point(|sealed| sealed.base() <= offset).max(1));
+        later.iter().rev().try_for_each(|sealed| self.remove_segment(sealed))?;
         self.removals.remove_all(&*self.disk)?;
-        self.disk.rename(&empty.segment.path("tmp"), &empty.segment.log_path())?;
+        let [path, indexes @ ..] = empty.segment.paths();
+        remove_files(&*self.disk, &indexes)?;
+        self.disk.rename(&empty.segment.path("tmp"), &path)?;
+        self.disk.sync_dir_blocking(&self.dir)?;
+        earlier.iter().filter(|sealed| sealed.base() != offset).try_for_each(|sealed| self.remove_segment(sealed))?;
         self.sealed.clear();
         self.cache.clear();
         self.corruption.clear();

@@ -6,7 +6,8 @@ use std::path::Path;
 use highwater_types::Offset;
 
 use crate::checkpoint::{self, Checkpoint, CheckpointFile};
-use crate::disk::Disk;
+use crate::disk::{Disk, OpenMode};
+use crate::{index, segment};
 
 /// Opens the checkpoint of a log whose segments have the base offsets `bases`. Also returns its state, and whether the
 /// log has had one. Without one, all segments are scanned.
@@ -34,9 +35,15 @@ pub(super) fn open_checkpoint(
         CheckpointFile::create_durably(disk, dir, Checkpoint { doubt: Some(first), ..substitute })?;
     }
     let (mut file, found) = CheckpointFile::open(disk, dir)?;
-    if found.is_none() && first > Offset::ZERO {
-        // The scan creates an empty first segment, after which the files no longer show what is missing.
-        file.write_durably(disk, substitute)?;
+    if found.is_none() {
+        if bases.is_empty() {
+            disk.open(&index::path(dir, first, segment::EXTENSION), OpenMode::Create)?;
+        } else if first > Offset::ZERO {
+            // The scan creates an empty first segment, after which the files no longer show what is missing.
+            file.write_durably(disk, substitute)?;
+        }
+        // A valid checkpoint without a segment means that files were removed. So both names of a new log are durable
+        // before its first checkpoint is written.
         disk.sync_dir_blocking(dir)?;
     }
     Ok((file, found.unwrap_or(substitute), found.is_some() && !was_removed))

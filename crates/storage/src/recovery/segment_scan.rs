@@ -46,6 +46,7 @@ impl Recovery<'_> {
                 scanner = scanner.headers_only();
             }
         }
+        let mut has_corrupt_tail = false;
         loop {
             let found = match scanner.peek()? {
                 Scanned::Batch { header, .. }
@@ -88,6 +89,9 @@ impl Recovery<'_> {
                 {
                     // If no intact batch follows below the recovery point, the caller notes the missing offsets.
                     if !self.skip_corruption(&segment, &mut scanner, &fault, synced_end.unwrap_or(recovery_point))? {
+                        // A corrupt length looks like a shortened file. A clean shutdown would have recorded the end
+                        // of the log, unless it knew of corruption.
+                        has_corrupt_tail = fault != Fault::Cut || self.was_clean;
                         break;
                     }
                 }
@@ -105,7 +109,7 @@ impl Recovery<'_> {
             }
         }
         replays.into_iter().try_for_each(|replay| replay.flush(&*file))?;
-        Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position() })
+        Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position(), has_corrupt_tail })
     }
 
     /// Moves the scanner from a fault to the next intact batch up to the offset `limit`. Returns false if there is none.

@@ -188,3 +188,62 @@ fn a_log_that_was_closed_cleanly_is_in_doubt_only_if_it_has_lost_its_known_end()
         assert_eq!((log.end_offset(), log.doubt()), (offset(committed), doubt));
     }
 }
+
+#[test]
+fn a_crash_at_any_call_of_a_restart_at_another_offset_leaves_no_doubt() {
+    for crash in [Crash::Process, Crash::Power, Crash::PowerLosingAll] {
+        for start in [0, 6, 8, 16, 100] {
+            for calls in 0.. {
+                let mut f = committed_to(16);
+                f.hardware.end_run_after(calls);
+                let is_done = f.log.restart_at(offset(start)).is_ok();
+                f.reopen(crash);
+                let case = format!("{crash:?}, start {start}, call {calls}");
+                assert_eq!((f.log.doubt(), f.log.corruption()), (None, None), "{case}");
+                if is_done {
+                    assert_eq!((f.log.end_offset(), f.segments()), (offset(start), vec![start]), "{case}");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_last_batch_below_the_recovery_point_leaves_no_doubt() {
+    // The bytes are in the base offset, the length and the records.
+    for (byte, is_clean) in [(7, true), (9, true), (100, true), (7, false), (100, false)] {
+        let mut f = committed_to(16);
+        let position = f.all()[6].bytes().len() as u64;
+        f.hardware.flip_bit(&f.path(12, "log"), position + byte, 0).unwrap();
+        if is_clean {
+            f.log.note_corruption(range(14, 16));
+            f.restart_in_order();
+        } else {
+            f.reopen(Crash::Process);
+        }
+        let found = (f.log.end_offset(), f.log.corruption(), f.log.doubt());
+        assert_eq!(found, (offset(16), Some(range(14, 16)), None), "byte {byte}, clean: {is_clean}");
+    }
+}
+
+#[test]
+fn a_last_segment_that_was_shortened_below_the_recovery_point_leaves_a_doubt() {
+    let mut f = committed_to(16);
+    let file = f.hardware.mount().open(&f.path(12, "log"), crate::OpenMode::ReadWrite).unwrap();
+    file.truncate(100).unwrap();
+    f.reopen(Crash::Process);
+    assert_eq!(f.log.doubt(), Some(offset(16)));
+}
+
+#[test]
+fn a_log_that_opens_without_a_scan_is_listed() {
+    let mut f = committed_to(16);
+    let list = crate::CreatedLogs { run: highwater_types::BrokerEpoch::new(5), logs: [].into() };
+    f.log.flush_and_close(offset(16)).unwrap();
+    f.config.created_logs.begin(&*f.hardware.mount(), Path::new("/data"), &list).unwrap();
+    assert!(open(&f.hardware, &f.config, true).1.clean);
+    f.hardware.crash(Crash::PowerLosingAll);
+    let list = crate::CreatedLogs::load(&*f.hardware.mount(), Path::new("/data")).unwrap();
+    assert!(list.logs.contains_key(&f.log.partition()));
+}
