@@ -478,11 +478,11 @@ impl Leader {
         Some(least)
     }
 
-    /// Returns whether the replica fetches in a later run than this leader's metadata knows (T8). It has left the ISR by
-    /// then, so the high watermark waits for that metadata.
+    /// Returns whether the replica fetches in a later run than this leader's metadata knows (T8). It has left the ISR
+    /// by then, so the high watermark waits for that metadata.
     ///
-    /// Example with `min.insync.replicas` 2: broker 2 restarts on an empty mount point, and copies the log. When its disk
-    /// is back, it is eligible again, because nothing can be committed without it. So the new run must not count.
+    /// Example with `min.insync.replicas` 2: broker 2 restarts on an empty mount point, and copies the log. When its
+    /// disk is back, it is eligible again, because nothing can be committed without it. So the new run must not count.
     fn has_restarted_unnoticed(&self, broker: BrokerId, progress: &FollowerProgress) -> bool {
         self.alive.get(&broker).is_some_and(|known| *known < progress.broker_epoch())
     }

@@ -15,7 +15,7 @@ use crate::steps::Setup;
 pub struct Excuses {
     /// The lowest `min.insync.replicas` or number of replicas that the operator has asked for.
     copies: usize,
-    /// For each broker, the lowest offset from which a fault has taken its records; `None` if no fault has hit its disk.
+    /// For each broker, the lowest offset from which a fault has taken records; `None` if no fault has hit its disk.
     /// It is `usize::MAX` if a fault has taken only the proof that the log is complete, as a power loss can.
     taken_from: Vec<Option<usize>>,
     /// For each broker, whether a fault has changed its disk since it last sent a heartbeat.

@@ -91,8 +91,8 @@ fn current_leader_knows_enough(world: &World, id: BrokerId, leadership: &Leaders
     );
 }
 
-/// A high watermark advances only while the ISR has `min.insync.replicas` members (T14). Every member of the maximal ISR
-/// has acknowledged all records below it, in this leader epoch and as durably as promised (T7, T11).
+/// A high watermark advances only while the ISR has `min.insync.replicas` members (T14). Every member of the maximal
+/// ISR has acknowledged all records below it, in this leader epoch and as durably as promised (T7, T11).
 pub fn on_high_watermark(world: &World, broker: &Broker) {
     let Leadership { leader, acknowledged, .. } = broker.leadership().unwrap();
     let min_insync = broker.metadata().unwrap().config.min_insync;

@@ -106,7 +106,7 @@ impl Broker {
         Some((follower.leader()?, follower.fetch(self.process.as_ref()?.broker_epoch, log.offsets(), &log.epochs)))
     }
 
-    /// Handles a follower's fetch. Returns the response with up to `records_max` records, and the effects at the leader.
+    /// Handles a follower's fetch. Returns the response with up to `records_max` records, and the leader's effects.
     pub fn on_fetch(&mut self, fetch: &FollowerFetch, records_max: usize, now: Duration) -> (FetchResult, Effects) {
         let position = fetch.into();
         let reject = |code, valid_offsets| (Err(LeaderError { position, code, valid_offsets }), Effects::default());

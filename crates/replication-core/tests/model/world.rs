@@ -194,7 +194,7 @@ impl World {
         self.committed.give_up(kept, new.leader_epoch);
     }
 
-    /// Starts a process, which registers. If the controller can't tell that the last one is gone, that one is fenced first.
+    /// Starts a process, which registers. The last one is fenced first, unless the new one proves that it is gone.
     pub fn start(&mut self, at: usize) {
         self.stalled.take_if(|stalled| *stalled == at);
         if !self.setup.is_sync() && self.brokers[at].has_aborted_run() && !self.brokers[at].has_begun_last_run() {
