@@ -194,6 +194,8 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> CopyChanges {
         condition.new_since = None;
     });
     state.log_ends.clear();
+    // An operator's request is from the time of the copy too. It would end the wait for the replicas that are away.
+    state.unclean_asked = false;
     CopyChanges { lost: state.replicas.clone(), returned: Vec::new() }
 }
 

@@ -59,11 +59,26 @@ fn an_eligible_replica_does_not_go_back_below_what_it_deleted() {
     assert_passes(&setup(3, 2, Durability::Replicated), &steps, State::Truncated, 1);
 }
 
-/// Broker 2 restarts on an empty mount point, and fetches from a leader whose metadata still has it in the ISR. Then its
-/// disk is back, and counts as a full copy again. So the leader must not have committed records by those fetches (T8).
+/// Broker 2 restarts on an empty mount point, and fetches from a leader whose metadata still has it in the ISR. Then
+/// its disk is back, and counts as a full copy again. So those fetches must not have committed any record (T8).
 #[test]
 fn a_disk_that_returns_lacks_nothing_that_was_committed_in_its_absence() {
     let toggle_mount = Step::Disk { brokers: 0b10, fault: DiskFault::ToggleMount, restart: true };
     let steps = [toggle_mount, append(2), Step::Exchange(1), Step::Exchange(1), Step::Exchange(0), toggle_mount];
     assert_passes(&setup(2, 2, Durability::Sync), &steps, State::LogReturned, 1);
+}
+
+/// The backup of the metadata has an operator's request for an unclean election. After the restore, that request must
+/// not elect the empty log of broker 1 while brokers 2 and 3 start.
+#[test]
+fn a_restored_request_for_an_unclean_election_does_not_end_the_wait_for_replicas() {
+    // The partition moves to an empty mount point of broker 3. Once the disk is back, an operator elects broker 2.
+    let mut steps = vec![Step::Disk { brokers: 0b100, fault: DiskFault::ToggleMount, restart: true }];
+    steps.extend([Step::Move { brokers: 0b100 }, append(3), Step::Calm { rounds: 2 }]);
+    steps.extend([Step::Move { brokers: 0b110 }, Step::Recover]);
+    // Broker 1 creates an empty log, and is the first to report after the restore.
+    steps.extend([Step::Move { brokers: 0b100 }, Step::Move { brokers: 0b001 }]);
+    steps.extend([Step::RestoreMetadata { back: 6, broker: 0 }, Step::Calm { rounds: 2 }]);
+    let setup = Setup { replicas: 2, ..setup(3, 1, Durability::Sync) };
+    assert_passes(&setup, &steps, State::LogFoundElsewhere, 1);
 }
