@@ -227,6 +227,9 @@ fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
     let leaders = affected.partitions.iter().filter_map(|partition| Some((partition, partition.state.leader?)));
     let causes: Causes = leaders.clone().map(|(_, leader)| (Absence::Corrupt, leader)).collect();
     let ranges = leaders.filter_map(|(partition, leader)| scan.corruption(partition, leader));
+    let are_all_uploaded = ranges.clone().all(|corrupt| {
+        scan.report.image.tier(corrupt.partition).is_some_and(|tier| (tier.start..tier.end()).contains(&corrupt.start))
+    });
     let ranges = ranges.take(CORRUPT_RANGES_LISTED_MAX).map(|corrupt| {
         format!(
             "the offsets {} to {} of partition {}",
@@ -245,6 +248,10 @@ fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
         list(ranges)
     );
     finding.advice = causes.advice(false);
+    if are_all_uploaded {
+        finding.advice += " The leader fetches these records again from the bucket. If that fails, its log says why.";
+        return finding;
+    }
     if affected.partitions.iter().any(|partition| partition.state.replicas.len() > 1) {
         finding.advice += " Start the brokers of the other replicas, with their disks.";
     }

@@ -163,6 +163,28 @@ fn a_corrupt_leader_is_reported_with_the_offsets_and_not_as_rejecting_writes() {
 }
 
 #[test]
+fn corrupt_records_that_are_in_the_bucket_are_not_to_be_given_up() {
+    let mut fixture = Fixture::new(3, &[("logs", &[&[2]])]);
+    corrupt(&mut fixture, 2);
+    let TopicPartition { topic, partition } = fixture.partition_id("logs", 0);
+    for (end, advice) in [(10, "the last command gives up"), (11, "fetches these records again from the bucket")] {
+        let newest = TierObject {
+            key: "key".to_owned(),
+            bytes: 1,
+            end: Offset::new(end),
+            last_epoch: LeaderEpoch::FIRST,
+            max_timestamp: ago(60),
+            uploaded_at: ago(60),
+        };
+        let partitions = [(partition, TierState { newest: Some(newest), ..TierState::EMPTY })].into();
+        let tiers = TopicTiers { since: fixture.report.image.version, partitions, inherited: Vec::new() };
+        fixture.image().tiers.topics.insert(topic, tiers.into());
+        let finding = find(&fixture.report).into_iter().find(|finding| finding.code == "records_corrupt").unwrap();
+        assert!(finding.advice.contains(advice), "{}", finding.advice);
+    }
+}
+
+#[test]
 fn a_corrupt_leader_rejects_writes_if_it_lacks_in_sync_replicas() {
     let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2]])]);
     fixture.fence(2, FenceCause::ConnectionClosed, ago(60));

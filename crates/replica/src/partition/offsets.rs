@@ -61,7 +61,7 @@ enum OffsetLookUp {
 enum Deletion {
     /// The log has this start. The receiver resolves when every in-sync replica has it too.
     Replicated(Offset, oneshot::Receiver<()>),
-    Tiered(TierCommit),
+    Tiered(Box<TierCommit>),
 }
 
 enum Search {
@@ -205,7 +205,7 @@ impl Partition {
             Deletion::Replicated(start, done) => (start, done),
             Deletion::Tiered(commit) => {
                 let start = commit.start;
-                let is_committed = matches!(timeout(DELETE_TIMEOUT, self.commit_tier(commit)).await, Ok(Ok(true)));
+                let is_committed = matches!(timeout(DELETE_TIMEOUT, self.commit_tier(*commit)).await, Ok(Ok(true)));
                 return if is_committed { Ok(start) } else { Err(PartitionError::StartNotCommitted) };
             }
         };
@@ -237,7 +237,7 @@ impl Partition {
                 return Err(PartitionError::OffsetOutOfRange { asked: before, start, end });
             }
             if let Some(term) = term {
-                return Ok(Deletion::Tiered(term.commit(before.max(start), None, NewestObject::Unchanged)));
+                return Ok(Deletion::Tiered(Box::new(term.commit(before.max(start), None, NewestObject::Unchanged))));
             }
             log.advance_start(before)?;
             let start = log.start_offset();

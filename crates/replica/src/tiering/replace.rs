@@ -28,7 +28,13 @@ impl TierTask {
         let from = previous.as_ref().map_or(tier.start, |earlier| earlier.end());
         // Each attempt would leave the objects before the corruption in the bucket.
         if let Some(range) = self.partition.corruption_in(from..tier.end()) {
-            return Err(PartitionError::from(ReadError::Corrupt(range)).into());
+            // Only the records of later objects can be healed from the bucket.
+            let can_heal = range.start >= key.end;
+            return Err(if can_heal {
+                PartitionError::from(ReadError::Corrupt(range)).into()
+            } else {
+                lost.clone().into()
+            });
         }
         loop {
             let (plan, footer) = self.write_replacement(&view, previous.as_deref(), lost).await?;
