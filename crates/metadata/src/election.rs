@@ -105,7 +105,7 @@ pub(crate) fn decide_leadership(
     };
     let (elr, last_known_elr) = replicas.eligible_outside(&isr, unclean.is_some());
 
-    forget_faults_of_isr(&mut next, &isr, unclean.as_ref());
+    forget_faults_of_isr(&mut next, &isr);
     next.isr = isr;
     next.elr = elr;
     next.last_known_elr = last_known_elr;
@@ -175,14 +175,13 @@ pub(crate) fn with_new_partition_epoch(old: &PartitionState, mut next: Partition
 /// The members of the ISR are full copies by definition: no doubt about them and no lost storage counts any more, and
 /// none is a newcomer.
 ///
-/// There is one exception, for one change. A broker reports that its storage is lost, and is elected uncleanly all the
-/// same. It repeats the report until the metadata shows it. If the entry went at once, the repeated report would count
-/// as another loss, and depose the leader. So the entry stays until the partition changes again.
-fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId], unclean: Option<&UncleanReport>) {
-    let elected_uncleanly = unclean.map(|report| report.chosen.broker);
+/// That includes the winner of an unclean election. Its log is the copy from then on, so the disk that it had lost must
+/// not return as one. The broker has stopped reporting the loss by then: it reports its log end only for metadata in
+/// which it is unfenced, and that metadata shows the loss.
+fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId]) {
     next.update_conditions(|broker, condition| {
         if isr.contains(&broker) {
-            condition.lost = condition.lost.filter(|_| elected_uncleanly == Some(broker));
+            condition.lost = None;
             condition.doubtful = false;
             condition.new_since = None;
         }

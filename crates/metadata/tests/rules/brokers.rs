@@ -490,11 +490,13 @@ fn a_repeated_report_of_lost_storage_does_not_depose_a_leader_that_was_elected_i
     (1..=3).for_each(|id| cluster.fence(id));
     cluster.register(leader, None, true).unwrap();
     cluster.report_unusable(leader, false, true);
+    assert!(cluster.partition().lost_storage(b(leader)).is_some(), "so that the broker sees that it was heard");
+    assert!(cluster.image.awaited_log_ends(b(leader)).is_empty(), "no earlier metadata asks for its log end");
     cluster.unfence(leader);
+    assert!(cluster.partition().lost_storage(b(leader)).is_some());
     cluster.report_end(leader, 0, 0);
     let elected = cluster.partition().clone();
     assert_eq!(elected.leader, Some(b(leader)), "nobody else is there, and the policy is to go on");
-    assert!(elected.lost_storage(b(leader)).is_some(), "so that the broker sees that it was heard");
     cluster.report_unusable(leader, false, true);
     assert_eq!(*cluster.partition(), elected);
 }

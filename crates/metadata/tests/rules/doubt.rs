@@ -1,7 +1,7 @@
 //! Replicas in doubt: recovery had to truncate their log where synced records may have been (T43).
 
 use crate::cluster::{Cluster, b, ids, replicas_with};
-use highwater_metadata::{AdminCommand, Election, LogPresence, ReplicaReport};
+use highwater_metadata::{AdminCommand, CopyFound, CopyVerdict, DataDirsFound, Election, LogPresence, ReplicaReport};
 use highwater_types::*;
 
 /// All three replicas are in the ISR when all brokers lose power.
@@ -295,4 +295,27 @@ fn a_log_in_doubt_is_no_copy_when_its_data_dir_returns() {
     cluster.report_replica(1, returned);
     cluster.unfence(1);
     assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[2])));
+}
+
+#[test]
+fn the_earlier_disk_of_an_uncleanly_elected_replica_is_no_copy() {
+    let mut cluster = after_power_loss(&[("unclean.leader.election", "proactive")]);
+    let first_run = cluster.epoch(3);
+    cluster.register(3, None, false).unwrap();
+    cluster.report_data_dir(3, true);
+    cluster.unfence(3);
+    cluster.report_end(3, 0, 70);
+    assert_eq!(cluster.leader(), Some(3));
+
+    // The broker restarts with its disk mounted, before anything else has changed the partition.
+    let served = cluster.epoch(3);
+    cluster.fence(3);
+    cluster.register(3, None, true).unwrap();
+    let dirs = DataDirsFound { broker_served: served, served_max: served, are_complete: false };
+    let earlier_disk = CopyFound::Log { data_dir_served: first_run, created_in: Some(first_run) };
+    for found in [earlier_disk, CopyFound::Nothing] {
+        assert_eq!(dirs.judge(b(3), cluster.partition(), found), CopyVerdict::Lost, "{found:?}");
+    }
+    cluster.report_data_dir(3, true);
+    assert_eq!(cluster.partition().elr, ids(&[]));
 }

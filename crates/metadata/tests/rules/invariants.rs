@@ -336,6 +336,7 @@ fn check(image: &ClusterImage) {
         }
         assert!(p.isr.iter().all(|id| image.is_unfenced(*id)), "{p:?}");
         assert!(!p.isr.iter().chain(&p.elr).any(|id| p.condition(*id).doubtful), "T43: {p:?}");
+        assert!(p.isr.iter().chain(&p.elr).all(|id| p.lost_storage(*id).is_none()), "a copy is lost: {p:?}");
         assert!(!p.elr.iter().any(|id| p.isr.contains(id)), "{p:?}");
         assert!(!p.last_known_elr.iter().any(|id| p.isr.contains(id) || p.elr.contains(id)), "{p:?}");
         assert!(p.isr.len() < min || (p.elr.is_empty() && p.last_known_elr.is_empty()), "{p:?}");

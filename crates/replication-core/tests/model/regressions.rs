@@ -82,3 +82,14 @@ fn a_restored_request_for_an_unclean_election_does_not_end_the_wait_for_replicas
     let setup = Setup { replicas: 2, ..setup(3, 1, Durability::Sync) };
     assert_passes(&setup, &steps, State::LogFoundElsewhere, 1);
 }
+
+/// Broker 2 copies the log to an empty mount point, and wins an unclean election. Before it leads, it restarts with its
+/// own disk, which lacks those records. It must not stay eligible.
+#[test]
+fn the_earlier_disk_of_an_uncleanly_elected_replica_is_not_eligible() {
+    let toggle_mount = Step::Disk { brokers: 0b10, fault: DiskFault::ToggleMount, restart: true };
+    let mut steps = vec![toggle_mount, hear_metadata(0), append(2), Step::Sync { broker: 0, sixteenths: 16 }];
+    steps.extend([Step::Exchange(1), Step::Crash(0), Step::Fence(0), Step::ElectUncleanly]);
+    steps.extend([hear_metadata(1), Step::Heartbeat(1), toggle_mount]);
+    assert_passes(&setup(2, 1, Durability::Sync), &steps, State::UncleanElection, 1);
+}
