@@ -198,8 +198,9 @@ pub(super) fn report_replicas(
         let report = reports.get(&partition).copied().unwrap_or_default();
         let known = next.condition(broker);
         // A broker finds lost copies when it starts, and is unfenced only after this report. If it repeats the report
-        // later, the copy may have been fetched again, and be in sync by now.
-        let is_lost = report.presence.is_lost() && state.fenced;
+        // later, the copy may have been fetched again, and be in sync by now. That also holds if the broker is fenced
+        // again in the same run.
+        let is_lost = report.presence.is_lost() && state.fenced && state.served_epoch != broker_epoch;
         let may_return = report.presence == LogPresence::Missing;
         // A broker repeats a report until it sees its effect in the metadata. The repetition must not change anything.
         let is_newly_lost =

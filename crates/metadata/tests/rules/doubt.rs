@@ -319,3 +319,15 @@ fn the_earlier_disk_of_an_uncleanly_elected_replica_is_no_copy() {
     cluster.report_data_dir(3, true);
     assert_eq!(cluster.partition().elr, ids(&[]));
 }
+
+/// A broker that skips the metadata with its loss goes on reporting it.
+#[test]
+fn a_loss_that_is_reported_again_after_a_fencing_does_not_count_twice() {
+    let mut cluster = Cluster::with_topic(2, &[]);
+    cluster.fence(2);
+    cluster.restart_lost(2);
+    cluster.set_isr(&[1, 2]);
+    cluster.fence(2);
+    cluster.report_unusable(2, false, true);
+    assert_eq!((&cluster.partition().elr, cluster.partition().lost_storage(b(2))), (&ids(&[2]), None));
+}

@@ -21,10 +21,10 @@ fn restored_after_growth(policy: &str, first_knows_all: bool) -> ClusterWithData
     test.known.insert(1, if first_knows_all { test.cluster.image.history() } else { before_growth });
     test.restore(&backup);
     for id in 1..=3 {
-        test.register(id);
-        test.cluster.fence(id);
+        test.register_fenced(id);
         test.cluster.report_unusable(id, false, true);
         test.cluster.unfence(id);
+        test.show_metadata();
     }
     (1..=3).for_each(|id| test.cluster.report_end(id, -1, 0));
     test

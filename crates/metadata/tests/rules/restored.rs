@@ -50,11 +50,15 @@ impl ClusterWithDataDirs {
     }
 
     pub fn register(&mut self, id: u32) {
+        self.register_fenced(id);
+        self.cluster.unfence(id);
+        self.show_metadata();
+    }
+
+    pub fn register_fenced(&mut self, id: u32) {
         let mut registration = self.cluster.registration(id, None, true);
         registration.known_metadata = KnownMetadata::Remembered(self.known.get(&id).cloned().into_iter().collect());
         self.cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
-        self.cluster.unfence(id);
-        self.show_metadata();
     }
 
     pub fn report_no_log(&mut self, id: u32) {
