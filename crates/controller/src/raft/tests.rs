@@ -113,7 +113,7 @@ async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_lev
     assert!(matches!(open(store).await, Err(StoreError::Unsupported(_))), "the log is not corrupt");
 }
 
-/// T45. Any later write that is synced would make the vote durable too, so the crash follows the vote at once.
+/// T45. Any later write that is synced would make the vote durable too, so the crash follows the vote immediately.
 #[tokio::test]
 async fn a_vote_is_durable_before_anything_else_is_written() {
     let store = Arc::new(MemStore::default());

@@ -124,7 +124,7 @@ pub enum Step {
         choice: usize,
         ready: bool,
     },
-    /// Injects the fault at each broker whose bit is set. With `restart`, they are ready again at once.
+    /// Injects the fault at each broker whose bit is set. With `restart`, they are ready again immediately.
     Disk {
         brokers: usize,
         fault: DiskFault,
@@ -139,7 +139,7 @@ pub enum Step {
     },
     /// Makes the broker the preferred leader, and elects it.
     Elect(usize),
-    /// Elects the broker. It is the first to hear of it, and appends at once.
+    /// Elects the broker. It is the first to hear of it, and appends immediately.
     Failover {
         broker: usize,
         count: usize,

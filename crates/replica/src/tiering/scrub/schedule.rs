@@ -58,7 +58,7 @@ pub(super) fn with_loss(progress: &TierScrub, offsets: Range<Offset>) -> TierScr
     TierScrub { lost: Some(known.start.min(offsets.start)..known.end.max(offsets.end)), ..progress.clone() }
 }
 
-/// Returns whether the change from `saved` to `progress` must be committed at once. Other changes only save the next leader work.
+/// Returns whether the change from `saved` to `progress` must be committed immediately. Other changes only save the next leader work.
 pub(super) fn is_milestone(saved: &TierScrub, progress: &TierScrub) -> bool {
     let lost_start = |scrub: &TierScrub| scrub.lost.as_ref().map(|lost| lost.start);
     let state =
