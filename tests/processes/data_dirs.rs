@@ -86,6 +86,8 @@ async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written()
     fixture.wait_acknowledged(100).await;
     fixture.wait_all_in_sync().await;
     fixture.kill(broker(id));
+    // The client may still have the metadata from before the crash, in which all replicas are in sync.
+    fixture.wait_partitions("the broker is out of sync", |all| all.iter().all(|one| !one.isr.contains(&id))).await;
     fixture.start(broker(id));
     fixture.wait_acknowledged(100).await;
     fixture.wait_all_in_sync().await;

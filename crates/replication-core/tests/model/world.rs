@@ -57,10 +57,10 @@ impl World {
             reported_logs: vec![None; setup.brokers],
             next_record: 0,
         };
-        for at in 0..setup.brokers {
+        for (at, &broker) in ids.iter().enumerate() {
             world.start(at);
             let broker_epoch = world.brokers[at].process.as_ref().unwrap().broker_epoch;
-            world.execute(NodeCommand::UnfenceBroker { broker: ids[at], broker_epoch }).unwrap();
+            world.execute(NodeCommand::UnfenceBroker { broker, broker_epoch }).unwrap();
         }
         world.execute(controller::create_topic(setup, &ids)).unwrap();
         for at in 0..setup.brokers {

@@ -522,7 +522,8 @@ async fn watchers_are_sent_to_other_brokers_once_there_has_been_no_controller_fo
     assert!(tokio::time::timeout(Duration::from_millis(500), updates.next()).await.is_err(), "an election takes time");
     link.pretend_active(Some(fake.endpoints[0].clone()));
     assert!(tokio::time::timeout(Duration::from_millis(2500), updates.next()).await.is_err(), "there is one again");
-    link.pretend_active(None);
+    // A session that reconnects would undo `pretend_active`.
+    fake.set_active(None);
     let ended = within(updates.next()).await.unwrap().unwrap_err();
     assert_eq!(code(&ended), ErrorCode::ControllerNotAvailable);
     assert!(within(updates.next()).await.is_none(), "it is over");
