@@ -163,7 +163,7 @@ fn run_until_caught(mutation: Mutation) -> Result<Caught, String> {
     for (runs, seed) in seeds.take(SEEDS_MAX).enumerate() {
         let (summary, _) = run(Some(mutation), setup, seed);
         let by = broken_guarantees(&summary);
-        // It is not enough that anything fails. The run must break a guarantee that the bug is listed to break.
+        // Any other failure does not count. The run must break a guarantee that the bug is listed to break.
         if mutation.promises().split(' ').any(|promise| by.contains_key(promise)) {
             let caught = Caught { mutation, by, setup, seed, runs: runs + 1, took: began.elapsed() };
             println!("{caught}");

@@ -13,7 +13,7 @@ pub struct Summary {
     pub violations: Vec<ViolationSummary>,
 }
 
-/// One [`Violation`] of a guarantee.
+/// A [`Violation`] of a guarantee.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ViolationSummary {
     /// `P1` to `P7`, `Q1` to `Q7`, `liveness` or `metadata`.
@@ -22,7 +22,7 @@ pub struct ViolationSummary {
     pub anomaly: String,
     /// The earliest simulated time at which the violation could be seen.
     pub at_seconds: f64,
-    /// What was seen, as text for people.
+    /// A description of the violation, for people.
     pub what: String,
 }
 

@@ -66,7 +66,7 @@ pub(super) struct LocalReplica {
     current: CurrentLog,
     /// Outdated logs that were renamed, and are deleted later. The oldest is first.
     pub(super) replaced: Vec<ReplacedLog>,
-    /// What the start has found, until the metadata shows it.
+    /// Whether the log was missing or back at the broker's start. Reset once the metadata shows that.
     pub(super) presence: LogPresence,
     /// The log may lack records that it has acknowledged, and the controllers may still count it as a full copy.
     pub(super) is_doubtful: bool,

@@ -1,4 +1,4 @@
-//! One broker: its data dir, its process, and what it tells the controller of them.
+//! A modeled broker: its data dir, its process, and what it tells the controller of them.
 //!
 //! This file stands for `crates/storage/src/data_dir.rs`, and for `last_run.rs` and `copies.rs` in
 //! `crates/replica/src/partitions/`.
@@ -62,7 +62,7 @@ pub struct Process {
     /// The newest version that the process has applied.
     pub metadata: Option<Rc<Metadata>>,
     pub role: Role,
-    /// What the process has found of its log at the start, until the metadata shows it.
+    /// The state of the log that the process found at its start, until the metadata shows it.
     pub presence: LogPresence,
     /// The report that the controller has from the current session.
     pub reported: Option<ReplicaReport>,

@@ -21,7 +21,7 @@ pub const LAG_TIME_MAX: Duration = Duration::from_secs(3);
 pub const PROPOSAL_LIFETIME: Duration = Duration::from_secs(4);
 const TOPIC: &str = "orders";
 
-/// One version of the metadata, with all that a replica takes from it.
+/// A version of the metadata, with all that a replica takes from it.
 #[derive(Debug)]
 pub struct Metadata {
     /// The position among [`Controller::versions`].

@@ -40,7 +40,7 @@ fn eligible_replicas_have_all_committed_records(world: &World) {
     }
 }
 
-/// Below its high watermark, every log has the committed records. So any two replicas agree there (T4, T5).
+/// Every log has the committed records below its high watermark. So any two replicas agree there (T4, T5).
 fn log_agrees_below_its_high_watermark(world: &World, broker: &Broker, log: &Log) {
     let id = broker.id;
     let committed = &world.committed;

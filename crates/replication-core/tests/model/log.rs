@@ -1,4 +1,4 @@
-//! One replica's log: its records and leader epochs, and how much of it would survive a power loss.
+//! The log of a replica: its records and leader epochs, and how much of it would survive a power loss.
 
 use highwater_metadata::LogExtent;
 use highwater_record::EpochHistory;

@@ -53,7 +53,7 @@ fn an_eligible_replica_does_not_go_back_below_what_it_deleted() {
     steps.push(Step::DeleteRecords { choice: 0, sixteenths: 16 });
     // Broker 3 is cut off and does not know it. Broker 1 leads.
     steps.extend([Step::Failover { broker: 0, count: 0 }, Step::Fence(2)]);
-    // What broker 3 writes now is never committed.
+    // The records that broker 3 writes now are never committed.
     steps.push(Step::Append { choice: 1, count: 2, acks_all: false });
     steps.extend([hear_metadata(0), hear_metadata(2), Step::Exchange(2)]);
     assert_passes(&setup(3, 2, Durability::Replicated), &steps, State::Truncated, 1);

@@ -23,7 +23,7 @@ pub struct Leadership {
     pub waiting: AckQueue<(usize, Record)>,
     /// The proposals that wait for a response, each with its id.
     pub calls: Vec<(u32, PartitionEpoch)>,
-    /// What each follower has really acknowledged in this leader epoch, as durably as promised, and in which broker
+    /// The offset that each follower has acknowledged in this leader epoch, as durably as promised, and in which broker
     /// epoch. Only the invariants read this.
     pub acknowledged: BTreeMap<BrokerId, (BrokerEpoch, usize)>,
 }
@@ -182,7 +182,7 @@ impl Leadership {
             Durability::Sync => fetch.durable_offset,
             Durability::Replicated => fetch.fetch_offset,
         };
-        // What the follower acknowledged before a restart does not count (T8).
+        // A follower's acknowledgements from before a restart do not count (T8).
         let known = self.acknowledged.entry(fetch.follower).or_insert((fetch.broker_epoch, 0));
         *known = (*known).max((fetch.broker_epoch, index(stored)));
     }

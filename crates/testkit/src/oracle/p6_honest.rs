@@ -17,7 +17,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let Some(ack) = outcome.acknowledged.as_ref().filter(|_| facts.acks(id.writer) == AckedBy::All) else {
             continue;
         };
-        // Of two records at one offset, the older one may have been destroyed.
+        // A fault may have destroyed the older of two records at one offset.
         let is_excused = |sent_at: Duration, seen_at: Duration| {
             facts.excuses.covers_record(ack.partition, ack.offset, sent_at.min(outcome.sent_at)..=seen_at.max(ack.at))
         };

@@ -1,4 +1,4 @@
-//! What the scrubber of a tier needs from the leader's replica.
+//! The methods of the leader's replica that the scrubber of a tier uses.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -14,9 +14,9 @@ const RECHECK_PERIODS: u32 = 5;
 /// The reason for which the object that has an offset is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Its records leave the leader's disk soon. Only its footer is read.
+    /// The object's records leave the leader's disk soon. Only its footer is read.
     LastLocalCopy,
-    /// It is the first one of [`TierScrub::lost`]. An operator may have brought it back, or the object before it.
+    /// The object is the first of [`TierScrub::lost`]. An operator may have brought it back, or the object before it.
     Recheck,
     Pass,
 }

@@ -136,7 +136,7 @@ fn removed_files_shorten_a_log_silently_only_if_they_are_its_last_segments_after
 
 #[test]
 fn a_removal_of_files_is_noticed_after_a_crash_at_any_call_of_recovery() {
-    // Without the checkpoint, and without any segment.
+    // The log lacks its checkpoint, or all its segments.
     for kept in ["00000000000000000000.log", "checkpoint"] {
         for calls in 0.. {
             let mut f = committed_to(4);

@@ -44,7 +44,7 @@ fn restart_without_snapshots(f: &mut Fixture) {
     f.reopen(Crash::Process);
 }
 
-/// Gives up all corrupt ranges. Returns `false` if the log refuses to.
+/// Gives up all corrupt ranges. Returns `false` if the log rejects that.
 fn give_up(f: &mut Fixture) -> bool {
     while let Some(lost) = f.log.corruption() {
         let Ok(job) = f.log.begin_give_up(lost) else { return false };
