@@ -7,10 +7,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use highwater_client::{Admin, AdminError, TopicAlteration};
+use highwater_client::{Admin, AdminError, HangingTransaction, TopicAlteration};
 use highwater_metadata::{PartitionState, TopicState};
 use highwater_testkit::oracle::Excuse;
-use highwater_types::UncleanElection;
+use highwater_types::{TRANSACTIONS_TOPIC, TopicPartition, UncleanElection};
 
 use crate::committed::CommittedMetadata;
 use crate::disks::SharedDiskWatch;
@@ -53,17 +53,30 @@ impl Rescuer {
         }
         for topic in self.metadata.newest().topics.values().filter(|topic| self.waits_for_destroyed_disk(topic)) {
             let proactive = TopicAlteration::new().set("unclean.leader.election", "proactive");
+            self.watch.borrow().count(Excuse::AwaitedDisk);
             admin.alter_topic(topic.name.as_str(), proactive).await?;
             self.event_log.add(format!("done: {} waits for no missing disk any more", topic.name));
         }
-        // A transaction hangs if its marker was destroyed, or its coordinator's record of it.
         if self.watch.borrow().has_given_up_records() {
-            for hanging in admin.find_hanging_transactions(None, HANGING_AFTER).await? {
+            let all = admin.find_hanging_transactions(None, HANGING_AFTER).await?;
+            for hanging in all.into_iter().filter(|hanging| self.may_hang(hanging)) {
+                self.watch.borrow().count(Excuse::HangingTransaction);
                 admin.abort_hanging_transaction(&hanging).await?;
                 self.event_log.add(format!("done: a hanging transaction in {} is aborted", hanging.topic));
             }
         }
         Ok(())
+    }
+
+    /// Returns whether faults may have destroyed the transaction's marker, or its coordinator's record of it. The partition
+    /// does not tell which coordinator that is.
+    fn may_hang(&self, hanging: &HangingTransaction) -> bool {
+        let image = self.metadata.newest();
+        let own =
+            image.topic_by_name(hanging.topic.as_str()).map(|topic| TopicPartition::new(topic.id, hanging.partition));
+        let coordinators = image.topic_by_name(TRANSACTIONS_TOPIC).into_iter().flat_map(|topic| topic.iter());
+        let mut partitions = coordinators.map(|(partition, _)| partition).chain(own);
+        partitions.any(|partition| self.watch.borrow().has_given_up(partition))
     }
 
     /// Returns whether a leader with corrupt records waits for another replica's disk, which the faults have destroyed. The

@@ -7,7 +7,7 @@ use std::time::Duration;
 use highwater_storage::sim::{Discard, View};
 use highwater_testkit::history::{DiskFinding, Event};
 use highwater_testkit::oracle::Excuse;
-use highwater_testkit::oracle::disks::{Harm, LogImage};
+use highwater_testkit::oracle::disks::LogImage;
 use highwater_types::{BrokerId, Offset, TopicPartition};
 
 use super::{DiskWatch, partition_of};
@@ -44,31 +44,43 @@ impl DiskWatch {
             let image = Arc::clone(&self.image);
             image.partition(partition).into_iter().for_each(|state| self.prolong_unnoticed(partition, state));
             let deleted = LogImage::parse(files);
-            let left = self.segments(broker, partition);
+            let left = self.brokers[&broker].segments(partition);
             self.check_local_start(broker, partition, &left);
-            if deleted.first_missing_in(&[left], Offset::MAX, false).is_some()
-                && let Some(why) = self.why_still_needed(broker, partition, &deleted)
+            if deleted.first_missing_in(&[left], Offset::MAX, false).is_none()
+                || self.why_still_needed(broker, partition, &deleted, Offset::MAX).is_none()
             {
-                self.report(
-                    DiskFinding::DeletedWithoutCopy,
-                    partition,
-                    &format!("broker {broker} deleted records: {why}"),
-                );
+                continue;
+            }
+            let given_up = self.partitions[&partition].ledger.given_up_from(deleted.last_epoch());
+            match self.why_still_needed(broker, partition, &deleted, given_up) {
+                Some(why) => {
+                    self.report(
+                        DiskFinding::DeletedWithoutCopy,
+                        partition,
+                        &format!("broker {broker} deleted records: {why}"),
+                    );
+                }
+                None => self.count(Excuse::LostRecord),
             }
         }
     }
 
-    /// Returns why `broker` must not have given up the committed records of `deleted` that it no longer has.
+    /// Returns why `broker` must not have given up the committed records of `deleted` below `before` that it no longer has.
     ///
     /// The records must be on the disk of a broker that has run since the deleting process started, because no other can
     /// have confirmed that. If the partition has moved away, its in-sync replicas must have fsynced what `broker` had.
-    fn why_still_needed(&self, broker: BrokerId, partition: TopicPartition, deleted: &LogImage) -> Option<String> {
+    fn why_still_needed(
+        &self,
+        broker: BrokerId,
+        partition: TopicPartition,
+        deleted: &LogImage,
+        before: Offset,
+    ) -> Option<String> {
         let watched = &self.partitions[&partition];
         // A batch with a flipped bit in its leader epoch equals no other copy, as if it were compacted.
         let is_compacted = self.topic(partition).config().cleanup_policy.compacts()
             || watched.flipped_epochs.iter().any(|(id, _)| *id == broker);
-        let before = watched.given_up.unwrap_or(Offset::MAX);
-        let mut copies = self.logs(broker, partition, View::Cached, &KEPT);
+        let mut copies = self.brokers[&broker].logs(partition, View::Cached, &KEPT);
         deleted.first_missing_in(&copies, before, is_compacted)?;
 
         let started_at = self.brokers[&broker].started_at;
@@ -79,32 +91,39 @@ impl DiskWatch {
             watched.unnoticed.excuse(offset, proof_since, is_relevant).inspect(|excuse| self.count(*excuse)).is_some()
         };
         let witnesses = others().filter(|(_, other)| other.ended_at.is_none_or(|at| at >= started_at));
-        copies.extend(witnesses.flat_map(|(id, _)| self.logs(*id, partition, View::Cached, &KEPT)));
+        copies.extend(witnesses.flat_map(|(id, _)| self.brokers[id].logs(partition, View::Cached, &KEPT)));
         if let Some(offset) = deleted.first_missing_in(&copies, before, is_compacted) {
             let why = format!("offset {offset} is committed, and no broker has it that ran since {started_at:?}");
             return (!is_excused(offset, &|id| id != broker)).then_some(why);
         }
         let departure = watched.departures.get(&broker)?;
         departure.successors.iter().filter(|id| !watched.ledger.may_lack_records(**id)).find_map(|successor| {
-            let durable = [self.durable_log(*successor, partition)];
+            let durable = [self.brokers[successor].durable_log(partition)];
             let offset = deleted.first_missing_in(&durable, before.min(departure.durable), is_compacted)?;
             let why = format!("it had fsynced offset {offset}, and broker {successor}, which is in sync, has not");
             (!is_excused(offset, &|id| id == *successor)).then_some(why)
         })
     }
 
-    /// Checks that a replica which was elected from outside the ISR has the committed records.
-    pub(super) fn check_leader(&mut self, partition: TopicPartition, leader: BrokerId) {
+    /// Checks that a replica which was elected from outside the ISR has the committed records. Before this election gave up
+    /// any, they ended at `was_committed`.
+    pub(super) fn check_leader(&mut self, partition: TopicPartition, leader: BrokerId, was_committed: Offset) {
         let watched = &self.partitions[&partition];
         // The controllers may elect a broker that has just died. It then serves nothing.
-        let has_died = self.brokers[&leader].ended_at.is_some() || watched.ledger.may_lack_records(leader);
-        let committed = watched.committed.min(watched.given_up.unwrap_or(Offset::MAX));
-        if has_died || committed == Offset::ZERO {
+        if self.brokers[&leader].ended_at.is_some() || was_committed == Offset::ZERO {
             return;
         }
         // A leader whose log ends before the tier's end continues there.
-        let end = self.log(leader, partition).last_end().max(watched.tier.offsets.end);
-        if end < committed {
+        let end = self.brokers[&leader].log(partition).last_end().max(watched.tier.offsets.end);
+        let committed = watched.committed;
+        if end >= was_committed {
+            return;
+        }
+        if end >= committed {
+            self.count(Excuse::LostRecord);
+        } else if watched.ledger.may_lack_records(leader) {
+            self.count(Excuse::ImpairedLeader);
+        } else {
             let what = format!("broker {leader} is elected with a log up to {end}, and up to {committed} is committed");
             self.report(DiskFinding::IncompleteReplica, partition, &what);
         }
@@ -116,11 +135,11 @@ impl DiskWatch {
         for (partition, state) in Arc::clone(&self.image).partitions() {
             self.note_repairs(partition);
             let is_compacted = self.topic(partition).config().cleanup_policy.compacts();
-            let impairments = self.partitions[&partition].ledger.impairments();
-            let is_corrupt = |id: BrokerId| impairments.iter().any(|one| one.broker == id && one.harm == Harm::Corrupt);
-            let is_intact = |id: &&BrokerId| has_scrubber || !is_corrupt(**id);
+            let ledger = &self.partitions[&partition].ledger;
+            let is_intact = |id: &&BrokerId| has_scrubber || !ledger.is_corrupt(**id);
             state.isr.iter().filter(|id| !is_intact(id)).for_each(|_| self.count(Excuse::UnscrubbedReplica));
-            let logs: Vec<_> = state.isr.iter().filter(is_intact).map(|id| (id, self.log(*id, partition))).collect();
+            let logs: Vec<_> =
+                state.isr.iter().filter(is_intact).map(|id| (id, self.brokers[id].log(partition))).collect();
             let committed = logs.iter().map(|(_, log)| log.committed_end()).max().unwrap_or_default();
             for (id, log) in &logs {
                 self.check_continues_tier(**id, partition, log);

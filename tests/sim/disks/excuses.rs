@@ -4,7 +4,7 @@ use highwater_metadata::PartitionState;
 use highwater_testkit::history::{Event, PartitionName};
 use highwater_testkit::oracle::Excuse;
 use highwater_testkit::oracle::disks::{Harm, Impairment};
-use highwater_types::{BrokerId, Offset, TopicPartition, UncleanElection};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition, UncleanElection};
 
 use super::{DiskWatch, WatchedPartition};
 
@@ -13,11 +13,12 @@ impl DiskWatch {
     /// batch was not committed or the journal has it.
     pub fn lose_power(&mut self, broker: BrokerId, crash: impl FnOnce()) {
         let held = self.partitions.iter().filter(|(_, watched)| watched.ledger.holders().contains(&broker));
-        let logs: Vec<_> = held.map(|(partition, _)| (*partition, self.segments(broker, *partition))).collect();
+        let logs: Vec<_> =
+            held.map(|(partition, _)| (*partition, self.brokers[&broker].segments(*partition))).collect();
         self.harm(broker, Harm::PowerLoss, |_| true, crash);
         let broker_epoch = self.epoch_of(broker);
         for (partition, before) in logs {
-            if self.segments(broker, partition).common_end(&before) < before.last_end() {
+            if self.brokers[&broker].segments(partition).common_end(&before) < before.last_end() {
                 self.partitions.entry(partition).or_default().ledger.on_torn(broker, broker_epoch);
             }
         }
@@ -28,8 +29,13 @@ impl DiskWatch {
         self.suppressed.lock().count(excuse, 1);
     }
 
-    /// Tells the oracle which records the holders may have lost, if any.
-    pub(super) fn excuse_loss(&self, partition: TopicPartition, watched: &mut WatchedPartition) {
+    /// Tells the oracle which records the holders may have lost before `leader_epoch`, if any.
+    pub(super) fn excuse_loss(
+        &self,
+        partition: TopicPartition,
+        watched: &mut WatchedPartition,
+        leader_epoch: LeaderEpoch,
+    ) {
         let topic = self.topic(partition);
         let waits_for_disks = topic.config().unclean_election == UncleanElection::None;
         let mut ledger = watched.ledger.clone();
@@ -40,8 +46,8 @@ impl DiskWatch {
         if watched.ledger.excused_loss(waits_for_disks) != Some(loss) {
             self.count(Excuse::UnawaitedLog);
         }
-        watched.given_up = Some(watched.given_up.map_or(loss.from, |from| from.min(loss.from)));
-        watched.ledger.on_given_up(loss.from);
+        watched.committed = watched.committed.min(loss.from);
+        watched.ledger.on_given_up(loss.from, leader_epoch);
         let partition = PartitionName::new(topic.name.as_str(), partition.partition.get());
         // No fault excuses the loss of a record that was uploaded.
         let from = loss.from.max(watched.tier.offsets.end);
@@ -54,7 +60,7 @@ impl DiskWatch {
         watched.ledger.has_registered_without_log(id, known.broker_epoch, known.served_epoch).then(|| Impairment {
             broker: id,
             harm: Harm::Withheld,
-            had: self.log(id, partition).last_end(),
+            had: self.brokers[&id].log(partition).last_end(),
             kept: Offset::ZERO,
             broker_epoch: known.broker_epoch,
         })
@@ -72,7 +78,7 @@ impl DiskWatch {
     pub(super) fn note_restored_files(&mut self, broker: BrokerId, partition: TopicPartition) {
         if self.brokers[&broker].has_lost_files
             && self.partitions.get(&partition).is_some_and(|watched| watched.ledger.is_unlinked(broker))
-            && self.segments(broker, partition).has_all_files()
+            && self.brokers[&broker].segments(partition).has_all_files()
         {
             self.partitions.entry(partition).or_default().ledger.on_files_restored(broker);
         }

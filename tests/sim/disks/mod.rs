@@ -2,39 +2,39 @@
 //!
 //! The watch keeps an [`ImpairmentLedger`] for each partition. That tells the injector whether a fault would destroy a last
 //! copy, the operator whether a partition may need an unclean election, and the oracle which loss is excusable.
-//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket. [`excuses`] has what the faults excuse.
+//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket. [`excuses`] has the losses that the faults
+//! excuse, and [`restarts`] the waits for an operator.
 
+mod broker;
 mod checks;
 mod excuses;
+mod restarts;
 mod tiers;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, PartitionState, TopicState};
-use highwater_storage::JOURNAL_FILE;
-use highwater_storage::sim::{SimDisk, View};
 use highwater_testkit::History;
-use highwater_testkit::oracle::disks::{Harm, Impairment, ImpairmentLedger, LogImage, UnnoticedFaults};
-use highwater_testkit::oracle::{Excuse, Suppressed};
+use highwater_testkit::oracle::Suppressed;
+use highwater_testkit::oracle::disks::{
+    Harm, Impairment, ImpairmentLedger, LogImage, Restart, Restarts, UnnoticedFaults,
+};
 use highwater_tier::SimulatedBucket;
-use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition, UncleanElection};
+use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition};
 use parking_lot::Mutex;
 
-use crate::cluster::{DATA_DIRS, Nodes, broker_of};
+use self::broker::WatchedBroker;
+use crate::cluster::{Nodes, broker_of};
 use crate::committed::MetadataChange;
-use crate::node::Switch;
 use crate::world::World;
 
 /// Once the controllers have noticed a restore, they skip more leader epochs than this.
 const EPOCHS_SKIPPED_MIN: i32 = 1_000;
-
-/// The suffix of the file that stands for a log without durable files.
-const PLACEHOLDER: &str = "new";
 
 pub type SharedDiskWatch = Rc<RefCell<DiskWatch>>;
 
@@ -47,41 +47,30 @@ pub struct DiskWatch {
     suppressed: Arc<Mutex<Suppressed>>,
     now: Duration,
     has_found_violation: bool,
-    /// The run has faults after which a broker can't count on its page cache.
-    may_lose_page_cache: bool,
-}
-
-struct WatchedBroker {
-    disk: SimDisk,
-    switch: Switch,
-    /// When its latest process started, and when that ended.
-    started_at: Duration,
-    ended_at: Option<Duration>,
-    /// The metadata's registration of the broker is that of its latest process.
-    is_registered: bool,
-    /// Files were removed under the broker's latest process.
-    has_lost_files: bool,
-    /// The broker runs on empty mount points. Records that it fetches there are lost when its disk is mounted again.
-    is_unmounted: bool,
 }
 
 #[derive(Default)]
 struct WatchedPartition {
     ledger: ImpairmentLedger,
+    restarts: Restarts,
     unnoticed: UnnoticedFaults,
     tier: tiers::WatchedTier,
-    /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them.
+    /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them,
+    /// unless an election gives them up.
     committed: Offset,
-    /// The lowest offset from which an election has given up records that faults had destroyed.
-    given_up: Option<Offset>,
     /// Set from a restore of the metadata until the partition has a leader in a later epoch than this one. Meanwhile the
     /// metadata does not tell which replicas have the records.
     restored_after: Option<LeaderEpoch>,
     departures: BTreeMap<BrokerId, Departure>,
-    /// The holders that have restarted before they could create their log, until they join the ISR again.
-    uncreated: BTreeSet<BrokerId>,
     /// The batches in whose leader epoch a bit has flipped, each with its wrong epoch.
     flipped_epochs: Vec<(BrokerId, (Offset, LeaderEpoch))>,
+}
+
+impl WatchedPartition {
+    /// An offset below which the records of `log` are committed, and were not given up.
+    fn committed_end_of(&self, log: &LogImage) -> Offset {
+        log.committed_end().min(self.ledger.given_up_from(log.last_epoch()))
+    }
 }
 
 /// The moment at which a broker ceased to be a replica.
@@ -102,18 +91,8 @@ impl DiskWatch {
     ) -> SharedDiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
             let disk = node.disk()?.clone();
-            let switch = node.switch.clone();
             disk.watch_discards(checks::may_discard_records);
-            let broker = WatchedBroker {
-                disk,
-                switch,
-                started_at: Duration::ZERO,
-                ended_at: None,
-                is_registered: false,
-                has_lost_files: false,
-                is_unmounted: false,
-            };
-            Some((broker_of(host)?, broker))
+            Some((broker_of(host)?, WatchedBroker::new(disk, node.switch.clone())))
         });
         Rc::new(RefCell::new(Self {
             brokers: brokers.collect(),
@@ -124,7 +103,6 @@ impl DiskWatch {
             suppressed: Arc::clone(suppressed),
             now: Duration::ZERO,
             has_found_violation: false,
-            may_lose_page_cache: world.swarm.kinds.iter().any(|kind| kind.may_take_page_cache()),
         }))
     }
 
@@ -132,11 +110,12 @@ impl DiskWatch {
     pub fn advance(&mut self, now: Duration, change: Option<&MetadataChange>) -> bool {
         self.now = now;
         if let Some(change) = change {
-            self.note_registrations(&change.after);
+            let registered = self.note_registrations(&change.after);
             self.image = Arc::clone(&change.after);
             self.partitions.retain(|partition, _| change.after.partition(*partition).is_some());
             self.check_tiers(change);
             change.partitions().for_each(|(partition, before, after)| self.on_decided(partition, before, after));
+            self.note_starts(&registered);
         }
         self.check_deletions();
         !self.has_found_violation
@@ -147,17 +126,14 @@ impl DiskWatch {
         for (partition, _) in Arc::clone(&self.image).partitions() {
             self.note_restored_files(id, partition);
         }
-        self.brokers.entry(id).and_modify(|broker| {
-            (broker.started_at, broker.ended_at) = (self.now, None);
-            (broker.is_registered, broker.has_lost_files) = (false, false);
-        });
+        self.brokers.entry(id).and_modify(|broker| broker.on_process_start(self.now));
         self.note_uncreated_logs(id);
     }
 
     pub fn on_process_end(&mut self, host: &str) {
-        if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
-            broker.ended_at.get_or_insert(self.now);
-        }
+        let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) else { return };
+        self.brokers.entry(id).and_modify(|broker| _ = broker.ended_at.get_or_insert(self.now));
+        self.note_interrupted_start(id);
     }
 
     /// The brokers that belong to the cluster: they were added, and were neither stopped for their removal nor lost.
@@ -211,17 +187,21 @@ impl DiskWatch {
             harm != Harm::PowerLoss || self.topic(*partition).config().durability == Durability::Replicated
         };
         let hit = self.partitions.keys().copied().filter(|partition| is_hit(*partition));
-        let logs: Vec<_> = hit.filter(has_replica).filter(is_at_risk).map(|tp| (tp, self.log(broker, tp))).collect();
+        let logs: Vec<_> =
+            hit.filter(has_replica).filter(is_at_risk).map(|tp| (tp, self.brokers[&broker].log(tp))).collect();
         fault();
         let broker_epoch = self.epoch_of(broker);
         for (partition, before) in logs {
-            let after =
-                if harm == Harm::Corrupt { self.segments(broker, partition) } else { self.log(broker, partition) };
+            let after = if harm == Harm::Corrupt {
+                self.brokers[&broker].segments(partition)
+            } else {
+                self.brokers[&broker].log(partition)
+            };
             let had = before.last_end();
             let kept = after.common_end(&before);
             if harm != Harm::PowerLoss || kept < had {
                 let watched = self.partitions.entry(partition).or_default();
-                watched.committed = watched.committed.max(before.committed_end());
+                watched.committed = watched.committed.max(watched.committed_end_of(&before));
                 let impairment = Impairment { broker, harm, had, kept, broker_epoch };
                 watched.ledger.on_impairment(impairment);
                 watched.unnoticed.on_impairment(impairment, self.now);
@@ -230,7 +210,10 @@ impl DiskWatch {
                 }
             }
         }
-        self.brokers.entry(broker).and_modify(|watched| watched.has_lost_files |= harm == Harm::FilesRemoved);
+        self.brokers.entry(broker).and_modify(|watched| {
+            watched.has_lost_files |= harm == Harm::FilesRemoved;
+            watched.disk_faults.on_fault();
+        });
     }
 
     /// Lets `unmount` hide data dirs of `broker`, which have the partitions that `is_hit` selects.
@@ -249,6 +232,9 @@ impl DiskWatch {
             .iter_mut()
             .filter_map(|(tp, watched)| watched.ledger.on_remount(broker, broker_epoch).then_some(*tp))
             .collect();
+        for partition in &returned {
+            self.partitions.entry(*partition).or_default().restarts.note(broker, Restart::Remounted);
+        }
         self.harm(
             broker,
             Harm::Destroyed,
@@ -263,20 +249,27 @@ impl DiskWatch {
         let one_disk = self.brokers[&one].disk.clone();
         let other_disk = self.brokers[&other].disk.clone();
         one_disk.swap_with(&other_disk);
-        self.brokers.entry(one).and_modify(|watched| watched.disk = other_disk);
-        self.brokers.entry(other).and_modify(|watched| watched.disk = one_disk);
+        for (id, disk) in [(one, other_disk), (other, one_disk)] {
+            self.brokers.entry(id).and_modify(|watched| {
+                watched.disk = disk;
+                watched.disk_faults.on_fault();
+            });
+        }
     }
 
     /// Notes that the controllers go on with older metadata.
     pub fn on_restore(&mut self) {
         for (partition, state) in Arc::clone(&self.image).partitions() {
-            let committed = state.replicas.iter().map(|id| self.log(*id, partition).committed_end()).max();
             let watched = self.partitions.entry(partition).or_default();
+            let committed =
+                state.replicas.iter().map(|id| watched.committed_end_of(&self.brokers[id].log(partition))).max();
             watched.committed = watched.committed.max(committed.unwrap_or_default());
             watched.restored_after = Some(LeaderEpoch::new(state.leader_epoch.get() + EPOCHS_SKIPPED_MIN));
             watched.departures.clear();
             watched.ledger.on_restore(self.brokers.keys().copied());
         }
+        // The proofs on the disks name broker epochs that the controllers have forgotten.
+        self.brokers.values_mut().for_each(|broker| broker.disk_faults.on_fault());
     }
 
     /// Returns whether a partition has had no leader since the metadata was restored.
@@ -292,69 +285,17 @@ impl DiskWatch {
 
     /// Returns whether an election has given up records of this partition.
     pub fn has_given_up(&self, partition: TopicPartition) -> bool {
-        self.partitions.get(&partition).is_some_and(|watched| watched.given_up.is_some())
+        self.partitions.get(&partition).is_some_and(|watched| watched.ledger.has_given_up())
     }
 
     /// Returns whether an election has given up records.
     pub fn has_given_up_records(&self) -> bool {
-        self.partitions.values().any(|watched| watched.given_up.is_some())
+        self.partitions.values().any(|watched| watched.ledger.has_given_up())
     }
 
-    /// Returns why the partition may stay without a leader until an operator asks for an unclean election, although
-    /// all brokers that are in use run.
-    pub fn excuse_to_wait_for_operator(&self, partition: TopicPartition) -> Option<Excuse> {
-        let watched = self.partitions.get(&partition)?;
-        let is_gone = |id: &BrokerId| !self.brokers[id].switch.is_used();
-        let config = self.topic(partition).config();
-        let is_in_doubt = self.may_lose_page_cache
-            && config.durability == Durability::Replicated
-            && config.unclean_election == UncleanElection::None;
-        // Nobody can tell a log that was never created from one that was removed with its records.
-        let mut ledger = watched.ledger.clone();
-        for id in &watched.uncreated {
-            let had = Offset::ZERO;
-            let kept = Offset::ZERO;
-            let broker_epoch = self.epoch_of(*id);
-            ledger.on_impairment(Impairment { broker: *id, harm: Harm::Destroyed, had, kept, broker_epoch });
-        }
-        let is_doubtful = |ledger: &ImpairmentLedger| ledger.has_only_doubtful_copies(|id| self.epoch_of(id));
-        let needs_gone_broker = watched.ledger.holders().iter().any(is_gone)
-            || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone));
-        let excuses = [
-            (Excuse::NoCopyLeft, watched.ledger.is_without_copy()),
-            (Excuse::BrokerGone, needs_gone_broker),
-            (Excuse::DoubtfulCopies, is_doubtful(&watched.ledger)),
-            (Excuse::LostPageCache, is_in_doubt),
-            (Excuse::UncreatedLog, ledger.is_without_copy() || is_doubtful(&ledger)),
-        ];
-        excuses.into_iter().find_map(|(excuse, holds)| holds.then_some(excuse))
-    }
-
-    /// Notes the partitions of which a starting broker is a holder without a segment or a placeholder, although no fault has taken one.
-    /// That excuses no loss.
-    fn note_uncreated_logs(&mut self, broker: BrokerId) {
-        // Only faults of disks, descriptors or the metadata take a broker's proof that it has never created a log.
-        if !self.may_lose_page_cache {
-            return;
-        }
-        let disk = &self.brokers[&broker].disk;
-        let has_segment =
-            |directory: &PathBuf| disk.names_in(directory, View::Cached).iter().any(|name| name.ends_with(".log"));
-        let is_uncreated = |partition: &TopicPartition| {
-            let ledger = &self.partitions[partition].ledger;
-            ledger.holders().contains(&broker)
-                && !ledger.is_impaired(broker)
-                && !self.directories(broker, *partition, View::Cached, &["", "copied"]).iter().any(has_segment)
-                && self.directories(broker, *partition, View::Cached, &[PLACEHOLDER]).is_empty()
-        };
-        let uncreated: Vec<TopicPartition> = self.partitions.keys().copied().filter(is_uncreated).collect();
-        for partition in uncreated {
-            self.partitions.entry(partition).or_default().uncreated.insert(broker);
-        }
-    }
-
-    /// Looks at the brokers whose registration `next` shows. They compare their disks with the metadata from then.
-    fn note_registrations(&mut self, next: &ClusterImage) {
+    /// Returns the brokers whose registration `next` shows. They compare their disks with the metadata from then.
+    fn note_registrations(&mut self, next: &ClusterImage) -> Vec<BrokerId> {
+        let mut changed = Vec::new();
         for (&id, registered) in &next.brokers {
             let epoch = registered.broker_epoch;
             if epoch == self.epoch_of(id) {
@@ -362,39 +303,44 @@ impl DiskWatch {
             }
             // An epoch goes back only with a restore of the metadata.
             let is_new = epoch > self.epoch_of(id);
-            self.brokers.entry(id).and_modify(|broker| broker.is_registered = is_new);
-            self.note_uncreated_logs(id);
+            self.brokers.entry(id).and_modify(|broker| {
+                broker.is_registered = is_new;
+                broker.was_registered = true;
+            });
+            changed.push(id);
             if self.brokers[&id].has_lost_files {
                 self.partitions.values_mut().for_each(|watched| watched.ledger.on_registered_without_files(id, epoch));
             }
         }
+        changed
     }
 
     fn on_decided(&mut self, partition: TopicPartition, before: Option<&PartitionState>, after: &PartitionState) {
         before.into_iter().for_each(|before| self.prolong_unnoticed(partition, before));
         self.note_repairs(partition);
         let mut watched = self.partitions.remove(&partition).unwrap_or_default();
+        let committed = watched.committed;
         let restored = watched.restored_after.take_if(|epoch| after.leader.is_some() && after.leader_epoch > *epoch);
         let elected = after.leader.filter(|id| restored.is_some() || !watched.ledger.isr().contains(id));
         if watched.restored_after.is_none() {
             if elected.is_some() {
-                self.excuse_loss(partition, &mut watched);
+                self.excuse_loss(partition, &mut watched, after.leader_epoch);
             }
             if let Some(before) = before.filter(|_| restored.is_none()) {
                 self.note_moves(partition, &mut watched, before, after);
             }
-            watched.uncreated.retain(|id| !after.isr.contains(id) || watched.ledger.isr().contains(id));
+            watched.restarts.on_decided(watched.ledger.isr(), &after.isr);
             let eligible = [&after.elr[..], &after.last_known_elr[..]].concat();
             watched.ledger.on_decided(&after.isr, &eligible, |id| self.epoch_of(id));
             // A move can end before the new replica notices that its files were removed. No election follows that loss.
             let has_moved = before.is_some_and(|before| before.replicas.iter().any(|id| !after.replicas.contains(id)));
             if has_moved && after.isr.iter().any(|id| watched.ledger.is_unlinked(*id)) {
-                self.excuse_loss(partition, &mut watched);
+                self.excuse_loss(partition, &mut watched, after.leader_epoch);
             }
         }
         self.partitions.insert(partition, watched);
         if let Some(leader) = elected.filter(|_| self.partitions[&partition].restored_after.is_none()) {
-            self.check_leader(partition, leader);
+            self.check_leader(partition, leader, committed);
         }
     }
 
@@ -407,7 +353,7 @@ impl DiskWatch {
         after: &PartitionState,
     ) {
         if after.replicas.iter().any(|id| !before.replicas.contains(id)) {
-            let fsynced = before.isr.iter().map(|id| self.durable_log(*id, tp).committed_end()).min();
+            let fsynced = before.isr.iter().map(|id| self.brokers[id].durable_log(tp).committed_end()).min();
             watched.ledger.on_fsynced(fsynced.unwrap_or_default());
         }
         watched.departures.retain(|id, departure| {
@@ -415,7 +361,8 @@ impl DiskWatch {
             !after.replicas.contains(id)
         });
         for id in before.replicas.iter().filter(|id| !after.replicas.contains(id)) {
-            let departure = Departure { durable: self.durable_log(*id, tp).end(), successors: after.isr.clone() };
+            let departure =
+                Departure { durable: self.brokers[id].durable_log(tp).end(), successors: after.isr.clone() };
             watched.departures.insert(*id, departure);
         }
     }
@@ -427,13 +374,13 @@ impl DiskWatch {
         }
         let Some(mut watched) = self.partitions.remove(&partition) else { return };
         watched.flipped_epochs.retain(|(id, (offset, epoch))| {
-            self.brokers[id].is_unmounted || self.segments(*id, partition).epoch_at(*offset) == Some(*epoch)
+            self.brokers[id].is_unmounted || self.brokers[id].segments(partition).epoch_at(*offset) == Some(*epoch)
         });
         let has_flipped_epoch = |broker: BrokerId| watched.flipped_epochs.iter().any(|(id, _)| *id == broker);
         watched.ledger.repair(|impairment| {
             matches!(impairment.harm, Harm::FilesRemoved | Harm::Corrupt)
                 && !has_flipped_epoch(impairment.broker)
-                && self.segments(impairment.broker, partition).end() >= impairment.had
+                && self.brokers[&impairment.broker].segments(partition).end() >= impairment.had
         });
         self.partitions.insert(partition, watched);
     }
@@ -445,63 +392,6 @@ impl DiskWatch {
     fn epoch_of(&self, broker: BrokerId) -> BrokerEpoch {
         self.image.broker(broker).map_or(BrokerEpoch::NONE, |broker| broker.broker_epoch)
     }
-
-    /// The log of the partition that the broker would use. It is empty if there is none.
-    fn log(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
-        longest(self.logs(broker, partition, View::Cached, &["", "copied"]))
-    }
-
-    /// The part of that log which survives a power loss.
-    fn durable_log(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
-        longest(self.logs(broker, partition, View::Durable, &["", "copied"]))
-            .with_positions_of(&self.log(broker, partition))
-    }
-
-    /// Returns the broker's log without the batches that only the journal has. A running broker reads nothing else.
-    fn segments(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
-        let directories = self.directories(broker, partition, View::Cached, &["", "copied"]);
-        let disk = &self.brokers[&broker].disk;
-        longest(directories.iter().map(|directory| LogImage::parse(disk.files_in(directory, View::Cached))).collect())
-    }
-
-    /// The logs of the partition in the directories with one of these suffixes.
-    fn logs(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<LogImage> {
-        let disk = &self.brokers[&broker].disk;
-        let parse = |directory: &Path, owner: Option<String>| {
-            let data_dir = directory.parent().expect("a partition's directory is in a data dir");
-            let journal = disk.files_in(data_dir, view).remove(JOURNAL_FILE).unwrap_or_default();
-            let mut files = disk.files_in(directory, view);
-            files.extend(owner.map(|owner| ("topic-id".to_owned(), owner.into_bytes())));
-            LogImage::parse_with_journal(files, partition, &journal)
-        };
-        // The name of a placeholder has the origin of its log, whose directory may be missing or incomplete.
-        let parse_new = |placeholder: &PathBuf| {
-            let fields = placeholder.extension()?.to_str()?.strip_prefix(PLACEHOLDER)?.strip_prefix('-')?;
-            let [run, leader_epoch, _] = fields.split('_').collect::<Vec<_>>()[..] else { return None };
-            Some(parse(&placeholder.with_extension(""), Some(format!("{partition}\n{run}\n{leader_epoch}\n"))))
-        };
-        let placeholders = self.directories(broker, partition, view, &[PLACEHOLDER]);
-        let directories = self.directories(broker, partition, view, suffixes);
-        let new_logs = placeholders.iter().filter(|_| suffixes.contains(&"")).filter_map(parse_new);
-        directories.iter().map(|directory| parse(directory, None)).chain(new_logs).collect()
-    }
-
-    fn directories(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<PathBuf> {
-        let disk = &self.brokers[&broker].disk;
-        let wanted = partition.to_string();
-        let is_wanted = |name: &String| {
-            let (stem, suffix) = name.split_once('.').unwrap_or((name, ""));
-            stem == wanted && suffixes.contains(&suffix.split('-').next().unwrap_or_default())
-        };
-        let directories = DATA_DIRS.iter().map(Path::new).flat_map(|data_dir| {
-            disk.names_in(data_dir, view).into_iter().filter(is_wanted).map(|name| data_dir.join(name))
-        });
-        directories.collect()
-    }
-}
-
-fn longest(logs: Vec<LogImage>) -> LogImage {
-    logs.into_iter().max_by_key(LogImage::last_end).unwrap_or_default()
 }
 
 /// Returns the partition that a directory belongs to, whatever its suffix.

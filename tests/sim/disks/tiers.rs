@@ -61,7 +61,7 @@ impl DiskWatch {
 
     /// Returns the log end offset at the leader of each tiered partition.
     pub fn tiered_log_ends(&self) -> BTreeMap<TopicPartition, Offset> {
-        let log_end = |tp| Some((tp, self.segments(self.image.partition(tp)?.leader?, tp).last_end()));
+        let log_end = |tp| Some((tp, self.brokers[&self.image.partition(tp)?.leader?].segments(tp).last_end()));
         self.tiers().into_keys().filter_map(log_end).collect()
     }
 
@@ -96,10 +96,10 @@ impl DiskWatch {
         for (partition, before, after) in change.partitions().filter(|(tp, ..)| change.after.tier(*tp).is_some()) {
             let has_served =
                 before.is_some_and(|old| old.leader_epoch == after.leader_epoch && old.isr.len() < after.isr.len());
-            if let Some(watched) = self.partitions.get(&partition).filter(|watched| watched.given_up.is_some())
+            if let Some(watched) = self.partitions.get(&partition).filter(|watched| watched.ledger.has_given_up())
                 && let Some(leader) = after.leader.filter(|id| has_served && !watched.ledger.is_impaired(*id))
             {
-                self.check_continues_tier(leader, partition, &self.segments(leader, partition));
+                self.check_continues_tier(leader, partition, &self.brokers[&leader].segments(partition));
             }
         }
     }
@@ -113,7 +113,7 @@ impl DiskWatch {
         let leader =
             roles.leader.filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
         let uploaded: u64 = watched.tier.objects.values().map(|object| object.log.bytes_from(state.start)).sum();
-        let left = uploaded + self.segments(leader, partition).bytes_from(state.end());
+        let left = uploaded + self.brokers[&leader].segments(partition).bytes_from(state.end());
         let name = PartitionName::new(self.topic(partition).name.as_str(), partition.partition.get());
         let is_request = |timed: &Timed| matches!(&timed.event, Event::DeleteRecords { partition, before } if *partition == name && *before >= state.start);
         (left < least && watched.tier.offsets.start == state.start && !self.history.events().iter().any(is_request))

@@ -89,6 +89,7 @@ impl FaultInjector {
 
     /// Injects a fault, or says why it is left out.
     pub fn apply(&mut self, sim: &mut turmoil::Sim<'_>, fault: &Fault) -> Injected {
+        self.watch.borrow_mut().on_fault(fault);
         match fault {
             Fault::Crash { host, power_loss } => self.keep_down(sim, host, *power_loss),
             Fault::CrashAtCall { host, calls, power_loss } => {

@@ -128,13 +128,6 @@ impl Kind {
         matches!(self, Self::EmptyDisk | Self::EmptyDirectories | Self::OldDisk)
     }
 
-    /// Returns whether faults of this kind can destroy a broker's page cache, or the proof that it has survived.
-    pub fn may_take_page_cache(self) -> bool {
-        let strikes_disks =
-            [Self::Power, Self::Disk, Self::Descriptors, Self::RemovedFiles, Self::Unmounted, Self::Swapped];
-        strikes_disks.contains(&self) || self.destroys_disks() || self == Self::Restore || self.is_directed()
-    }
-
     /// About how much longer an action of this kind takes than its fault lasts.
     pub fn overhead(self) -> Duration {
         Duration::from_secs(match self {

@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use highwater_client::GroupConfig;
 use highwater_testkit::History;
-use highwater_testkit::history::{Event, member_of};
+use highwater_testkit::history::{Event, FIRST_MEMBER_READER, Subscription};
 use highwater_testkit::workloads::members;
-use highwater_testkit::workloads::readers::unread;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::queues::Queues;
 use super::{Fallible, PARTITIONS, PATIENCE, TOPIC, boxed, connect};
@@ -82,19 +80,10 @@ impl Members {
 
     /// Waits until the group has read every acknowledged record, and stops its members.
     pub async fn stop_after_all_is_read(&self, patience: Duration) -> Fallible<()> {
-        let deadline = Instant::now() + patience;
-        loop {
-            let unread = unread(&self.history, TOPIC, |reader| member_of(reader).is_some());
-            if unread.is_empty() {
-                self.stop.send_replace(true);
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
-                return Err(
-                    format!("the group did not read {} record(s), such as {:?}", unread.len(), unread.first()).into()
-                );
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
+        let readers = FIRST_MEMBER_READER..u32::MAX;
+        let subscription = Subscription { group: GROUP.into(), topic: TOPIC.into(), readers, starts_at_latest: false };
+        members::all_is_read(&self.history, subscription, patience).await?;
+        self.stop.send_replace(true);
+        Ok(())
     }
 }

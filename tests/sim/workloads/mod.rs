@@ -17,10 +17,11 @@ use std::time::Duration;
 use highwater_client::{Client, NewTopic, ProducerConfig};
 use highwater_env::{Entropy, Env, SeededEntropy};
 use highwater_testkit::History;
-use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Removal};
+use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Removal, Subscription};
 pub use highwater_testkit::workloads::Fallible;
+use highwater_testkit::workloads::members::all_is_read;
 use highwater_testkit::workloads::probe::{Probe, ProbeTargets};
-use highwater_testkit::workloads::readers::{Reader, read_whole_as, unread, unread_since_assignment};
+use highwater_testkit::workloads::readers::{Reader, read_whole_as};
 use highwater_testkit::workloads::retention::Bound;
 use highwater_testkit::workloads::{create, retention, table};
 use tokio::sync::watch;
@@ -353,21 +354,13 @@ impl Workloads {
     }
 
     async fn wait_for_subscribers(&self) -> Fallible<()> {
-        let deadline = Instant::now() + PATIENCE;
-        let first = numbers::SUBSCRIBERS[0];
-        loop {
-            let is_subscriber = |reader| (first..FIRST_MEMBER_READER).contains(&reader);
-            let unread = if self.subscribers_start_at_latest() {
-                unread_since_assignment(&self.history, TOPIC, is_subscriber)
-            } else {
-                unread(&self.history, TOPIC, is_subscriber)
-            };
-            let Some(one) = unread.first() else { return Ok(()) };
-            if Instant::now() >= deadline {
-                return Err(format!("subscribers were not given {} record(s), such as {one}", unread.len()).into());
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
+        let subscription = Subscription {
+            group: AUDIENCE.into(),
+            topic: TOPIC.into(),
+            readers: numbers::SUBSCRIBERS[0]..FIRST_MEMBER_READER,
+            starts_at_latest: self.subscribers_start_at_latest(),
+        };
+        all_is_read(&self.history, subscription, PATIENCE).await
     }
 
     async fn read_everything(&self, client: &Client, targets: &ProbeTargets) -> Fallible<()> {

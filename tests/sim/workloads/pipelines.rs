@@ -1,13 +1,14 @@
 //! Two pipelines in one group, each on a host that may die and come back. They copy records and commit copies and
 //! offsets in one transaction.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::Client;
 use highwater_testkit::History;
 use highwater_testkit::history::Event;
 use highwater_testkit::workloads::members::all_have_left;
-use highwater_testkit::workloads::pipeline::{self, not_copied, record_offsets, run_pipeline};
+use highwater_testkit::workloads::pipeline::{self, not_processed, record_offsets, run_pipeline};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -61,7 +62,7 @@ impl Pipelines {
         Self(stop)
     }
 
-    /// Waits until every acknowledged record was copied. Then stops the pipelines, and records the group's committed
+    /// Waits until every acknowledged record is processed. Then stops the pipelines, and records the group's committed
     /// offsets.
     pub async fn stop_after_all_is_copied(
         &self,
@@ -70,8 +71,9 @@ impl Pipelines {
         patience: Duration,
     ) -> Fallible<()> {
         let deadline = Instant::now() + patience;
+        let mut committed = BTreeMap::new();
         loop {
-            let missing = not_copied(&history.events(), TOPIC, OUT);
+            let missing = not_processed(&history.events(), GROUP, [TOPIC, OUT], &committed);
             if missing.is_empty() {
                 break;
             }
@@ -80,6 +82,8 @@ impl Pipelines {
                 return Err(format!("{what}; {}", describe_blockers(client).await).into());
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
+            let offsets = client.admin().group_offsets(GROUP).await.unwrap_or_default();
+            committed = offsets.iter().map(|at| (at.partition, at.position.offset)).collect();
         }
         self.0.send_replace(true);
         all_have_left(client, GROUP, patience).await?;

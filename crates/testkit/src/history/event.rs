@@ -1,5 +1,6 @@
 //! The events that a history consists of.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -191,6 +192,17 @@ impl std::fmt::Display for ReplicaRoles {
     }
 }
 
+/// A group, and a topic of which it must be given every acknowledged record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    pub group: Arc<str>,
+    pub topic: Arc<str>,
+    /// The reader numbers of the group's members.
+    pub readers: Range<u32>,
+    /// True if the group continues at the log end offset where it has no valid committed offset.
+    pub starts_at_latest: bool,
+}
+
 /// What a look at the brokers' disks can find. [`Anomaly`](crate::oracle::Anomaly) describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -295,6 +307,10 @@ pub enum Event {
     Released { group: Arc<str>, member: u32, partition: PartitionName },
     /// The member was killed or paused. From now on others may be assigned its partitions without its knowledge.
     MemberGone { member: u32 },
+    /// A static member got FENCED_INSTANCE_ID, although no other process has its instance id.
+    InstanceFenced { group: Arc<str>, member: u32 },
+    /// The members of a group are told to stop, because they must have read everything by now.
+    GroupStops(Subscription),
     /// The coordinator accepted a committed offset. `began`: when the member asked for the commit.
     Committed { group: Arc<str>, member: u32, partition: PartitionName, offset: Offset, began: Duration },
     /// The group's committed offset, as its coordinator reported it while no transaction could change it.

@@ -10,8 +10,11 @@
 //!
 //! Some consequences do not end, so their interval begins with the history. A coordinator that has forgotten an epoch may give
 //! it out again, and a committed offset may stay beyond the end of a truncated log.
+//!
+//! Faults of clocks excuse the checks that depend on the time, in all partitions.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -24,13 +27,14 @@ use crate::history::{Event, PartitionName, Timed};
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
-/// The excuses that follow from losses. An anomaly that several of them cover counts for the first.
-pub(super) const OF_LOSSES: &[Excuse] = &[
+/// The excuses that follow from a history. An anomaly that several of them cover counts for the first.
+pub(super) const OF_HISTORY: &[Excuse] = &[
     Excuse::LostRecord,
     Excuse::TruncatedLog,
     Excuse::BrokenTransaction,
     Excuse::LostGroupState,
     Excuse::BrokenPipeline,
+    Excuse::WrongTime,
 ];
 
 /// The times at which a loss explains an anomaly, counted from the start of the history.
@@ -39,14 +43,19 @@ pub type Interval = RangeInclusive<Duration>;
 /// A topic and one of its partitions. `None`: the history does not tell which.
 pub type Location<'t> = (&'t str, Option<PartitionId>);
 
-/// The excused losses of a history.
-#[derive(Debug)]
+/// The excused losses and the wrong clocks of a history.
+#[derive(Debug, Default)]
 pub struct Excuses<'a> {
     losses: BTreeMap<&'a str, Vec<Loss>>,
     /// The number of partitions of each internal topic, if the history has the controllers' decisions.
     internal_partitions: BTreeMap<&'a str, u32>,
-    /// Other excuses cover nothing.
-    granted: &'static [Excuse],
+    /// The first [`Event::ClockWrong`].
+    clock_wrong: Option<Duration>,
+    /// Each [`Event::ClusterTimeInDoubt`].
+    time_doubts: Vec<Duration>,
+    withdrawn: BTreeSet<Excuse>,
+    /// The excuses that have covered anything that was asked.
+    used: RefCell<BTreeSet<Excuse>>,
 }
 
 #[derive(Debug)]
@@ -58,7 +67,7 @@ struct Loss {
 
 impl<'a> Excuses<'a> {
     pub fn gather(events: &'a [Timed]) -> Self {
-        let mut excuses = Self { losses: BTreeMap::new(), internal_partitions: BTreeMap::new(), granted: OF_LOSSES };
+        let mut excuses = Self::default();
         let mut synced_topics = Vec::new();
         for timed in events {
             match &timed.event {
@@ -76,49 +85,53 @@ impl<'a> Excuses<'a> {
                         *count = (*count).max(partition.partition.get() + 1);
                     }
                 }
+                Event::ClockWrong { .. } => _ = excuses.clock_wrong.get_or_insert(timed.at),
+                Event::ClusterTimeInDoubt => excuses.time_doubts.push(timed.at),
                 _ => {}
             }
         }
         excuses
     }
 
-    /// Withdraws all other excuses, so that the checkers report what those have suppressed.
-    pub(super) fn grant_only(&mut self, excuses: &'static [Excuse]) {
-        self.granted = excuses;
+    /// Lets `excuse` cover nothing from now on, so that the checkers report what it has suppressed. Returns whether it has covered
+    /// anything so far.
+    pub(super) fn withdraw(&mut self, excuse: Excuse) -> bool {
+        self.withdrawn.insert(excuse);
+        self.used.get_mut().contains(&excuse)
     }
 
     /// Returns whether the record at `offset` may be lost. `time` begins when it was sent.
     pub fn covers_record(&self, partition: &PartitionName, offset: Offset, time: Interval) -> bool {
-        self.granted.contains(&Excuse::LostRecord)
-            && self.losses_in(location_of(partition), time).any(|loss| loss.from <= offset)
+        self.grants(Excuse::LostRecord, self.losses_in(location_of(partition), time).any(|loss| loss.from <= offset))
     }
 
     /// Returns whether the partition may have lost any record.
     pub fn covers_log(&self, partition: &PartitionName, time: Interval) -> bool {
-        self.granted.contains(&Excuse::TruncatedLog) && self.has_loss(location_of(partition), time)
+        self.grants(Excuse::TruncatedLog, self.has_loss(location_of(partition), time))
     }
 
     /// Like [`Self::covers_log`], for an anomaly that may depend on any partition of the topic.
     pub fn covers_topic(&self, topic: &str, time: Interval) -> bool {
-        self.granted.contains(&Excuse::TruncatedLog) && self.has_loss((topic, None), time)
+        self.grants(Excuse::TruncatedLog, self.has_loss((topic, None), time))
     }
 
     /// Returns whether a transaction may have lost a record or a marker in a partition that it wrote to.
     pub fn covers_transaction_in(&self, written: Location<'_>, time: Interval) -> bool {
-        self.granted.contains(&Excuse::BrokenTransaction) && self.has_loss(written, time)
+        self.grants(Excuse::BrokenTransaction, self.has_loss(written, time))
     }
 
     /// Returns whether the coordinator of a transactional id may have lost records up to `seen_at`. `None`: the history does not
     /// tell the id.
     pub fn covers_transactional_id(&self, id: Option<&str>, seen_at: Duration) -> bool {
-        self.granted.contains(&Excuse::BrokenTransaction)
-            && self.has_loss(self.coordinator(TRANSACTIONS_TOPIC, id), Duration::ZERO..=seen_at)
+        self.grants(
+            Excuse::BrokenTransaction,
+            self.has_loss(self.coordinator(TRANSACTIONS_TOPIC, id), Duration::ZERO..=seen_at),
+        )
     }
 
     /// Returns whether the coordinator of a group or queue may have lost records.
     pub fn covers_group(&self, group: &str, time: Interval) -> bool {
-        self.granted.contains(&Excuse::LostGroupState)
-            && self.has_loss(self.coordinator(OFFSETS_TOPIC, Some(group)), time)
+        self.grants(Excuse::LostGroupState, self.has_loss(self.coordinator(OFFSETS_TOPIC, Some(group)), time))
     }
 
     /// Returns whether the pipeline of `group` may skip or repeat a record of `input` in topic `to`. `time` begins when the
@@ -126,26 +139,32 @@ impl<'a> Excuses<'a> {
     pub fn covers_copy(&self, group: &str, input: Location<'_>, to: &str, time: Interval) -> bool {
         let lasting = [input, self.coordinator(OFFSETS_TOPIC, Some(group)), (TRANSACTIONS_TOPIC, None)];
         let until = *time.end();
-        self.granted.contains(&Excuse::BrokenPipeline)
-            && (lasting.into_iter().any(|location| self.has_loss(location, Duration::ZERO..=until))
-                || self.has_loss((to, None), time))
+        self.grants(
+            Excuse::BrokenPipeline,
+            lasting.into_iter().any(|location| self.has_loss(location, Duration::ZERO..=until))
+                || self.has_loss((to, None), time),
+        )
     }
 
-    /// Returns whether a workload does not wait until its group has read all of `topic`. Any loss in the topic or in the
-    /// coordinators ends that wait.
-    pub fn ends_wait_for_group(&self, topic: &str) -> bool {
-        [topic, OFFSETS_TOPIC].into_iter().any(|topic| self.has_loss((topic, None), Duration::ZERO..=Duration::MAX))
+    /// Returns whether clocks were wrong up to `seen_at`. That does not end, because records keep their timestamps.
+    pub fn covers_clocks(&self, seen_at: Duration) -> bool {
+        self.grants(Excuse::WrongTime, self.clock_wrong.is_some_and(|since| since <= seen_at))
     }
 
-    /// Like [`Self::ends_wait_for_group`], for a pipeline from topic `from` to topic `to`.
-    pub fn ends_wait_for_pipeline(&self, from: &str, to: &str) -> bool {
-        self.granted.contains(&Excuse::BrokenPipeline)
-            && [from, to, TRANSACTIONS_TOPIC].into_iter().any(|topic| self.ends_wait_for_group(topic))
+    /// Returns whether a fault within `time` may have set the cluster's time back.
+    pub fn covers_cluster_time(&self, time: Interval) -> bool {
+        self.grants(Excuse::WrongTime, self.time_doubts.iter().any(|at| time.contains(at)))
     }
 
     /// The topics that may have lost records.
     pub fn topics(&self) -> impl Iterator<Item = &str> {
         self.losses.keys().copied()
+    }
+
+    fn grants(&self, excuse: Excuse, holds: bool) -> bool {
+        let is_granted = holds && !self.withdrawn.contains(&excuse);
+        self.used.borrow_mut().extend(is_granted.then_some(excuse));
+        is_granted
     }
 
     /// The partition of an internal topic that stores a group id or a transactional id.
@@ -166,7 +185,7 @@ impl<'a> Excuses<'a> {
     }
 }
 
-pub(super) fn location_of(partition: &PartitionName) -> Location<'_> {
+pub(crate) fn location_of(partition: &PartitionName) -> Location<'_> {
     (&partition.topic, Some(partition.partition))
 }
 

@@ -135,7 +135,6 @@ pub struct Facts<'a> {
     pub copies: Vec<Copies<'a>>,
     pub faults: Vec<Duration>,
     pub excuses: Excuses<'a>,
-    clock_wrong: Option<Duration>,
     healed: Option<Duration>,
 }
 
@@ -156,7 +155,6 @@ impl<'a> Facts<'a> {
             copies: Vec::new(),
             faults: Vec::new(),
             excuses: Excuses::gather(events),
-            clock_wrong: None,
             healed: None,
         };
         for timed in events {
@@ -262,7 +260,6 @@ impl<'a> Facts<'a> {
                 known.start = known.start.max(*start);
             }
             Event::Fault { .. } => self.faults.push(at),
-            Event::ClockWrong { .. } => _ = self.clock_wrong.get_or_insert(at),
             Event::Healed => self.healed = Some(at),
             _ => {}
         }
@@ -355,11 +352,6 @@ impl<'a> Facts<'a> {
         let is_lost =
             |ack: &Ack<'_>| self.excuses.covers_record(ack.partition, ack.offset, outcome.sent_at..=missed_at);
         outcome.acknowledged.as_ref().is_some_and(is_lost)
-    }
-
-    /// Returns whether no wall clock was wrong up to `at`.
-    pub fn are_clocks_correct(&self, at: Duration) -> bool {
-        self.clock_wrong.is_none_or(|wrong| at < wrong)
     }
 
     pub fn reads_committed(&self, reader: u32) -> bool {

@@ -23,6 +23,7 @@ mod p3_ordered_once;
 mod p4_atomic;
 mod p5_generations;
 mod p5_one_owner;
+mod p5_unread;
 mod p6_honest;
 mod p7_authorized;
 mod queues;
@@ -38,8 +39,10 @@ use highwater_types::Offset;
 
 use crate::history::{AckedBy, PartitionName, ProgressSignal, Timed};
 pub use excuses::Excuses;
+pub(crate) use excuses::location_of;
 use facts::Facts;
 pub use lives::split_lives;
+pub(crate) use p5_unread::{KeptRecord, acknowledged_and_kept, unread};
 pub use report::{Anomaly, Promise, Report, Stall, Violation};
 pub use suppressed::{Excuse, Suppressed};
 
@@ -107,9 +110,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
     let mut report = Report::from_facts(&facts);
     report.violations = find_violations(&facts);
     report.violations.sort();
-    if facts.excuses.topics().next().is_some() {
-        report.suppressed = count_suppressed(&mut facts, report.violations.len());
-    }
+    report.suppressed = count_suppressed(&mut facts, report.violations.len());
     report
 }
 
@@ -117,11 +118,12 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
 /// all excuses.
 fn count_suppressed(facts: &mut Facts<'_>, mut reported: usize) -> Suppressed {
     let mut suppressed = Suppressed::default();
-    for (index, excuse) in excuses::OF_LOSSES.iter().enumerate().rev() {
-        facts.excuses.grant_only(&excuses::OF_LOSSES[..index]);
-        let more = find_violations(facts).len().saturating_sub(reported);
-        suppressed.count(*excuse, more as u64);
-        reported += more;
+    for excuse in excuses::OF_HISTORY.iter().rev() {
+        if facts.excuses.withdraw(*excuse) {
+            let more = find_violations(facts).len().saturating_sub(reported);
+            suppressed.count(*excuse, more as u64);
+            reported += more;
+        }
     }
     suppressed
 }
@@ -137,6 +139,7 @@ fn find_violations(facts: &Facts<'_>) -> Vec<Violation> {
         p4_atomic::check,
         p5_generations::check,
         p5_one_owner::check,
+        p5_unread::check,
         p6_honest::check,
         p7_authorized::check,
         queues::check,

@@ -40,7 +40,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             violations.push(Violation::new(Anomaly::GoneTooSoon, timed.at, what));
         }
         let from = checked_to.entry(partition).or_insert(Offset::ZERO);
-        if let Some(age) = age.filter(|_| facts.are_clocks_correct(timed.at) && *from < start) {
+        if let Some(age) = age.filter(|_| *from < start && !facts.excuses.covers_clocks(timed.at)) {
             let known = records.get(partition).map(|known| known.range(*from..start));
             for (offset, (id, sent_at)) in known.into_iter().flatten() {
                 // After a loss, a young record may take an offset that was deleted before.

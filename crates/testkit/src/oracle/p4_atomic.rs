@@ -232,14 +232,16 @@ fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Vio
             violations.push(Violation::new(Anomaly::CopiedTwice, *at, what));
         }
     }
-    // A pipeline that was stopped early still must not have committed an offset past a record that it has not copied.
-    let has_finished = !facts.excuses.ends_wait_for_pipeline(copies.from, copies.to);
     for (id, outcome) in
         facts.outcomes.iter().filter(|(_, outcome)| outcome.topic == copies.from && outcome.transaction.is_none())
     {
         let Some(ack) = &outcome.acknowledged else { continue };
         let is_kept = facts.partitions.get(ack.partition).is_none_or(|known| ack.offset >= known.start);
-        if has_finished && is_kept && !outputs.contains(id) && is_read_whole_since(facts, copies.to, ack.at) {
+        if is_kept
+            && !outputs.contains(id)
+            && is_read_whole_since(facts, copies.to, ack.at)
+            && !is_excused(*id, Duration::MAX)
+        {
             let what = format!(
                 "{id}, acknowledged at {}@{} at {:?}, did not come out in {}",
                 ack.partition, ack.offset, ack.at, copies.to

@@ -72,6 +72,11 @@ impl<'a> Groups<'a> {
                 let partition = self.partitions.entry((group, tp)).or_default();
                 partition.end_ownership(|owner| owner == *member);
             }
+            // A coordinator that has lost a static member remembers its predecessor.
+            Event::InstanceFenced { group, member } if !facts.excuses.covers_group(group, Duration::ZERO..=at) => {
+                let what = format!("static member {member} of group {group} was fenced, although it has no successor");
+                violations.push(Violation::new(Anomaly::FatalError, at, what));
+            }
             Event::MemberGone { member } => {
                 self.partitions.values_mut().for_each(|partition| partition.end_ownership(|owner| owner == *member));
             }

@@ -148,6 +148,8 @@ pub enum Anomaly {
     CommitByNonOwner,
     /// A committed offset is past a record that no member was given.
     PositionSkipped,
+    /// A group has stopped, and no member was given an acknowledged record.
+    NeverRead,
     /// A committed offset is lower than one that was committed earlier.
     CommitWentBack,
     /// A new owner of a partition started before the offset that the last owner had committed.
@@ -169,7 +171,7 @@ pub enum Anomaly {
     AcknowledgedElsewhere,
     /// A reader was told that an offset is out of range, and it is not.
     FalselyOutOfRange,
-    /// A stock producer has ended with a fatal error that its application did not cause.
+    /// A stock producer or a static member has ended with a fatal error that its application did not cause.
     FatalError,
     /// A lookup by time did not return the first record from that time on.
     WrongByTime,
@@ -261,6 +263,7 @@ impl Anomaly {
             | Self::CommitByFormerOwner
             | Self::CommitByNonOwner
             | Self::PositionSkipped
+            | Self::NeverRead
             | Self::CommitWentBack
             | Self::OffsetNeverCommitted
             | Self::OffsetChangedByItself

@@ -36,7 +36,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         // transactional ids expire early.
         let is_excused = facts.excuses.covers_topic(topic, Duration::ZERO..=timed.at)
             || *transactional && facts.excuses.covers_transactional_id(None, timed.at)
-            || *transactional && !facts.are_clocks_correct(timed.at);
+            || *transactional && facts.excuses.covers_clocks(timed.at);
         if !is_excused {
             violations.push(Violation::new(Anomaly::FatalError, timed.at, format!("{client} of {topic}: {why}")));
         }

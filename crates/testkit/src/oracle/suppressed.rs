@@ -9,7 +9,7 @@ use serde::Serialize;
 const PREFIX: &str = "checks suppressed by excuses: ";
 
 /// A reason for which an injected fault suppresses a check that would fail.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
     /// A destroyed record is missing or stored again, or another record has its offset.
     LostRecord,
@@ -21,6 +21,8 @@ pub enum Excuse {
     LostGroupState,
     /// The input, the output or a coordinator of a pipeline has lost records.
     BrokenPipeline,
+    /// Wrong clocks, or late messages between nodes, have let a time expire early.
+    WrongTime,
     /// An unclean election gives up the log of a fenced broker that has registered without it.
     UnawaitedLog,
     /// A log is deleted, and a fault has destroyed the copy, possibly after it was confirmed.
@@ -29,6 +31,8 @@ pub enum Excuse {
     UnnoticedCorruption,
     /// A log is deleted, and the files of the copy were removed from a replica that counted as intact.
     UnnoticedRemoval,
+    /// A replica is elected without the committed records, because a fault has hit its log under the same process, or corrupted it.
+    ImpairedLeader,
     /// A corrupt replica is left out of the final comparison, in a run without a scrubber.
     UnscrubbedReplica,
     /// A partition waits for the operator, because all its holders have lost records.
@@ -37,10 +41,16 @@ pub enum Excuse {
     DoubtfulCopies,
     /// A partition waits for the operator, because a broker that it needs is gone for good.
     BrokerGone,
-    /// A partition that is not fsynced waits for the operator, in a run whose faults can take a page cache.
+    /// A partition that is not fsynced waits for the operator, because holders have restarted after faults of their disks.
     LostPageCache,
-    /// A partition waits for the operator, because a holder has restarted before it could create its log.
+    /// A partition waits for the operator, because a holder has restarted without a log after a fault of its disk.
     UncreatedLog,
+    /// A partition waits for the operator, because the process of a holder has ended before it was unfenced.
+    InterruptedStart,
+    /// The operator gives up a destroyed disk, for which a leader with corrupt records waits.
+    AwaitedDisk,
+    /// The operator aborts a transaction, because its partition or a coordinator has lost records.
+    HangingTransaction,
 }
 
 /// The number of checks that each [`Excuse`] has suppressed, by its name. It prints as one line, without zeros.

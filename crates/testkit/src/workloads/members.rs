@@ -16,12 +16,14 @@ use tokio::time::{Instant, sleep};
 
 use super::readers::read_event;
 use super::{Fallible, OwnRuntime, PAUSE, is_caused_by_administrator};
-use crate::history::{Event, History, PartitionName, reader_of};
-use crate::oracle::Excuses;
+use crate::history::{Event, History, PartitionName, Subscription, reader_of};
+use crate::oracle::unread;
 
 /// A member commits after about this many records, and at least this often.
 const COMMIT_EVERY: usize = 50;
 const COMMIT_AT_LEAST: Duration = Duration::from_millis(200);
+/// The pause between two searches of the history for unread records.
+const UNREAD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running member. It has a runtime of its own, so that it can be killed like a process.
 pub struct Member {
@@ -116,13 +118,10 @@ pub async fn run_member(
                     Err(error) => panic!("member {number} can't go back: {error}"),
                 }
             }
-            // The coordinator has lost this static member, and remembers its predecessor. As in Kafka, the error is
-            // fatal, and the application starts a new consumer.
-            Err(error)
-                if error.code() == ErrorCode::FencedInstanceId
-                    && Excuses::gather(&recorder.history.events())
-                        .covers_group(&recorder.group, Duration::ZERO..=Duration::MAX) =>
-            {
+            // As in Kafka, the error is fatal, and the application starts a new consumer. The oracle decides whether it was
+            // allowed.
+            Err(error) if error.code() == ErrorCode::FencedInstanceId => {
+                recorder.history.record(Event::InstanceFenced { group: Arc::clone(&recorder.group), member: number });
                 let _ = consumer.close().await;
                 consumer = join();
             }
@@ -137,6 +136,26 @@ pub async fn run_member(
     let _ = recorder.commit(&consumer.committer(), |_, _| true).await;
     // The partitions go to other members whether or not this succeeds.
     let _ = consumer.close().await;
+}
+
+/// Waits until the group was given every acknowledged record, except for those that a loss lets it skip. Then records
+/// that the group stops.
+///
+/// # Errors
+/// If that takes longer than `patience`.
+pub async fn all_is_read(history: &History, subscription: Subscription, patience: Duration) -> Fallible<()> {
+    let deadline = Instant::now() + patience;
+    loop {
+        let unread = unread(&history.events(), &subscription);
+        let Some(one) = unread.first() else { break };
+        if Instant::now() >= deadline {
+            let group = &subscription.group;
+            return Err(format!("group {group} was not given {} record(s), such as {one}", unread.len()).into());
+        }
+        sleep(UNREAD_INTERVAL).await;
+    }
+    history.record(Event::GroupStops(subscription));
+    Ok(())
 }
 
 /// Waits until the group has no members. A member that died stays in the group until its session times out.

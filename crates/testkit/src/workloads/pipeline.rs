@@ -12,10 +12,9 @@ use highwater_client::{
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::readers::acknowledged_and_kept;
 use super::{OwnRuntime, PAUSE, is_caused_by_administrator, retry};
 use crate::history::{Event, History, PartitionName, RecordId, Timed};
-use crate::oracle::{Excuses, split_lives};
+use crate::oracle::{Excuses, KeptRecord, acknowledged_and_kept, location_of, split_lives};
 
 /// Longer than a broker needs to fail over within a transaction. Short enough for a test that waits until the
 /// transaction of a dead pipeline times out.
@@ -212,13 +211,37 @@ pub fn copies_event(group: &str, from: &str, to: &str) -> Event {
 }
 
 /// The records that were acknowledged in topic `from`, and of which no reader of committed records has found a copy in
-/// topic `to`. Other readers also find the copies of aborted transactions. Empty if the faults excuse that.
+/// topic `to`. Other readers also find the copies of aborted transactions.
 pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> {
-    if Excuses::gather(events).ends_wait_for_pipeline(from, to) {
-        return BTreeSet::new();
-    }
-    let mut waiting: BTreeSet<_> = acknowledged_and_kept(&split_lives(events), from).into_keys().collect();
-    let mut copied = BTreeSet::new();
+    without_copy(&split_lives(events), from, to).into_keys().collect()
+}
+
+/// Like [`not_copied`], for a history with losses. `committed` has the offsets of the pipeline's `group` in topic `from`.
+///
+/// A record that may be lost is left out. After another loss, a copy may be missing, and the oracle judges that. The
+/// pipeline must still commit an offset past the record.
+pub fn not_processed(
+    events: &[Timed],
+    group: &str,
+    [from, to]: [&str; 2],
+    committed: &BTreeMap<PartitionId, Offset>,
+) -> BTreeSet<RecordId> {
+    let events = split_lives(events);
+    let excuses = Excuses::gather(&events);
+    let mut waiting = without_copy(&events, from, to);
+    waiting.retain(|_, record| {
+        let KeptRecord { partition, offset, sent_at } = *record;
+        let is_passed = committed.get(&partition.partition).is_some_and(|next| *next > offset);
+        // After a loss in the output, its reader can also skip the copies of later records.
+        let is_done = excuses.covers_record(partition, offset, sent_at..=Duration::MAX)
+            || (is_passed && excuses.covers_copy(group, location_of(partition), to, Duration::ZERO..=Duration::MAX));
+        !is_done
+    });
+    waiting.into_keys().collect()
+}
+
+fn without_copy<'a>(events: &'a [Timed], from: &str, to: &str) -> BTreeMap<RecordId, KeptRecord<'a>> {
+    let mut waiting = acknowledged_and_kept(events, from);
     let mut read_committed = BTreeSet::new();
     for timed in events {
         match &timed.event {
@@ -226,12 +249,11 @@ pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> 
             Event::Read { reader, partition, id: Some(id), .. }
                 if &*partition.topic == to && read_committed.contains(reader) =>
             {
-                copied.insert(*id);
+                waiting.remove(id);
             }
             _ => {}
         }
     }
-    waiting.retain(|id| !copied.contains(id));
     waiting
 }
 
@@ -281,5 +303,27 @@ mod tests {
         };
         assert_eq!(missing(vec![acknowledged.clone(), read(1)]), 1, "the transaction may be aborted");
         assert_eq!(missing(vec![Event::ReadsCommitted { reader: 2 }, acknowledged, read(1), read(2)]), 0);
+    }
+
+    #[test]
+    fn after_a_loss_a_pipeline_must_still_pass_every_record_that_is_left() {
+        let id = RecordId { writer: 1, number: 1 };
+        let input = PartitionName::new("in", 0);
+        let sent = Event::sent(id, &input.topic, 0);
+        let acknowledged = Event::Acknowledged { id, partition: input.clone(), offset: Offset::new(5) };
+        let is_awaited = |(topic, partition, lost_at): (&str, u32, u64), committed: i64| {
+            let partition = PartitionName::new(topic, partition);
+            let loss = Event::Destroyed { partition, from: Offset::ZERO, by_power_loss: false };
+            let mut events = [(lost_at, loss), (10, sent.clone()), (11, acknowledged.clone())]
+                .map(|(seconds, event)| Timed { at: Duration::from_secs(seconds), event });
+            events.sort_by_key(|timed| timed.at);
+            let committed = [(input.partition, Offset::new(committed))].into();
+            not_processed(&events, "g", ["in", "out"], &committed).contains(&id)
+        };
+        for loss in [("in", 0, 1), ("out", 0, 20), ("__consumer_offsets", 0, 1), ("__transaction_state", 0, 20)] {
+            assert!(is_awaited(loss, 5) && !is_awaited(loss, 6), "{loss:?}");
+        }
+        assert!(!is_awaited(("in", 0, 20), 0), "the record may be lost");
+        assert!(is_awaited(("in", 1, 20), 6), "a loss in another partition excuses no missing copy");
     }
 }

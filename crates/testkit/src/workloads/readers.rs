@@ -13,8 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{BackgroundTask, PAUSE, is_caused_by_administrator};
-use crate::history::{Event, History, PartitionName, RecordId, Timed, checksum, record_id};
-use crate::oracle::{Excuses, split_lives};
+use crate::history::{Event, History, PartitionName, RecordId, checksum, record_id};
 
 /// The header that carries the id of a tombstone, which has no value to carry it.
 pub const ID_HEADER: &str = "id";
@@ -354,67 +353,4 @@ pub async fn read_and_seek_back(
             history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(to) });
         }
     }
-}
-
-/// The acknowledged records that `topic` still has, and that no reader was given for which `is_one` returns true. Empty
-/// if the faults excuse that groups skip records of the topic.
-pub fn unread(history: &History, topic: &str, is_one: impl Fn(u32) -> bool) -> BTreeSet<RecordId> {
-    let events = history.events();
-    unread_in(&split_lives(&events), topic, is_one).into_keys().collect()
-}
-
-/// Like [`unread`], for a group that starts at the latest offset. It must be given the records that are sent after the
-/// first assignment of their partition. If records are deleted on request, its policy lets it skip to the end again.
-pub fn unread_since_assignment(history: &History, topic: &str, is_one: impl Fn(u32) -> bool) -> BTreeSet<RecordId> {
-    let events = history.events();
-    let events = split_lives(&events);
-    let mut unread = unread_in(&events, topic, &is_one);
-    let mut assigned = BTreeSet::new();
-    for timed in events.iter() {
-        match &timed.event {
-            Event::Sought { reader, partition, .. } if is_one(*reader) => _ = assigned.insert(partition),
-            Event::Sent { id, .. } if unread.get(id).is_some_and(|partition| !assigned.contains(partition)) => {
-                unread.remove(id);
-            }
-            Event::DeleteRecords { partition, .. } => unread.retain(|_, other| *other != partition),
-            _ => {}
-        }
-    }
-    unread.into_keys().collect()
-}
-
-fn unread_in<'a>(
-    events: &'a [Timed],
-    topic: &str,
-    is_one: impl Fn(u32) -> bool,
-) -> BTreeMap<RecordId, &'a PartitionName> {
-    if Excuses::gather(events).ends_wait_for_group(topic) {
-        return BTreeMap::new();
-    }
-    let mut unread = acknowledged_and_kept(events, topic);
-    for timed in events {
-        if let Event::Read { reader, id: Some(id), .. } = &timed.event
-            && is_one(*reader)
-        {
-            unread.remove(id);
-        }
-    }
-    unread
-}
-
-/// The acknowledged records of `topic` that nobody has asked to delete, with their partitions.
-pub(super) fn acknowledged_and_kept<'a>(events: &'a [Timed], topic: &str) -> BTreeMap<RecordId, &'a PartitionName> {
-    let mut starts = BTreeMap::new();
-    for timed in events {
-        if let Event::DeleteRecords { partition, before } = &timed.event {
-            starts.entry(partition).and_modify(|start| *start = before.max(*start)).or_insert(before);
-        }
-    }
-    let kept = events.iter().filter_map(|timed| match &timed.event {
-        Event::Acknowledged { id, partition, offset } if &*partition.topic == topic => {
-            starts.get(partition).is_none_or(|start| offset >= *start).then_some((*id, partition))
-        }
-        _ => None,
-    });
-    kept.collect()
 }

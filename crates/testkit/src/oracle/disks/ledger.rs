@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::{BrokerEpoch, BrokerId, Offset};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 /// What a fault has done to a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct ImpairmentLedger {
     impairments: Vec<Impairment>,
     /// No power loss excuses a record below this offset.
     fsynced: Offset,
+    /// The lowest offset from which records were given up, and the leader epoch that began with the newest such loss.
+    given_up: Option<(Offset, LeaderEpoch)>,
     /// The replicas whose segments a power loss has torn, each with its broker's epoch at that time.
     torn: BTreeMap<BrokerId, BrokerEpoch>,
     /// The replicas that have not been in the ISR since the metadata was restored.
@@ -75,10 +77,6 @@ impl ImpairmentLedger {
         &self.holders
     }
 
-    pub fn impairments(&self) -> &[Impairment] {
-        &self.impairments
-    }
-
     /// Returns whether a fault has taken or corrupted records that the replica had at that time.
     pub fn is_impaired(&self, broker: BrokerId) -> bool {
         self.impairments_of(broker).any(|impairment| impairment.harm != Harm::Unlinked)
@@ -86,6 +84,15 @@ impl ImpairmentLedger {
 
     pub fn is_unlinked(&self, broker: BrokerId) -> bool {
         self.impairments_of(broker).any(|impairment| impairment.harm == Harm::Unlinked)
+    }
+
+    pub fn is_corrupt(&self, broker: BrokerId) -> bool {
+        self.impairments_of(broker).any(|impairment| impairment.harm == Harm::Corrupt)
+    }
+
+    /// Returns whether a fault has hit the replica's log or the metadata, so that the controllers may not count on it.
+    pub(super) fn is_hit(&self, broker: BrokerId) -> bool {
+        self.may_lack_records(broker) || self.torn.contains_key(&broker) || self.restored.contains(&broker)
     }
 
     /// Returns whether the replica's disk may lack records that the broker has acknowledged, before or after a fault.
@@ -122,9 +129,20 @@ impl ImpairmentLedger {
         self.fsynced = self.fsynced.max(offset);
     }
 
-    /// Notes that an election has given up the records from `offset` on.
-    pub fn on_given_up(&mut self, offset: Offset) {
+    /// Notes that the election which begins `leader_epoch` has given up the records from `offset` on.
+    pub fn on_given_up(&mut self, offset: Offset, leader_epoch: LeaderEpoch) {
         self.fsynced = self.fsynced.min(offset);
+        self.given_up = Some((self.given_up.map_or(offset, |(earlier, _)| earlier.min(offset)), leader_epoch));
+    }
+
+    pub fn has_given_up(&self) -> bool {
+        self.given_up.is_some()
+    }
+
+    /// Returns the offset from which a log that ends in `last_epoch` may have records that were given up. A log that has
+    /// continued after the newest loss has none, and the result is [`Offset::MAX`].
+    pub fn given_up_from(&self, last_epoch: Option<LeaderEpoch>) -> Offset {
+        self.given_up.filter(|(_, since)| last_epoch < Some(*since)).map_or(Offset::MAX, |(from, _)| from)
     }
 
     pub fn on_impairment(&mut self, impairment: Impairment) {
@@ -351,6 +369,20 @@ mod tests {
         assert!(!remounted_in(first).has_registered_without_log(ONE, third, first));
         assert!(remounted_in(second).has_registered_without_log(ONE, third, second));
         assert!(!remounted_in(second).has_registered_without_log(ONE, third, third), "it has served with its disk");
+    }
+
+    #[test]
+    fn records_are_given_up_only_in_logs_that_have_not_continued_after_the_loss() {
+        let mut ledger = ImpairmentLedger::default();
+        let from = |ledger: &ImpairmentLedger| {
+            [None, Some(2), Some(3), Some(5)].map(|epoch| ledger.given_up_from(epoch.map(LeaderEpoch::new)))
+        };
+        let lost = Offset::new(40);
+        assert_eq!(from(&ledger), [Offset::MAX; 4]);
+        ledger.on_given_up(lost, LeaderEpoch::new(3));
+        assert_eq!(from(&ledger), [lost, lost, Offset::MAX, Offset::MAX]);
+        ledger.on_given_up(Offset::new(70), LeaderEpoch::new(5));
+        assert_eq!(from(&ledger), [lost, lost, lost, Offset::MAX]);
     }
 
     #[test]

@@ -93,6 +93,11 @@ impl LogImage {
         self.batches.last().map_or(self.start, |batch| batch.header().next_offset())
     }
 
+    /// The leader epoch of the last intact batch.
+    pub fn last_epoch(&self) -> Option<LeaderEpoch> {
+        self.batches.last().map(|batch| batch.header().leader_epoch)
+    }
+
     /// The offset up to which no batch is missing or corrupt.
     pub fn end(&self) -> Offset {
         self.prefix().last().map_or(self.start, BatchHeader::next_offset)

@@ -1,7 +1,7 @@
 //! Each test has an anomaly that a loss explains. It moves the loss to another time or partition, where it explains nothing.
 
 use super::*;
-use crate::history::{CommitId, Removal, ReportedResult, ResetCause, TransactionId, reader_of};
+use crate::history::{CommitId, Removal, ReportedResult, ResetCause, Subscription, TransactionId, reader_of};
 use crate::oracle::history_builder::{HistoryBuilder, id, partition, sum};
 use crate::oracle::queues::tests::redelivered;
 use crate::oracle::{Anomaly, Suppressed};
@@ -276,4 +276,72 @@ fn a_queue_may_forget_only_what_its_own_coordinator_knew_before_a_loss() {
     let excused = (Anomaly::DeliveredAfterFinish, Excuse::LostGroupState);
     assert_excused(excused, &coordinator(OFFSETS_TOPIC, "q"), ANYWHERE_ELSE, redelivered);
     assert_excused((Anomaly::DeliveredAfterFinish, Excuse::LostRecord), &partition(), ANYWHERE_ELSE, redelivered);
+}
+
+/// The group `g` of reader 7 stops.
+fn stop_group(history: HistoryBuilder, starts_at_latest: bool) -> HistoryBuilder {
+    history.event(Event::GroupStops(Subscription {
+        group: "g".into(),
+        topic: "t".into(),
+        readers: 7..8,
+        starts_at_latest,
+    }))
+}
+
+#[test]
+fn a_group_may_skip_only_the_offsets_that_its_partition_had_before_a_loss() {
+    let excused = (Anomaly::NeverRead, Excuse::TruncatedLog);
+    assert_excused(excused, &partition(), &[Elsewhere, Earlier], |start, loss| {
+        stop_group(loss(start.stored(id(1, 1), 0)), false)
+    });
+    let lost = start().sent(id(1, 1)).acked(id(1, 1), 1).read_by(7, id(1, 1), 1).event(destroyed(partition(), 0));
+    let skips = |offset| stop_group(lost.clone().sent(id(2, 1)).acked(id(2, 1), offset), false).anomalies();
+    assert_eq!([0, 1, 2].map(skips), [vec![], vec![], vec![Anomaly::NeverRead]]);
+}
+
+#[test]
+fn a_loss_of_its_coordinator_lets_only_a_group_skip_records_that_starts_at_the_latest_offset() {
+    let lost = coordinator(OFFSETS_TOPIC, "g");
+    let assigned = |start: HistoryBuilder| start.event(Event::Sought { reader: 7, partition: partition(), to: None });
+    let skips = |start: HistoryBuilder, loss: Step<'_>| stop_group(loss(assigned(start)).stored(id(1, 1), 0), true);
+    assert_excused((Anomaly::NeverRead, Excuse::LostGroupState), &lost, &[Elsewhere], skips);
+    assert_excused((Anomaly::NeverRead, Excuse::TruncatedLog), &partition(), &[Elsewhere], skips);
+    assert_eq!(stop_group(assigned(start().stored(id(1, 1), 0)), true).anomalies(), [], "it was sent earlier");
+    let unread = start().stored(id(1, 1), 0).event(destroyed(lost, 0));
+    assert_eq!(stop_group(unread.clone(), false).anomalies(), [Anomaly::NeverRead]);
+    assert_eq!(stop_group(unread.read_by(7, id(1, 1), 0), false).anomalies(), []);
+}
+
+#[test]
+fn a_pipeline_may_leave_out_a_record_only_after_a_loss_that_the_record_depends_on() {
+    let output = PartitionName::new("out", 0);
+    let not_copied = |start: HistoryBuilder, loss: Step<'_>| {
+        let copies = start.event(Event::Copies { group: "g".into(), from: "t".into(), to: "out".into() });
+        let lost = loss(copies.stored(id(1, 1), 0));
+        let began = lost.now();
+        lost.whole_at(COMMITTED_READER, output.clone(), 0, 0, began)
+    };
+    let excused = (Anomaly::NotCopied, Excuse::BrokenPipeline);
+    assert_excused(excused, &partition(), &[Elsewhere], not_copied);
+    assert_excused(excused, &coordinator(OFFSETS_TOPIC, "g"), &[Elsewhere], not_copied);
+    assert_excused(excused, &output, &[Earlier], not_copied);
+}
+
+#[test]
+fn a_static_member_may_be_fenced_only_after_a_loss_of_its_coordinator() {
+    let excused = (Anomaly::FatalError, Excuse::LostGroupState);
+    assert_excused(excused, &coordinator(OFFSETS_TOPIC, "g"), ELSEWHERE_OR_LATER, |start, loss| {
+        loss(start).event(Event::InstanceFenced { group: "g".into(), member: 1 })
+    });
+}
+
+#[test]
+fn what_a_wrong_clock_excuses_is_counted() {
+    let fatal = Event::Fatal { client: "c".into(), topic: "t".into(), transactional: true, why: "?".into() };
+    let wrong = Event::ClockWrong { node: "broker-1".into() };
+    let report = start().event(wrong.clone()).event(fatal.clone()).report();
+    let mut counted = Suppressed::default();
+    counted.count(Excuse::WrongTime, 1);
+    assert_eq!((report.violations, report.suppressed), (Vec::new(), counted));
+    assert_eq!(start().event(fatal).event(wrong).anomalies(), [Anomaly::FatalError]);
 }

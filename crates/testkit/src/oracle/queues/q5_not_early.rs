@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::facts::{Acknowledgement, Delivery, Queue};
-use crate::history::{Decision, Event, QueueRules};
+use crate::history::{Decision, QueueRules};
 use crate::oracle::{Anomaly, Violation};
 
 /// Clocks have a resolution of one millisecond, and a broker learns the cluster's time from a message that takes some more.
@@ -14,14 +14,13 @@ const TOLERANCE: Duration = Duration::from_millis(20);
 
 pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
     let facts = queue.facts;
-    let doubts = facts.events.iter().filter(|timed| timed.event == Event::ClusterTimeInDoubt);
-    let doubts: Vec<Duration> = doubts.map(|timed| timed.at).collect();
     let is_time_in_doubt = |release: &Acknowledgement| {
-        doubts.iter().any(|at| Some(*at) <= release.confirmed && release.decided <= *at + facts.expectations.settle)
+        let since = release.decided.saturating_sub(facts.expectations.settle);
+        release.confirmed.is_some_and(|confirmed| facts.excuses.covers_cluster_time(since..=confirmed))
     };
     for (place, deliveries) in &queue.deliveries {
         let mut report = |anomaly, early: &Delivery<'_>, due: Duration, why: &str| {
-            if early.at + TOLERANCE < due && facts.are_clocks_correct(early.at) {
+            if early.at + TOLERANCE < due && !facts.excuses.covers_clocks(early.at) {
                 let what = format!("queue {}: {place} had {early}, although {why} is {due:?}", queue.group);
                 violations.push(Violation::new(anomaly, early.at, what));
             }
