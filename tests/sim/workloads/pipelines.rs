@@ -1,7 +1,7 @@
 //! Two pipelines in one group, each on a host that may die and come back. They copy records and commit copies and
 //! offsets in one transaction.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_client::Client;
@@ -71,9 +71,9 @@ impl Pipelines {
         patience: Duration,
     ) -> Fallible<()> {
         let deadline = Instant::now() + patience;
-        let mut committed = BTreeMap::new();
+        let mut caught_up = BTreeSet::new();
         loop {
-            let missing = not_processed(&history.events(), GROUP, [TOPIC, OUT], &committed);
+            let missing = not_processed(&history.events(), GROUP, [TOPIC, OUT], &caught_up);
             if missing.is_empty() {
                 break;
             }
@@ -82,8 +82,7 @@ impl Pipelines {
                 return Err(format!("{what}; {}", describe_blockers(client).await).into());
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
-            let offsets = client.admin().group_offsets(GROUP).await.unwrap_or_default();
-            committed = offsets.iter().map(|at| (at.partition, at.position.offset)).collect();
+            caught_up = pipeline::caught_up(client, GROUP, TOPIC).await.unwrap_or_default();
         }
         self.0.send_replace(true);
         all_have_left(client, GROUP, patience).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use highwater_client::{
     AdminError, Client, ConsumeError, ErrorCode, GroupConfig, GroupConsumer, GroupMetadata, IsolationLevel, Offset,
-    OffsetToCommit, PartitionId, ProducerRecord, StartAt, TopicName, TransactionError, TransactionalConfig,
+    OffsetAt, OffsetToCommit, PartitionId, ProducerRecord, StartAt, TopicName, TransactionError, TransactionalConfig,
     TransactionalProducer,
 };
 use tokio::sync::watch;
@@ -216,28 +216,38 @@ pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> 
     without_copy(&split_lives(events), from, to).into_keys().collect()
 }
 
-/// Like [`not_copied`], for a history with losses. `committed` has the offsets of the pipeline's `group` in topic `from`.
-///
-/// A record that may be lost is left out. After another loss, a copy may be missing, and the oracle judges that. The
-/// pipeline must still commit an offset past the record.
+/// Like [`not_copied`], for a history with losses. After a loss that a record depends on, its copy may be missing, and the
+/// oracle judges that. The record's partition must then be among those in which the pipeline's `group` has [`caught_up`].
 pub fn not_processed(
     events: &[Timed],
     group: &str,
     [from, to]: [&str; 2],
-    committed: &BTreeMap<PartitionId, Offset>,
+    caught_up: &BTreeSet<PartitionId>,
 ) -> BTreeSet<RecordId> {
     let events = split_lives(events);
     let excuses = Excuses::gather(&events);
-    let mut waiting = without_copy(&events, from, to);
-    waiting.retain(|_, record| {
-        let KeptRecord { partition, offset, sent_at } = *record;
-        let is_passed = committed.get(&partition.partition).is_some_and(|next| *next > offset);
-        // After a loss in the output, its reader can also skip the copies of later records.
-        let is_done = excuses.covers_record(partition, offset, sent_at..=Duration::MAX)
-            || (is_passed && excuses.covers_copy(group, location_of(partition), to, Duration::ZERO..=Duration::MAX));
-        !is_done
+    // After a loss in the output, its reader can also skip the copies of later records.
+    let is_done = |partition: &PartitionName| {
+        caught_up.contains(&partition.partition)
+            && excuses.covers_copy(group, location_of(partition), to, Duration::ZERO..=Duration::MAX)
+    };
+    let waiting = without_copy(&events, from, to).into_iter();
+    waiting.filter(|(_, record)| !is_done(record.partition)).map(|(id, _)| id).collect()
+}
+
+/// Returns the partitions of `topic` in which `group` has committed the high watermark, or a higher offset.
+///
+/// # Errors
+/// If a leader or the coordinator is unavailable.
+pub async fn caught_up(client: &Client, group: &str, topic: &str) -> Result<BTreeSet<PartitionId>, AdminError> {
+    let admin = client.admin();
+    let ends: BTreeMap<_, _> = admin.list_offsets(topic, OffsetAt::Latest).await?.into_iter().collect();
+    let mut committed = admin.group_offsets(group).await?;
+    committed.retain(|at| {
+        let end = ends.get(&at.partition).and_then(|end| end.offset);
+        at.topic.as_str() == topic && end.is_some_and(|end| end <= at.position.offset)
     });
-    waiting.into_keys().collect()
+    Ok(committed.into_iter().map(|at| at.partition).collect())
 }
 
 fn without_copy<'a>(events: &'a [Timed], from: &str, to: &str) -> BTreeMap<RecordId, KeptRecord<'a>> {
@@ -306,24 +316,20 @@ mod tests {
     }
 
     #[test]
-    fn after_a_loss_a_pipeline_must_still_pass_every_record_that_is_left() {
+    fn after_a_loss_a_pipeline_must_still_catch_up() {
         let id = RecordId { writer: 1, number: 1 };
         let input = PartitionName::new("in", 0);
-        let sent = Event::sent(id, &input.topic, 0);
-        let acknowledged = Event::Acknowledged { id, partition: input.clone(), offset: Offset::new(5) };
-        let is_awaited = |(topic, partition, lost_at): (&str, u32, u64), committed: i64| {
+        let is_awaited = |topic: &str, partition: u32, has_caught_up: bool| {
+            let acknowledged = Event::Acknowledged { id, partition: input.clone(), offset: Offset::ZERO };
             let partition = PartitionName::new(topic, partition);
             let loss = Event::Destroyed { partition, from: Offset::ZERO, by_power_loss: false };
-            let mut events = [(lost_at, loss), (10, sent.clone()), (11, acknowledged.clone())]
-                .map(|(seconds, event)| Timed { at: Duration::from_secs(seconds), event });
-            events.sort_by_key(|timed| timed.at);
-            let committed = [(input.partition, Offset::new(committed))].into();
-            not_processed(&events, "g", ["in", "out"], &committed).contains(&id)
+            let events = [acknowledged, loss].map(|event| Timed { at: Duration::ZERO, event });
+            let caught_up = has_caught_up.then_some(input.partition).into_iter().collect();
+            not_processed(&events, "g", ["in", "out"], &caught_up).contains(&id)
         };
-        for loss in [("in", 0, 1), ("out", 0, 20), ("__consumer_offsets", 0, 1), ("__transaction_state", 0, 20)] {
-            assert!(is_awaited(loss, 5) && !is_awaited(loss, 6), "{loss:?}");
+        for topic in ["in", "out", "__consumer_offsets", "__transaction_state"] {
+            assert!(is_awaited(topic, 0, false) && !is_awaited(topic, 0, true), "{topic}");
         }
-        assert!(!is_awaited(("in", 0, 20), 0), "the record may be lost");
-        assert!(is_awaited(("in", 1, 20), 6), "a loss in another partition excuses no missing copy");
+        assert!(is_awaited("in", 1, true), "a loss in another partition excuses no missing copy");
     }
 }
