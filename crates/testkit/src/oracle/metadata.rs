@@ -126,4 +126,16 @@ mod tests {
         // Broker 2 died just after the cancel.
         assert_eq!(anomalies([moving(&[3, 1, 2]), ReplicaRoles { eligible: ids(&[2]), ..cancelled(&[1]) }]), []);
     }
+
+    /// The election has made broker 1 the only copy, and then a move has taken broker 3 away. Both appear as one change.
+    #[test]
+    fn only_a_new_unclean_election_explains_that_too_few_copies_are_left() {
+        let before = || roles(&[3, 1, 2], &[3, 1]);
+        let after = || in_next_epoch(roles(&[1, 2], &[1]));
+        let elected = |roles: ReplicaRoles| ReplicaRoles { unclean_epoch: Some(roles.leader_epoch), ..roles };
+        assert_eq!(anomalies([before(), elected(after())]), []);
+        let before = elected(before());
+        let after = ReplicaRoles { unclean_epoch: before.unclean_epoch, ..after() };
+        assert_eq!(anomalies([before, after]), [Anomaly::TooFewCopiesLeft]);
+    }
 }
