@@ -3,6 +3,8 @@
 //!
 //! To mark a branch, add a row to the table here, and call [`mark`] in the branch. Without debug assertions the call
 //! does nothing, and the compiler removes it. No decision of the product may depend on a mark.
+//!
+//! The files in `tests/sim/regressions` name the marks that they must reach.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -53,6 +55,8 @@ marks! {
         CopyLostAtStart = "a starting broker lacks a log that the controllers count on";
         CopyReturnedAtStart = "a starting broker has a log back that counted as lost";
         SecondDirectoryWins = "of two directories of a partition, the one that was not opened first counts";
+        UnopenedLogOpened = "a log that could not be opened is usable after another attempt";
+        FailedLogRecovered = "a log that ran out of file descriptors in the middle of a change is usable again";
     }
     "journal" {
         JournalReplayed = "recovery takes records from the journal";
@@ -75,6 +79,8 @@ marks! {
         WriteFailedOnFullDisk = "a write fails half way because the disk is full";
         SyncFailed = "an fsync fails";
         SyncWaitsForEpochs = "no fsync begins, because the leader epochs can't be written";
+        DeferredSyncRetried = "a sync that has lacked disk space or a file descriptor is requested again";
+        CloseLacksDescriptor = "a log stays open, because its last sync lacks a file descriptor";
         SealedSegmentRestored = "a removed sealed segment is copied from its open file";
         SealedSegmentLost = "a sealed segment was removed under a running broker";
         ActiveSegmentRestored = "a removed active segment is copied from its open file";
@@ -107,6 +113,7 @@ marks! {
         DoubtfulCopyLeavesElr = "a replica leaves the ELR, because recovery has truncated its log";
         ReturnedCopyIsEligible = "a replica whose disk is back may lead again";
         CutOffLeaderReplaced = "a leader that its followers can't reach is replaced";
+        FullReplicaElected = "a replica that has left because its disk is full is elected, and stays unusable";
     }
     "replication" {
         FetchFromEarlierRun = "a fetch comes from an earlier run of the follower's broker";
@@ -121,10 +128,16 @@ marks! {
         DivergedBeforeStart = "two logs diverge before the start of one of them";
         FollowerOutOfRange = "a follower empties its log, because the leader can't continue it";
         FollowerChangeFailed = "a follower can't append or truncate";
+        FollowerChangeLacksDescriptor = "a follower retries a truncation or a restart of its log that lacked a file descriptor";
+        FollowerAppendLacksDescriptor = "a follower retries an append to a new log that could not get its files";
+        LogStartRepeated = "a leader repeats its log start to a follower that lacks it";
+        IdleReplicaRejoins = "a replica that has not fetched for long may join the ISR, because it has the whole log";
+        DeletionWaitsForMinIsr = "a delete-records waits, because replicas outside the ISR may lead next";
         FormerLeaderLearnsOutcome = "a former leader learns a high watermark while its producers still wait";
         OutcomeNeverLearned = "a former leader does not learn in time whether records are committed";
         CorruptRecordsGivenUp = "corrupt records are given up, because no other replica has them";
         ConsumerDiverged = "a consumer has read records that were truncated since";
+        ConsumerKnowsLaterEpoch = "a consumer has read records of a later leader epoch than the broker knows";
     }
     "producers" {
         MarkerOfOldCoordinator = "a transaction marker comes from a coordinator that was replaced";
@@ -132,6 +145,7 @@ marks! {
         BatchBehindRejected = "a batch follows one that was rejected with a retriable error";
         UnknownProducerContinues = "a producer that the log does not know begins above sequence number 0";
         UnknownProducerRejected = "a batch of an unknown producer is rejected, because an earlier one may be missing";
+        DeletedBatchesAdopted = "an empty follower learns of the batches that its leader has deleted";
         VerificationOutdated = "a transaction ends while a partition asks its coordinator about it";
     }
     "moves" {
@@ -142,6 +156,7 @@ marks! {
         MovedAwayTwice = "a partition leaves a broker again before its first log is gone";
         OutdatedLogReplaced = "an outdated log is renamed until the leader has responded";
         LogSetAside = "a log is renamed and kept, because it may have records that the leader lacks";
+        SetAsideLogPutBack = "a log that was set aside is put back, because the leader is gone";
         MovedBackBeforeDeletion = "a partition moves back to a broker that has kept its old log";
         KeptLogUsedAgain = "a log that was kept becomes that of a replica again";
         MoveNotConfirmed = "a log that has moved away stays, because the leader's report does not prove enough";
@@ -166,6 +181,8 @@ marks! {
         SyncTimedOut = "a classic member does not fetch its assignment in time";
         GroupUpgraded = "a KIP-848 member joins a classic group";
         GroupDowngraded = "only classic members are left in a KIP-848 group";
+        CoordinatorLogReopened = "a coordinator changes to a log that was opened again in the same leader epoch";
+        QueueDivergedInEarlierEpoch = "a queue's log lacks the last leader epoch that the queue has stored";
     }
     "transactions" {
         EarlyAdditionBegins = "partitions that were added during the previous transaction begin the next one";
@@ -179,11 +196,19 @@ marks! {
     }
     "tier" {
         TierRead = "a consumer gets records from the bucket";
+        UsedCacheEntryEvicted = "a full cache evicts a footer or a block that a reader may need again";
         FollowerStartsAtTierEnd = "a leader sends a follower to the tier's end";
         LeaderStartsAtTierEnd = "a leader's log does not continue the tier, and restarts at its end";
         TierFoundByListing = "after a restore of the metadata, a leader finds the tier's end by a listing";
         HealedFromTier = "corrupt local records are repaired from the bucket";
         TierCommitRejected = "the controllers reject the commit of an upload or of a new start";
+    }
+    "client" {
+        RestoredMetadataAccepted = "a client accepts a lower version of the metadata, because it was restored";
+        BrokerLacksNewPartition = "a broker with old metadata rejects a batch for a partition that was just added";
+        UnusedPartitionRevoked = "a member has to give up a partition that it has not begun to read";
+        DroppedAssignmentReported = "a member reports again what it owns, after it has dropped its assignment";
+        DeniedMemberJoinsAgain = "a member that was not authorized joins again";
     }
 }
 

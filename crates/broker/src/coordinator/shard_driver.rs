@@ -14,6 +14,7 @@ use highwater_replica::partition::{
     ChangedPartitions, OwnAppend, Partition, PartitionChange, PartitionError, Subscription, TransactionEnd,
     TransactionGuard,
 };
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -160,6 +161,7 @@ impl<S: Shard> ShardDriver<S> {
         if let Ok(current) = self.context.partitions.find(self.partition.tp())
             && !Arc::ptr_eq(&current, &self.partition)
         {
+            reach::mark(Mark::CoordinatorLogReopened);
             *self = Self::new(Arc::clone(&self.context), current, self.epoch, self.phase.clone(), self.unload.clone());
         }
     }

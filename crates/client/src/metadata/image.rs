@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use highwater_proto::v1;
+use highwater_types::reach::{self, Mark};
 use highwater_types::words::find_similar;
 use highwater_types::{
     BrokerId, HostPort, LeaderEpoch, MetadataVersion, MoveReason, PartitionId, TopicConfig, TopicId, TopicName,
@@ -147,6 +148,7 @@ impl ClusterMetadata {
         if (restorations, version) < (self.restorations, self.version) && !other_cluster {
             return None;
         }
+        reach::mark_if(version < self.version && !other_cluster, Mark::RestoredMetadataAccepted);
         let mut next = if update.snapshot || other_cluster {
             Self {
                 cluster_id: self.cluster_id.clone(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_record::EpochHistory;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
 use prost::Message;
 use siphasher::sip::SipHasher13;
@@ -105,6 +106,7 @@ impl StoredWindow {
         loop {
             let (found, end_in_log) = epoch_end(epoch)?;
             end = end.min(end_in_log);
+            reach::mark_if(found < epoch && end < self.end, Mark::QueueDivergedInEarlierEpoch);
             match self.epochs.end_for_consumer(found, end).filter(|_| found < epoch) {
                 Some((earlier, end_in_window)) => (epoch, end) = (earlier, end.min(end_in_window)),
                 None => return Ok(end),

@@ -212,6 +212,7 @@ impl LockedState {
             let asked_epoch = from.last_fetched_epoch;
             // A reader of a later epoch shows that this broker's metadata is old, and not that records were lost.
             if asked_epoch > leader_epoch {
+                reach::mark(Mark::ConsumerKnowsLaterEpoch);
                 return Err(PartitionError::UnknownLeaderEpoch { asked: asked_epoch, current: leader_epoch });
             }
             reach::mark(Mark::ConsumerDiverged);

@@ -59,6 +59,7 @@ use highwater_record::EpochHistory;
 use highwater_replication_core::{Effects, Leader, LogOffsets, Proposal, ProposalOutcome};
 use highwater_storage::{DataDir, FlushHandle, Flusher, Log};
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TimestampMs, TopicConfig, TopicPartition};
 use tokio::sync::{Notify, mpsc};
 
@@ -331,6 +332,7 @@ impl Partition {
             let now = self.context.clock.now();
             state.fail_late_waiters(now, wakeups);
             if state.log.open().is_some_and(Log::has_deferred_sync) {
+                reach::mark(Mark::DeferredSyncRetried);
                 wakeups.request_flush();
             }
             if let Some(leader) = state.role.leader_mut() {

@@ -8,6 +8,7 @@ use highwater_replication_core::EpochEnd;
 use highwater_storage::{NewestSearch, ReadError, TimestampFound, TimestampSearch};
 use highwater_tier::Tier;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, OffsetAt, TimestampMs};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -294,7 +295,10 @@ impl LockedState {
         if !self.waiting.has_deletions() {
             return;
         }
-        let Some(low) = leader.low_watermark() else { return };
+        let Some(low) = leader.low_watermark() else {
+            reach::mark(Mark::DeletionWaitsForMinIsr);
+            return;
+        };
         self.waiting.on_deleted(low.min(log.durable_start_offset()));
     }
 }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use highwater_replication_core::PartitionView;
+use highwater_types::reach::{self, Mark};
 
 use super::{LockedState, Partition};
 
@@ -50,6 +51,8 @@ impl LockedState {
     /// 3. Instead both remain unusable, and the leader stays. It serves reads, and takes writes once there is space.
     pub(super) fn note_whether_left(&mut self, partition: &Partition, next: &PartitionView) {
         let has_left = next.leader.is_some() && self.leaves_full_disk(partition);
+        let leads = |view: &PartitionView| view.leader == Some(partition.context.me);
+        reach::mark_if(has_left && leads(next) && !self.role.view().is_some_and(leads), Mark::FullReplicaElected);
         self.role.set_left_full_disk(has_left);
     }
 

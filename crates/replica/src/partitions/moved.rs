@@ -55,6 +55,7 @@ impl ReplacedLog {
         let path = self.path.display();
         match self.dir.put_back(partition, self.path.clone()).await {
             Ok(()) => {
+                reach::mark(Mark::SetAsideLogPutBack);
                 tracing::info!(%partition, %path, "the leader is gone, so the log that was set aside is put back")
             }
             Err(error) => tracing::warn!(%partition, %path, %error, "can't put back a log that was set aside"),

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use highwater_types::reach::{self, Mark};
+
 use super::Partitions;
 use super::assignment::assignment_of;
 use super::local_replica::Work;
@@ -39,7 +41,8 @@ impl Partitions {
                 self.update_local(tp, |replica| replica.on_failed(false));
                 continue;
             };
-            if before.needs_recovery() && !before.drop_failed_log() {
+            let has_failed = before.needs_recovery();
+            if has_failed && !before.drop_failed_log() {
                 continue;
             }
             let dir = self.dirs.iter().find(|dir| Arc::ptr_eq(&dir.data_dir, &before.dir()));
@@ -50,10 +53,9 @@ impl Partitions {
             let partition = self.open_replica(tp, dir, &assignment, &image).await;
             before.retire(false);
             partition.assign(&assignment);
-            tracing::info!(
-                partition = %tp, usable = partition.unusable_because().is_none(),
-                "tried again to open the log of this partition"
-            );
+            let usable = partition.unusable_because().is_none();
+            reach::mark_if(usable, if has_failed { Mark::FailedLogRecovered } else { Mark::UnopenedLogOpened });
+            tracing::info!(partition = %tp, usable, "tried again to open the log of this partition");
             self.add_partitions(vec![partition]);
         }
     }

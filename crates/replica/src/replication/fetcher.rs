@@ -16,6 +16,7 @@ use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, topic_id_bytes};
 use highwater_record::split;
 use highwater_replication_core::{FetchPosition, FollowerReaction};
 use highwater_storage::{AppendError, LogError, is_out_of_descriptors};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, RequestError, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -402,10 +403,14 @@ impl Fetcher {
             }
             // A lack of file descriptors passes. If it has ended all writing to the log, the next attempt says so.
             _ if matches!(error, PartitionError::Log(LogError::Io(source)) if is_out_of_descriptors(source)) => {
+                reach::mark(Mark::FollowerChangeLacksDescriptor);
                 self.retry_later(tp);
             }
             // A new log that could not get its files stays open, so nothing else would resume its replication.
-            _ if matches!(error, PartitionError::Append(AppendError::OutOfDescriptors)) => self.retry_later(tp),
+            _ if matches!(error, PartitionError::Append(AppendError::OutOfDescriptors)) => {
+                reach::mark(Mark::FollowerAppendLacksDescriptor);
+                self.retry_later(tp);
+            }
             // The controllers know of the failed storage. The replica is followed again once its log was reopened.
             ErrorCode::StorageOffline => {
                 tracing::warn!(

@@ -21,6 +21,7 @@ use highwater_proto::vectored::VectoredMessage;
 use highwater_proto::{Inbound, PartitionKey, status_from_error};
 use highwater_replication_core::FollowerFetch;
 use highwater_storage::{ReadError, ReadPlan};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, NodeName, RequestError, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -337,7 +338,8 @@ impl ReplicaFetchSession {
                 if wants {
                     entry.response = ResponseState::Waiting;
                     // The follower may have failed to apply the log start that it was told. It can't join the ISR without it.
-                    entry.announced.take_if(|(_, log_start)| fetch.log_start_offset < *log_start);
+                    let lacked = entry.announced.take_if(|(_, log_start)| fetch.log_start_offset < *log_start);
+                    reach::mark_if(lacked.is_some(), Mark::LogStartRepeated);
                 }
                 let has_news = entry.announced != Some((acknowledged.high_watermark, acknowledged.log_start));
                 if entry.response == ResponseState::Waiting && acknowledged.log_end > fetch.fetch_offset {

@@ -234,13 +234,15 @@ impl Leader {
     fn may_join(&self, broker: BrokerId) -> bool {
         let Some(progress) = self.followers.get(&broker) else { return false };
         let Some(acknowledged) = progress.acknowledged(self.config.durability) else { return false };
-        self.view.replicas.contains(&broker)
+        let may_join = self.view.replicas.contains(&broker)
             && acknowledged >= self.high_watermark
             && acknowledged >= self.epoch_start
             && progress.log_start() >= self.tier_start.unwrap_or(self.log.start)
             && (progress.has_synced_backlog() || mutation::is_on(Mutation::MoveEndsBeforeFsync))
             && self.is_eligible(broker, progress)
-            && (!self.is_behind(progress) || progress.has_whole_log(self.log.end, self.config.durability))
+            && (!self.is_behind(progress) || progress.has_whole_log(self.log.end, self.config.durability));
+        reach::mark_if(may_join && self.is_behind(progress), Mark::IdleReplicaRejoins);
+        may_join
     }
 
     fn is_behind(&self, progress: &super::FollowerProgress) -> bool {

@@ -131,6 +131,7 @@ impl Log {
         self.checked(|log| {
             let is_empty = log.check_open().is_ok() && log.end_offset() == log.start;
             if is_empty && log.producers.states.adopt_deleted(log.start, bytes) {
+                reach::mark(Mark::DeletedBatchesAdopted);
                 log.write_producer_snapshot();
             }
         });

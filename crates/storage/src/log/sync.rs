@@ -312,6 +312,7 @@ impl Log {
         let Some(sync) = self.take_unsynced() else { return Ok(()) };
         let result = sync.run_blocking();
         if result.as_ref().is_err_and(disk::is_out_of_descriptors) {
+            reach::mark(Mark::CloseLacksDescriptor);
             self.unsynced = before;
             self.checkpoint.on_sync_abandoned();
             return result.map_err(LogError::Io);

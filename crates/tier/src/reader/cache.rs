@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use highwater_types::reach::{self, Mark};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -161,7 +162,9 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
             return Some(entry.outcome.clone());
         }
         for victim in self.choose_victims(&entries, bytes, priority, now)? {
-            entries.remove(&victim);
+            let evicted = entries.remove(&victim);
+            let was_in_use = evicted.is_some_and(|entry| entry.priority_at(now) == Priority::InUse);
+            reach::mark_if(was_in_use, Mark::UsedCacheEntryEvicted);
         }
         let (sender, receiver) = oneshot::channel();
         let outcome = receiver.shared();

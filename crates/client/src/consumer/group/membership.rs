@@ -31,6 +31,7 @@ use std::time::Duration;
 use crate::deadline::deadline_after;
 use highwater_proto::{topic_id_bytes, v1};
 use highwater_security::ClientIdentity;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{ErrorCode, MemberEpoch, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
@@ -190,6 +191,7 @@ impl Membership {
     pub fn report_failure(&mut self, now: Instant) -> Option<Failure> {
         let failure = self.failure()?.clone();
         if matches!(failure.code, ErrorCode::GroupNotAuthorized | ErrorCode::TopicNotAuthorized) {
+            reach::mark(Mark::DeniedMemberJoinsAgain);
             self.rejoin();
             self.next_heartbeat = now + RETRY_PAUSE_MAX;
         }
@@ -424,6 +426,8 @@ impl Membership {
             // coordinator can't know that they are not in use, so the member reports what it has, even if that has not
             // changed. Otherwise these partitions would belong to nobody until the rebalance timeout.
             let never_took = before.filter(|it| !self.owned.contains(it)).any(|it| !target.contains(it));
+            reach::mark_if(never_took, Mark::UnusedPartitionRevoked);
+            reach::mark_if(self.dropped_assignment, Mark::DroppedAssignmentReported);
             if std::mem::take(&mut self.dropped_assignment) || never_took {
                 self.reported = None;
             }

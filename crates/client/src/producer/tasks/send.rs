@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use highwater_env::Backoff;
 use highwater_proto::{PartitionKey as _, error_from_status, topic_id_bytes, v1};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, TimestampMs, TopicPartition};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -280,6 +281,7 @@ impl Sender {
             {
                 return self.on_batch_fault(partition, error, fault);
             }
+            reach::mark_if(error.error_code() == ErrorCode::UnknownPartition, Mark::BrokerLacksNewPartition);
             self.shared.on_attempt_failed(partition.queue_index, partition.batches, &failure_from_broker(error));
             // Applied after the failure: the new leader ends the pause before the next attempt.
             self.shared.client.apply_leader_hint(partition.id, error);
