@@ -222,10 +222,10 @@ deliberate-bugs: release
 simulator:
     cargo build --locked --profile sim -p highwater-tests --features mutations
 
-# Simulate every seed that has ever failed
+# Replay the schedules that reach the repairs of earlier bugs
 [group("before a release")]
 regressions: simulator
-    "{{ simulator }}" --regressions tests/sim/seeds.txt
+    "{{ simulator }}" --regressions tests/sim/regressions
 
 # Simulate the scenarios that neither random seeds nor the deliberate bugs run
 [group("before a release")]

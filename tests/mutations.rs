@@ -100,7 +100,7 @@ fn run(mutation: Option<Mutation>, setup: Setup, seed: u64) -> (Summary, String)
     let output = command.output().expect("highwater-sim starts");
     let summary = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
         let failure = format!("highwater-sim has ended with {}, and without a result: {error}", output.status);
-        Summary { seed, failure: Some(failure), violations: Vec::new() }
+        Summary { seed, failure: Some(failure), ..Summary::default() }
     });
     (summary, String::from_utf8_lossy(&output.stderr).into_owned())
 }

@@ -75,10 +75,16 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
 
 #[test]
 fn with_json_the_result_is_the_only_output() {
-    let output = simulate(&["--seed", "1", "--workloads", "none", "--faults", "none", "--minutes", "0.1", "--json"]);
+    let run = ["--seed", "1", "--minutes", "0.1", "--faults", "none", "--workloads", "none"];
+    let output = simulate(&[&run[..], &["--seeds", "1", "--json"]].concat());
     assert_passed(&output);
-    let printed: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
-    assert_eq!(printed, json!({ "seed": 1, "failure": null, "violations": [] }));
+    let mut printed: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
+    assert!(printed["marks"].take().is_array());
+    let arguments = run.join(" ");
+    assert_eq!(
+        printed,
+        json!({ "seed": 1, "arguments": arguments, "size": "small", "failure": null, "violations": [], "marks": null })
+    );
 }
 
 /// A failure can only be studied if its seed gives the same history again.

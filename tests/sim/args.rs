@@ -5,29 +5,30 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum as _};
+use highwater_types::reach::Mark;
 
 use crate::faults::{Kind, Plan};
 use crate::mutation::MutationArgs;
+use crate::reach::parse_mark;
 use crate::size::Size;
 use crate::swarm::Swarm;
 use crate::workloads::mix::{self, Mix, Workload};
 
-/// The exit code if a seed failed.
-pub const FAILED: u8 = 1;
-
 /// Runs a simulated cluster under faults that follow from a seed, and checks that it keeps its guarantees.
 ///
 /// Exit code 0: every seed passed. 1: a seed failed; its event log is printed, with the fewest faults that make it fail
-/// and the command to run it again. 2: the simulation could not be run.
+/// and the command to run it again. 2: the simulation could not be run. 3: with --attempt, the run passed
+/// and did not reach its marks.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "highwater-sim", version)]
 #[command(after_help = "\
 Examples:
-  highwater-sim --seed 7                         # one seed, and its event_log
+  highwater-sim --seed 7                         # one seed, and its event log
   highwater-sim --seed 7 --only 3,17             # with those of its faults alone
   highwater-sim --seed 7 --faults crash,network  # with faults of these kinds
   highwater-sim --for 5m                         # fresh seeds for five minutes, on all cores
-  highwater-sim --regressions tests/sim/seeds.txt")]
+  highwater-sim --regressions tests/sim/regressions
+  highwater-sim --seed 7 --record tests/sim/regressions/NAME.toml --marks LogInDoubt --what 'what was wrong'")]
 pub struct Args {
     /// The seed to run, or the first of several. With --for, the default is drawn from the clock.
     #[arg(long)]
@@ -62,25 +63,27 @@ pub struct Args {
         value_name = "NUMBERS", conflicts_with_all = ["seeds", "for_time", "regressions"]
     )]
     pub only: Option<Vec<usize>>,
-    /// After a failure, does not look for the fewest faults that make the seed fail.
+    /// After a failure, does not look for the fewest faults that make the seed fail. With --record, keeps all
+    /// faults and workloads.
     #[arg(long)]
     pub no_shrink: bool,
     /// How long to look for the fewest faults that make a seed fail.
     #[arg(long, default_value = "2m", value_name = "TIME", value_parser = time)]
     pub shrink_for: Duration,
-    /// Prints what the seed, or each of --seeds, has chosen, and runs nothing.
+    /// Prints what the seed, or each of --seeds, has chosen, and runs nothing. With --record, prints the file as it is
+    /// before it is shrunk.
     #[arg(long, conflicts_with_all = ["for_time", "regressions"])]
     pub plan: bool,
     /// Prints one line for a seed that passed, and not its event log.
     #[arg(long)]
     pub brief: bool,
-    /// Lists the marked branches of the product that few seeds or none have reached. For one seed, lists those that it
-    /// has reached.
+    /// Lists each marked branch of the product with the number of seeds that have reached it, and the quickest of them.
+    /// For one seed, lists those that it has reached.
     #[arg(long)]
     pub reach: bool,
-    /// Prints the result as one JSON object, and nothing else: the seed, its failure or null, and its violations. Does not
-    /// look for the fewest faults.
-    #[arg(long, conflicts_with_all = ["seeds", "for_time", "regressions", "plan", "reach"])]
+    /// Prints one line of JSON for each seed, and nothing else: the seed, its arguments, its size, its failure or null, its
+    /// violations, and the marks that it has reached. Does not look for the fewest faults.
+    #[arg(long, conflicts_with_all = ["plan", "reach"])]
     pub json: bool,
     /// Writes what clients did and saw to this file, as one JSON object a line.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "for_time", "regressions"])]
@@ -95,9 +98,34 @@ pub struct Args {
     /// Runs seeds for this long, beginning with --seed: 90s, 5m, 2h.
     #[arg(long = "for", value_name = "TIME", value_parser = time, conflicts_with = "seeds")]
     pub for_time: Option<Duration>,
-    /// Runs the seeds in this file. Each line has a seed, its arguments, and the reason after a #.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "for_time", "seed"])]
+    /// Runs all regressions in this directory. One fails if it breaks a guarantee, or does not reach its marks.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["seeds", "for_time", "seed"])]
     pub regressions: Option<PathBuf>,
+    /// Runs the regression in this file, with one timing after the other until an attempt reaches its marks.
+    #[arg(
+        long, value_name = "FILE",
+        conflicts_with_all = ["seed", "size", "minutes", "faults", "workloads", "seeds", "for_time", "regressions"]
+    )]
+    pub replay: Option<PathBuf>,
+    /// Runs only this attempt of the regression.
+    #[arg(long, value_name = "NUMBER", requires = "replay", value_parser = clap::value_parser!(u32).range(1..))]
+    pub attempt: Option<u32>,
+    /// Writes the seed, or the regression of --replay, to this file as a regression, with the fewest faults and workloads
+    /// that reach its marks.
+    #[arg(
+        long, value_name = "FILE",
+        conflicts_with_all = ["seeds", "for_time", "regressions", "attempt", "json", "history", "reach", "log"]
+    )]
+    pub record: Option<PathBuf>,
+    /// The marks that the recorded regression must reach, as crates/types/src/reach.rs names them.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "record", value_parser = parse_mark)]
+    pub marks: Option<Vec<Mark>>,
+    /// What was wrong before the repair that the recorded regression reaches.
+    #[arg(long, value_name = "TEXT", requires = "record")]
+    pub what: Option<String>,
+    /// The number of runs that --record takes at most.
+    #[arg(long, default_value_t = 30, requires = "record", value_parser = clap::value_parser!(u32).range(1..))]
+    pub runs: u32,
     /// Starts no more seeds once one has failed.
     #[arg(long)]
     pub fail_fast: bool,
@@ -111,6 +139,11 @@ pub struct Args {
 impl Args {
     pub fn is_one_run(&self) -> bool {
         self.seeds.is_none() && self.for_time.is_none() && self.regressions.is_none()
+    }
+
+    /// The numbers of `--only`.
+    pub fn only(&self) -> Option<BTreeSet<usize>> {
+        self.only.clone().map(BTreeSet::from_iter)
     }
 
     /// Draws from the seed what these arguments leave open.
@@ -128,9 +161,16 @@ impl Args {
         Plan { swarm: swarm.with_mix(mix), lasts }
     }
 
-    /// The arguments that run `seed` as these arguments do, with only the faults `only`.
+    /// The arguments that run `seed` as these arguments do, with only the faults `only`. With `--replay`, they run
+    /// that attempt again.
     pub fn to_repeat(&self, seed: u64, only: Option<&BTreeSet<usize>>) -> Vec<String> {
-        let mut flags = vec!["--seed".to_owned(), seed.to_string()];
+        let mut flags = match &self.replay {
+            Some(file) => vec!["--replay".to_owned(), file.display().to_string()],
+            None => vec!["--seed".to_owned(), seed.to_string()],
+        };
+        if let Some(attempt) = self.attempt {
+            flags.extend(["--attempt".to_owned(), attempt.to_string()]);
+        }
         if let Some(size) = self.size {
             flags.extend(["--size".to_owned(), size.to_string()]);
         }

@@ -1,4 +1,4 @@
-//! Runs many seeds, each in a process of its own, and several at a time.
+//! Runs many seeds or regressions, each in a process of its own, and several at a time.
 
 use parking_lot::Mutex;
 use std::io;
@@ -7,15 +7,17 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use highwater_testkit::oracle::Suppressed;
+use highwater_tests::summary::Summary;
 
 use crate::args::Args;
 use crate::one::simulated_of;
-use crate::reach::Reach;
+use crate::reach::{Example, Reach};
+use crate::regression::Regression;
 
-/// The arguments of one run, and why its seed is kept.
+/// One run, and its arguments.
 struct SeedRun {
+    seed: u64,
     flags: Vec<String>,
-    reason: Option<String>,
 }
 
 #[derive(Default)]
@@ -31,12 +33,14 @@ struct Totals {
 /// Returns whether all seeds passed.
 pub fn run(args: &Args) -> io::Result<bool> {
     let runs: Box<dyn Iterator<Item = SeedRun> + Send + '_> = match &args.regressions {
-        Some(file) => Box::new(parse_regressions(file)?.into_iter()),
+        Some(directory) => Box::new(find_regressions(args, directory)?.into_iter()),
         None => {
             let first = args.seed.unwrap_or_else(|| if args.for_time.is_some() { seed_from_clock() } else { 1 });
-            println!("seeds from {first} on");
+            if !args.json {
+                println!("seeds from {first} on");
+            }
             let seeds = first..first.saturating_add(args.seeds.unwrap_or(u64::MAX - first));
-            Box::new(seeds.map(|seed| SeedRun { flags: args.to_repeat(seed, None), reason: None }))
+            Box::new(seeds.map(|seed| SeedRun { seed, flags: args.to_repeat(seed, None) }))
         }
     };
     let began = Instant::now();
@@ -53,11 +57,19 @@ pub fn run(args: &Args) -> io::Result<bool> {
             .try_for_each(|worker| worker.join().unwrap_or_else(|_| Err(io::Error::other("a worker panicked"))))
     })?;
     let totals = totals.into_inner();
+    if !args.json {
+        print_totals(args, &totals, began.elapsed());
+    }
+    Ok(totals.failed.is_empty())
+}
+
+fn print_totals(args: &Args, totals: &Totals, took: Duration) {
     totals.reach.print(args.reach);
     println!("total of {}", totals.suppressed);
-    let took = began.elapsed().as_secs_f64();
+    let took = took.as_secs_f64();
+    let runs = if args.regressions.is_some() { "regressions" } else { "seeds" };
     println!(
-        "{} seeds, {} failed, in {took:.0} s: {:.1} seeds a minute, {:.1} simulated hours per hour",
+        "{} {runs}, {} failed, in {took:.0} s: {:.1} {runs} a minute, {:.1} simulated hours per hour",
         totals.runs,
         totals.failed.len(),
         totals.runs as f64 * 60.0 / took,
@@ -66,7 +78,6 @@ pub fn run(args: &Args) -> io::Result<bool> {
     for failed in &totals.failed {
         println!("FAILED: highwater-sim {failed}");
     }
-    Ok(totals.failed.is_empty())
 }
 
 fn seed_from_clock() -> u64 {
@@ -88,7 +99,7 @@ fn run_seeds(
         }
         let Some(run) = runs.lock().next() else { return Ok(()) };
         let mut command = Command::new(&this);
-        command.args(&run.flags).args(["--brief", "--reach"]);
+        command.args(&run.flags).args(["--brief", if args.json { "--json" } else { "--reach" }]);
         if args.no_shrink {
             command.arg("--no-shrink");
         }
@@ -96,33 +107,47 @@ fn run_seeds(
         if let Some(filter) = &args.log {
             command.args(["--log", filter]);
         }
+        let started = Instant::now();
         let output = command.output()?;
+        let ran =
+            Example { has_failed: !output.status.success(), took: started.elapsed(), arguments: run.flags.join(" ") };
         let printed = String::from_utf8_lossy(&output.stdout);
         let mut totals = totals.lock();
-        let printed = totals.reach.take_from(&printed, &run.flags);
+        let printed = totals.reach.take_from(&printed, &ran);
         totals.runs += 1;
         totals.simulated += simulated_of(&printed);
         totals.suppressed.merge(&Suppressed::find_in(&printed));
         // The lock is still held, so that the output of different runs is not mixed.
         print!("{printed}");
-        if let Some(reason) = &run.reason {
-            println!("  (kept for: {reason})");
+        if args.json && printed.is_empty() {
+            let failure = Some(format!("the process has ended without a result: {}", output.status));
+            let summary = Summary { seed: run.seed, arguments: ran.arguments.clone(), failure, ..Summary::default() };
+            println!("{}", serde_json::to_string(&summary)?);
         }
-        if !output.status.success() {
-            print!("{}", String::from_utf8_lossy(&output.stderr));
-            totals.failed.push(run.flags.join(" "));
+        if ran.has_failed {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            if args.json {
+                eprint!("{stderr}")
+            } else {
+                print!("{stderr}")
+            }
+            totals.failed.push(ran.arguments);
         }
     }
 }
 
-/// Parses a file of seeds. Each line has a seed, its arguments, and the reason after a #.
-fn parse_regressions(file: &Path) -> io::Result<Vec<SeedRun>> {
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))?;
-    let lines = text.lines().map(|line| line.split_once('#').unwrap_or((line, "")));
-    let runs = lines.filter(|(run, _)| !run.trim().is_empty()).map(|(run, reason)| SeedRun {
-        flags: std::iter::once("--seed").chain(run.split_whitespace()).map(str::to_owned).collect(),
-        reason: Some(reason.trim().to_owned()),
+/// Returns a run for each file in the directory, in the order of their names. Fails if one is not a regression.
+fn find_regressions(args: &Args, directory: &Path) -> io::Result<Vec<SeedRun>> {
+    let in_directory = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", directory.display()));
+    let entries = std::fs::read_dir(directory).map_err(in_directory)?;
+    let mut files = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    if files.is_empty() {
+        return Err(in_directory(io::Error::other("it has no regressions")));
+    }
+    files.sort();
+    let runs = files.iter().map(|file| {
+        let flags = [vec!["--replay".to_owned(), file.display().to_string()], args.mutation.flags()].concat();
+        Ok(SeedRun { seed: Regression::read(file)?.plan.swarm.seed, flags })
     });
-    Ok(runs.collect())
+    runs.collect()
 }

@@ -28,24 +28,31 @@ mod operator;
 mod plan;
 mod reach;
 mod real_clock;
+mod record;
+mod regression;
+mod replay;
 mod rescuer;
 mod restore;
 mod run;
 mod scaler;
+mod seconds;
 mod shrink;
 mod size;
 mod swarm;
 mod tier;
 mod timeline;
+mod verdict;
 mod workloads;
 mod world;
 
+use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
 use highwater_testkit::rng;
 
 use crate::args::Args;
+use crate::verdict::Verdict;
 
 /// The allocator of the product's binary, which is also faster than the C library's.
 #[global_allocator]
@@ -61,20 +68,31 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     }
-    if args.plan {
-        plan::print(&args);
-        return ExitCode::SUCCESS;
-    }
-    let held = if args.is_one_run() { one::run(&args) } else { budget::run(&args) };
-    if args.reach && args.is_one_run() {
-        reach::print_own();
-    }
-    match held {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(args::FAILED),
+    match run_command(&args) {
+        Ok(verdict) => verdict.into(),
         Err(error) => {
             eprintln!("error: {error}");
             ExitCode::from(2)
         }
     }
+}
+
+fn run_command(args: &Args) -> io::Result<Verdict> {
+    if let Some(file) = &args.record {
+        return record::run(args, file);
+    }
+    if args.plan {
+        return plan::print(args).map(|()| Verdict::Passed);
+    }
+    if !args.is_one_run() {
+        return budget::run(args).map(Verdict::passed_if);
+    }
+    if let (Some(file), None) = (&args.replay, args.attempt) {
+        return replay::run(args, file);
+    }
+    let verdict = one::run(args)?;
+    if args.reach {
+        reach::print_own();
+    }
+    Ok(verdict)
 }

@@ -1,37 +1,39 @@
-//! Runs one seed in this process, and prints its event log. After a failure, looks for the fewest faults that make the
-//! seed fail.
+//! Runs one seed or one attempt of a regression in this process, and prints its event log. After a failure, looks for the
+//! fewest faults that make the run fail.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use highwater_testkit::oracle::{Report, Violation};
 use highwater_tests::summary::Summary;
+use highwater_types::reach::{self, Mark};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::args::Args;
+use crate::regression::Regression;
 use crate::run::{Outcome, Progress, RunConfig, report_of, run as simulate};
 use crate::shrink::{SYMPTOM, print_smallest_run};
 use crate::timeline;
+use crate::verdict::Verdict;
 
 /// A run hangs if its simulated time is stalled for this long.
 const HUNG_AFTER: Duration = Duration::from_secs(90);
 /// How many words of a failure's text make its symptom, if the oracle has found no violation.
 const SYMPTOM_WORDS: usize = 6;
 
-/// Returns whether the seed passed.
-pub fn run(args: &Args) -> io::Result<bool> {
-    let seed = args.seed.unwrap_or(1);
-    let task = RunConfig { plan: args.plan_of(seed), only: args.only.clone().map(BTreeSet::from_iter) };
+pub fn run(args: &Args) -> io::Result<Verdict> {
+    let regression = Regression::from_args(args, args.seed.unwrap_or(1))?;
+    let task = regression.to_run(args.attempt.unwrap_or(1), args.only());
+    let seed = task.plan.swarm.seed;
     let began = Instant::now();
     let progress = Progress::default();
     let result = run_watched(&task, args.log.clone(), &progress)?;
     let simulated = simulated_text(progress.simulated(), began.elapsed());
-    let faults = task.plan.draw().chosen(task.only.as_ref()).count();
+    let faults = task.schedule.chosen(task.only.as_ref()).count();
     // A run without an acknowledged record proves nothing.
     let result = result.and_then(|outcome| {
         if outcome.report.acknowledged == 0 { Err("nothing was acknowledged".to_owned()) } else { Ok(outcome) }
@@ -39,10 +41,13 @@ pub fn run(args: &Args) -> io::Result<bool> {
     if let (Ok(outcome), Some(file)) = (&result, &args.history) {
         std::fs::write(file, &outcome.history)?;
     }
+    let missed = missed_marks(&regression.marks);
+    let verdict = if result.is_ok() && missed.is_some() { Verdict::Missed } else { Verdict::passed_if(result.is_ok()) };
+    let arguments = args.to_repeat(seed, task.only.as_ref()).join(" ");
     if args.json {
-        let summary = summarize(seed, result.err(), &progress);
+        let summary = summarize(&task, arguments, result.err().or(missed), &progress);
         println!("{}", serde_json::to_string(&summary)?);
-        return Ok(summary.failure.is_none());
+        return Ok(verdict);
     }
     let why = match result {
         Ok(outcome) => {
@@ -51,7 +56,8 @@ pub fn run(args: &Args) -> io::Result<bool> {
             }
             println!("{}", outcome.report.suppressed);
             println!("seed {seed} passed: {}; {faults} faults; {simulated}", outcome.report);
-            return Ok(true);
+            missed.iter().for_each(|missed| println!("{missed}"));
+            return Ok(verdict);
         }
         Err(why) => why,
     };
@@ -63,18 +69,44 @@ pub fn run(args: &Args) -> io::Result<bool> {
     }
     println!("seed {seed} FAILED with {faults} faults; {simulated}: {why}");
     println!("{SYMPTOM}{symptom}");
-    println!("run it again with: highwater-sim {}", args.to_repeat(seed, task.only.as_ref()).join(" "));
+    println!("run it again with: highwater-sim {arguments}");
     if args.no_shrink || !print_smallest_run(&task, args, &symptom)? {
         progress.event_log.print();
+        if args.replay.is_none() {
+            print_how_to_record(&arguments, task.only.is_some());
+        }
     }
-    Ok(false)
+    Ok(verdict)
 }
 
-fn summarize(seed: u64, failure: Option<String>, progress: &Progress) -> Summary {
+/// Says which of `marks` this process has not reached, if there are any.
+fn missed_marks(marks: &[Mark]) -> Option<String> {
+    let is_missed = |mark: &&Mark| reach::reached().all(|reached| reached != **mark);
+    let names: Vec<&str> = marks.iter().filter(is_missed).map(|mark| mark.name()).collect();
+    (!names.is_empty()).then(|| format!("the run has not reached {}", names.join(", ")))
+}
+
+/// `is_shrunk`: the faults are those that the failure needs. Fewer might reach the mark, and not show the bug.
+fn print_how_to_record(arguments: &str, is_shrunk: bool) {
+    let keep = if is_shrunk { " --no-shrink" } else { "" };
+    println!("after the repair, mark its branch (crates/types/src/reach.rs), and record this run as a regression:");
+    println!(
+        "  highwater-sim {arguments}{keep} --record tests/sim/regressions/NAME.toml --marks MARK --what 'what was wrong'"
+    );
+}
+
+fn summarize(task: &RunConfig, arguments: String, failure: Option<String>, progress: &Progress) -> Summary {
     let mut violations = if failure.is_some() { report_of(progress).violations } else { Vec::new() };
     violations.extend(progress.not_recovered());
     violations.sort();
-    Summary { seed, failure, violations: violations.into_iter().map(Into::into).collect() }
+    Summary {
+        seed: task.plan.swarm.seed,
+        arguments,
+        size: task.plan.swarm.size.to_string(),
+        failure,
+        violations: violations.into_iter().map(Into::into).collect(),
+        marks: reach::reached().map(|mark| mark.name().to_owned()).collect(),
+    }
 }
 
 /// Says in what way a run has failed, without the numbers that differ between two runs with the same cause.

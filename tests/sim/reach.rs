@@ -1,6 +1,7 @@
 //! Reports which of the product's [marked branches](highwater_types::reach) the seeds have reached.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use highwater_types::reach::{self, Mark};
 
@@ -8,6 +9,11 @@ use highwater_types::reach::{self, Mark};
 const PREFIX: &str = "reached: ";
 /// A mark counts as rare if at most one seed in this many has reached it.
 const RARE_ONE_IN: u64 = 20;
+
+pub fn parse_mark(name: &str) -> Result<Mark, String> {
+    let found = Mark::ALL.iter().copied().find(|mark| mark.name() == name);
+    found.ok_or_else(|| format!("there is no mark {name}; crates/types/src/reach.rs has all marks"))
+}
 
 /// Prints the marks that this process has reached, in one line.
 pub fn print_own() {
@@ -19,38 +25,53 @@ pub fn print_own() {
 #[derive(Default)]
 pub struct Reach {
     seeds: u64,
-    /// For each mark, the number of seeds that have reached it, and the arguments of the first one.
-    reached: BTreeMap<Mark, (u64, String)>,
+    /// For each mark, the number of seeds that have reached it, and the best example among them.
+    reached: BTreeMap<Mark, (u64, Example)>,
+}
+
+/// A run that has reached a mark. The least one is the best to repeat or to record: it has passed, and is quick.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Example {
+    pub has_failed: bool,
+    pub took: Duration,
+    pub arguments: String,
 }
 
 impl Reach {
-    /// Counts the marks in the output of the process that ran with `flags`. Returns the rest of the output.
-    pub fn take_from(&mut self, printed: &str, flags: &[String]) -> String {
+    /// Counts the marks in the output of a run. Returns the rest of the output.
+    pub fn take_from(&mut self, printed: &str, run: &Example) -> String {
         self.seeds += 1;
         let (own, rest): (Vec<&str>, Vec<&str>) =
             printed.split_inclusive('\n').partition(|line| line.starts_with(PREFIX));
         let names: Vec<&str> = own.iter().flat_map(|line| line.split_whitespace()).collect();
         for mark in Mark::ALL.iter().filter(|mark| names.contains(&mark.name())) {
-            self.reached.entry(*mark).or_insert_with(|| (0, flags.join(" "))).0 += 1;
+            let (seeds, example) = self.reached.entry(*mark).or_insert_with(|| (0, run.clone()));
+            *seeds += 1;
+            if *run < *example {
+                example.clone_from(run);
+            }
         }
         rest.concat()
     }
 
-    /// Prints how many marks were reached. With `lists`, first prints those that few seeds have reached, and those that
-    /// none has.
+    /// Prints how many marks were reached. With `lists`, first prints those that many seeds have reached, those that few
+    /// have, and those that none has.
     pub fn print(&self, lists: bool) {
         if lists {
             let few = (self.seeds / RARE_ONE_IN).max(1);
-            println!("reached by at most {few} of {} seeds:", self.seeds);
-            for (mark, (seeds, flags)) in self.reached.iter().filter(|(_, (seeds, _))| *seeds <= few) {
-                println!("  {} ({seeds}, as with {flags})", describe(*mark));
+            for (is_rare, comparison) in [(false, "more than"), (true, "at most")] {
+                println!("reached by {comparison} {few} of {} seeds:", self.seeds);
+                for (mark, (seeds, example)) in self.reached.iter().filter(|(_, (seeds, _))| (*seeds <= few) == is_rare)
+                {
+                    println!("  {} ({seeds}, as with {})", describe(*mark), example.arguments);
+                }
             }
             println!("reached by no seed:");
             for mark in Mark::ALL.iter().filter(|mark| !self.reached.contains_key(mark)) {
                 println!("  {}", describe(*mark));
             }
         }
-        let hint = if lists { "" } else { "; --reach lists the others" };
+        let hint = if lists { "" } else { "; --reach lists them" };
         println!("{} of {} marked branches were reached{hint}", self.reached.len(), Mark::ALL.len());
     }
 }

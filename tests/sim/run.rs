@@ -15,7 +15,7 @@ use crate::administration::Administrator;
 use crate::cluster;
 use crate::disks::{DiskWatch, SharedDiskWatch};
 use crate::event_log::EventLog;
-use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan};
+use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan, Schedule};
 use crate::operator::Operator;
 use crate::restore::Restore;
 use crate::scaler::Scaler;
@@ -32,6 +32,9 @@ const REST_MAX: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub struct RunConfig {
     pub plan: Plan,
+    pub schedule: Schedule,
+    /// Decides the latencies of the network, and the choices of tokio's scheduler.
+    pub timing_seed: u64,
     /// If set, only the episodes with these numbers are injected.
     pub only: Option<BTreeSet<usize>>,
 }
@@ -97,7 +100,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let event_log = progress.event_log.clone();
     let mut sim = new_simulation(task);
     let world = World::new(task.plan.swarm.clone());
-    let schedule = task.plan.draw();
+    let schedule = &task.schedule;
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &event_log));
@@ -247,7 +250,7 @@ fn may_set_cluster_time_back(fault: &Fault, clients: &[String]) -> bool {
 
 fn new_simulation<'a>(task: &RunConfig) -> turmoil::Sim<'a> {
     turmoil::Builder::new()
-        .rng_seed(task.plan.swarm.seed)
+        .rng_seed(task.timing_seed)
         .simulation_duration(task.plan.lasts + REST_MAX)
         .tick_duration(Duration::from_millis(1))
         .min_message_latency(Duration::from_micros(100))

@@ -7,8 +7,9 @@ use std::time::Instant;
 
 use highwater_testkit::shrink::smallest;
 
-use crate::args::{Args, FAILED};
+use crate::args::Args;
 use crate::run::RunConfig;
+use crate::verdict::Verdict;
 
 /// A failed run prints a line that begins with this, and goes on with its symptom: the gravest anomaly, or the first
 /// words of a panic.
@@ -17,7 +18,7 @@ pub const SYMPTOM: &str = "symptom: ";
 /// Runs the seed again and again with fewer of its faults, until each of those that are left is needed for `symptom`.
 /// Prints the timeline of the smallest run. Returns false, and prints no timeline, if all faults are needed.
 pub fn print_smallest_run(task: &RunConfig, args: &Args, symptom: &str) -> io::Result<bool> {
-    let all: BTreeSet<usize> = task.plan.draw().chosen(task.only.as_ref()).map(|(number, _)| number).collect();
+    let all: BTreeSet<usize> = task.schedule.chosen(task.only.as_ref()).map(|(number, _)| number).collect();
     let this = std::env::current_exe()?;
     let expected = format!("{SYMPTOM}{symptom}");
     let began = Instant::now();
@@ -35,7 +36,7 @@ pub fn print_smallest_run(task: &RunConfig, args: &Args, symptom: &str) -> io::R
             return false;
         };
         let printed = String::from_utf8_lossy(&run.stdout).into_owned();
-        let fails_alike = run.status.code() == Some(FAILED.into()) && printed.lines().any(|line| line == expected);
+        let fails_alike = Verdict::of(run.status) == Verdict::Failed && printed.lines().any(|line| line == expected);
         if fails_alike {
             smallest_output = Some(printed);
         }

@@ -7,13 +7,15 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 
 use crate::rng::Rng;
 
 /// The chance that a seed is large.
 const LARGE_PERCENT: u64 = 5;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Size {
     /// Ten seconds with dense faults, two or four workloads, and only the hosts that these need.
     Small,

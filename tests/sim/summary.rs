@@ -4,13 +4,19 @@ use highwater_testkit::oracle::Violation;
 use serde::{Deserialize, Serialize};
 
 /// The result of one seed.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     pub seed: u64,
+    /// The arguments of `highwater-sim` that repeat the run. For a regression, they have the number of its attempt.
+    pub arguments: String,
+    /// `small` or `large`.
+    pub size: String,
     /// Why the run has failed, as text for people. `None` if it has passed.
     pub failure: Option<String>,
     /// The broken guarantees, the gravest first. A run that ends with a panic or hangs may have failed without any.
     pub violations: Vec<ViolationSummary>,
+    /// The names of the [marks](highwater_types::reach) that the run has reached.
+    pub marks: Vec<String>,
 }
 
 /// A [`Violation`] of a guarantee.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use highwater_client::NewTopic;
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::BROKERS;
 use crate::faults::Kind;
@@ -26,14 +27,19 @@ const ADMINISTRATION_PERCENT: u64 = 50;
 /// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
 const TIER_SCENARIO_PERCENT: u64 = 30;
 
-#[derive(Debug, Clone)]
+/// Regressions store these choices. Smaller ones, such as topic configs and the rates of workloads, follow from `seed`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Swarm {
     pub seed: u64,
     pub size: Size,
     /// The workloads that run besides those that always do.
+    #[serde(rename = "workloads")]
     pub mix: Mix,
+    #[serde(rename = "faults")]
     pub kinds: BTreeSet<Kind>,
     /// The scenario that the seed adds to `kinds` if the run is tiered.
+    #[serde(skip)]
     tier_scenario: Option<Kind>,
     /// Faults may destroy the last copy of a partition. In other seeds such a fault is left out.
     pub is_reckless: bool,
@@ -51,6 +57,27 @@ pub struct Swarm {
     pub creates_in_bulk: bool,
     /// Brokers verify all their records every second.
     pub scrubs: bool,
+}
+
+/// The values of the fields that a regression's file lacks. Give a new field the value with which runs stay as they were.
+impl Default for Swarm {
+    fn default() -> Self {
+        Self {
+            seed: 1,
+            size: Size::Small,
+            mix: Mix::new(),
+            kinds: BTreeSet::new(),
+            tier_scenario: None,
+            is_reckless: false,
+            brokers: BROKERS,
+            data_dirs: 1,
+            internal_partitions: None,
+            checkpoint_interval_ms: None,
+            journal_bytes: 0,
+            creates_in_bulk: false,
+            scrubs: false,
+        }
+    }
 }
 
 /// The drawn settings of a topic.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use highwater_metadata::PartitionState;
 use highwater_types::TopicPartition;
+use serde::{Deserialize, Serialize};
 
 use super::expand::{Stage, expand};
 use super::{Fault, Kind};
@@ -16,20 +17,24 @@ use crate::rng::Rng;
 pub const TRIGGER_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A fault of some kind, with all its steps.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Action {
     pub kind: Kind,
     /// About how long the fault lasts.
+    #[serde(with = "crate::seconds")]
     pub lasts: Duration,
     pub trigger: Option<Trigger>,
-    /// The partition whose replicas are preferred as targets. `None`: one is drawn.
+    /// The partition whose replicas are preferred as targets. `None`: one is drawn, as for all actions of a schedule.
+    #[serde(skip)]
     pub focus: Option<TopicPartition>,
     /// Decides all choices of the action, so that it does not depend on which other actions run.
     pub seed: u64,
 }
 
 /// A change of a partition in the committed metadata.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Trigger {
     LeaderChanges,
     LeaderIsGone,

@@ -4,9 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use highwater_tier::BucketFaults;
+use serde::{Deserialize, Serialize};
 
 /// A way in which the bucket misbehaves for all brokers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum BucketFault {
     Slow,
     RejectsSome,

@@ -15,6 +15,7 @@ use std::fmt;
 use std::time::Duration;
 
 use highwater_types::{BrokerId, TopicPartition};
+use serde::{Deserialize, Serialize};
 
 use crate::administration::TopicChange;
 pub use action::{Action, Agenda, Trigger};
@@ -26,7 +27,9 @@ pub use kind::Kind;
 /// The error of a clock by which every record is too old to keep: 30 days.
 const FAR_AHEAD_MS: i64 = 30 * 24 * 3_600_000;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A step of a schedule or of an action. Those with `#[serde(skip)]` are only steps of actions, so no regression stores them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
     /// Stands for the faults that are chosen when it begins.
     Action(Action),
@@ -104,6 +107,7 @@ pub enum Fault {
         host: String,
     },
     /// Empty directories take the place of these data dirs. The host must be down.
+    #[serde(skip)]
     Unmount {
         host: String,
         data_dirs: Vec<&'static str>,
@@ -203,12 +207,14 @@ pub enum Fault {
         id: u64,
     },
     /// The administrator moves partitions to these replicas.
+    #[serde(skip)]
     Move {
         targets: Vec<(TopicPartition, Vec<BrokerId>)>,
     },
     /// The administrator cancels all moves of replicas.
     CancelMoves,
     /// The administrator changes a topic. A deletion or a denial is undone after `lasts`.
+    #[serde(skip)]
     ChangeTopic {
         topic: String,
         change: TopicChange,
@@ -234,7 +240,8 @@ pub enum Fault {
     BucketRecovers(BucketFault),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum BrokerChange {
     /// The broker is started for the first time, or again after its removal.
     Add,
@@ -246,7 +253,8 @@ pub enum BrokerChange {
     Lose,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Way {
     One,
     Both,

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 
 use crate::rng::Rng;
 use crate::size::Size;
 
 /// What may run besides the writers, the reader and the group of one topic, which always run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Workload {
     /// Producers of transactions over several partitions.
     Transactions,
