@@ -1,5 +1,5 @@
 //! Replicas move to another data dir of their broker while records are written: by the command line, and by Kafka's
-//! protocol.
+//! protocol. Data dirs are known by their ids.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{fails, succeeds};
-use crate::common::{Fixture, PARTITIONS, SOON, TOPIC, broker};
+use crate::common::{Fixture, PARTITIONS, SOON, TOPIC, broker, wait_until};
 use crate::kafka::{Kafka, name};
 
 /// Writes a second data dir into the configuration of a broker, as for a new disk. Returns its path.
@@ -104,4 +104,26 @@ async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written()
     fixture.wait_acknowledged(100).await;
     writers.stop().await;
     fixture.check(&Expectations::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_on_an_empty_mount_point_names_the_data_dir_that_it_misses() {
+    let mut fixture = Fixture::new().await;
+    let id = fixture.leader(0);
+    let node = fixture.cluster.node(broker(id)).expect("a node");
+    let path = node.data_dir();
+    let log = node.log_path();
+    let listed = fixture.client.admin().data_dirs(id).await.expect("the broker responds");
+    let dir_id = listed[0].state.id.expect("the data dir has an id").to_string();
+    assert!(std::fs::read_to_string(path.join("meta.json")).expect("a meta file").contains(&dir_id));
+    assert!(succeeds(&fixture.cluster.bootstrap(), "cluster describe --output json", "").contains(&dir_id));
+
+    fixture.kill(broker(id));
+    std::fs::rename(&path, path.with_file_name("unmounted")).expect("the data dir can be renamed");
+    fixture.start(broker(id));
+    let names_it = |line: &str| line.contains("is missing") && line.contains(&dir_id);
+    wait_until("the broker names the data dir", || {
+        std::fs::read_to_string(&log).is_ok_and(|log| log.lines().any(names_it))
+    })
+    .await;
 }

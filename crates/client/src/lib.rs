@@ -80,8 +80,8 @@ pub use highwater_types::backup::{
 };
 pub use highwater_types::share::{Intervention, QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 pub use highwater_types::{
-    BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
-    PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
+    BrokerId, ControllerId, DataDirId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt,
+    Outcome, PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 pub use highwater_views::{
     Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, ConfigEntry, DataDirCheck, Explanation,

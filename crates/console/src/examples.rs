@@ -160,6 +160,8 @@ fn broker(id: BrokerId) -> BrokerState {
         shutting_down: false,
         drained: false,
         served_epoch: BrokerEpoch::FIRST,
+        data_dirs: Default::default(),
+        served_data_dirs: Default::default(),
         data_dir_lock: None,
         changed_at: None,
     }

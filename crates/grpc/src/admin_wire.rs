@@ -6,7 +6,7 @@ use highwater_broker::requests::{BrokerLogDirs, DescribedPartition, LogDir};
 use highwater_metadata::ElectionOutcome;
 use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_replica::LogDirReplica;
-use highwater_types::{BrokerId, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition};
+use highwater_types::{BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition};
 
 pub(super) fn topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
     let wrong = || RequestError::invalid(format!("a topic id is 16 bytes long, this one {}", bytes.len()));
@@ -81,6 +81,7 @@ pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
     };
     v1::LogDir {
         path: it.path,
+        id: it.id.map(|id| id.as_bytes().to_vec().into()).unwrap_or_default(),
         total_bytes: it.total_bytes,
         usable_bytes: it.usable_bytes,
         error: it.error.map(Into::into),
@@ -100,6 +101,7 @@ pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
     };
     LogDir {
         path: it.path,
+        id: DataDirId::from_slice(&it.id),
         error: it.error.map(Into::into),
         total_bytes: it.total_bytes,
         usable_bytes: it.usable_bytes,

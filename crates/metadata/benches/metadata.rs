@@ -36,6 +36,7 @@ fn cluster() -> ClusterImage {
             kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::NONE,
             data_dir_lock: None,
+            data_dirs: Default::default(),
             known_metadata: KnownMetadata::default(),
         };
         apply(&mut image, &NodeCommand::RegisterBroker(registration));

@@ -8,23 +8,57 @@
 //! A *run* of a broker is the life of one process. Its broker epoch is the number of the run. A run counts as
 //! *unfenced* if the broker was unfenced in it.
 //!
-//! **Example** of one partition on broker 1, which was last unfenced in run 5:
-//! 1. When run 6 starts, the data dir is not mounted. There is an empty directory instead. The copy is
-//!    [`CopyVerdict::Lost`], and the controllers note that it was last unfenced in run 5. Broker 1 does not lead, and
+//! A data dir has an id (KIP-858), which says *which* one it is, and notes its last run, which says *how new* it is.
+//! The controllers know the ids and the number of the broker's last unfenced run. The id alone vouches for no copy,
+//! because a backup has it too.
+//!
+//! **Example** of one partition on broker 1, which was last unfenced in run 5, with data dir A:
+//! 1. When run 6 starts, A is not mounted. There is an empty directory instead, which gets the id B. The copy is
+//!    [`LogPresence::Missing`], and the controllers note that it was last in use in run 5. Broker 1 does not lead, and
 //!    fetches the partition again.
-//! 2. For run 7 the data dir is mounted again. It says that it was last in use in run 5. The copy has
-//!    [`CopyVerdict::Returned`], with everything that it had.
-//! 3. For run 8 somebody puts a backup from run 3 in its place. The data dir says "run 3", but the broker was last
-//!    unfenced in run 7. So the copy is lost.
+//! 2. For run 7, A is mounted again. It says that it was last in use in run 5. The copy has
+//!    [`LogPresence::Returned`], with everything that it had.
+//! 3. For run 8 somebody puts a backup from run 3 in its place. It has the id A, but says "run 3", and the broker was
+//!    last unfenced in run 7. So the copy is missing again.
+//! 4. Before run 9 somebody removes the partition's directory. A is there, and says "run 8". No other data dir can
+//!    have the copy, so it is [`LogPresence::Gone`].
 //!
 //! A run may end before the controllers have heard its report. So every later start must come to the same verdict,
 //! although that run has created an empty log in the place of the lost one.
 
+use std::collections::BTreeMap;
+
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId};
+use highwater_types::{BrokerEpoch, BrokerId, DataDirId};
 
 use crate::decide::last_possibly_served;
+use crate::image::BrokerState;
 use crate::partition_state::PartitionState;
+use crate::replica_condition::{LogPresence, LossKind, LostStorage};
+
+/// The data dirs of one run of a broker: the id of each, and its path in that run. The path is only for messages.
+pub type DataDirPaths = BTreeMap<DataDirId, String>;
+
+/// One data dir, as a starting broker finds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DataDirFound {
+    /// No other data dir of the broker has this id.
+    pub id: DataDirId,
+    /// The last run in which the data dir was in use, up to [`DataDirsFound::served_max`]. [`BrokerEpoch::NONE`] for a
+    /// new data dir.
+    pub last_run: BrokerEpoch,
+    /// The broker had no other data dir in that run.
+    pub was_only_one: bool,
+}
+
+impl BrokerState {
+    /// Returns the id and the former path of each data dir of the last unfenced run that `found` lacks, or has only an
+    /// older copy of. An empty result proves nothing, because the metadata may not know these data dirs.
+    pub fn missing_data_dirs(&self, found: &[DataDirFound]) -> Vec<(DataDirId, &str)> {
+        let is_there = |id: DataDirId| found.iter().any(|dir| dir.id == id && dir.last_run >= self.served_epoch);
+        self.served_data_dirs.iter().filter(|(id, _)| !is_there(**id)).map(|(id, path)| (*id, path.as_str())).collect()
+    }
+}
 
 /// The log of one replica, as a starting broker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,52 +81,65 @@ pub struct DataDirsFound {
     pub broker_served: BrokerEpoch,
     /// The last run in which the broker may have been unfenced: see [`last_possibly_served`].
     pub served_max: BrokerEpoch,
-    /// Every data dir that was in use in the run `broker_served` is still there.
+    /// It is certain that every data dir of the broker's last unfenced run is there, as that run has left it.
     pub are_complete: bool,
 }
 
-/// The result of comparing a copy on the disk with what the controllers know of it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CopyVerdict {
-    /// The copy is as the controllers know it: there is nothing to report.
-    AsKnown,
-    /// The controllers count on a copy that is not on the disk, or the disk has an older log in its place.
-    Lost,
-    /// The controllers count the copy as lost, and it is back with all that it had when it last counted.
-    Returned,
-}
-
 impl DataDirsFound {
-    /// Returns the verdict on the copy of `broker` in the partition `state`.
-    pub fn judge(&self, broker: BrokerId, state: &PartitionState, copy: CopyFound) -> CopyVerdict {
+    /// Compares the data dirs in `found` with what the metadata knows of `broker`, whose new process has registered.
+    pub fn new(broker: &BrokerState, found: &[DataDirFound]) -> Self {
+        let broker_served = broker.served_epoch;
+        let are_complete = if broker_served == BrokerEpoch::NONE {
+            // The controllers count on no data dir.
+            true
+        } else if found.iter().any(|dir| dir.last_run > broker_served) {
+            // Restored metadata has forgotten the last run, and which data dirs it had.
+            false
+        } else if broker.served_data_dirs.is_empty() {
+            // The broker or a controller ran version 0.4.0 or older.
+            found.iter().any(|dir| dir.last_run == broker_served && dir.was_only_one)
+        } else {
+            broker.missing_data_dirs(found).is_empty()
+        };
+        Self { broker_served, served_max: last_possibly_served(broker_served, broker.broker_epoch), are_complete }
+    }
+
+    /// Returns what `broker` has to report of its copy in the partition `state`.
+    pub fn judge(&self, broker: BrokerId, state: &PartitionState, copy: CopyFound) -> LogPresence {
+        let copy = self.without_replacement(copy);
+        if let Some(lost) = state.lost_storage(broker) {
+            return self.judge_lost(lost, copy);
+        }
         let counts = [&state.isr, &state.elr, &state.last_known_elr].iter().any(|copies| copies.contains(&broker));
-        match (state.lost_storage(broker), self.without_replacement(copy)) {
-            (Some(lost), CopyFound::Log { data_dir_served, created_in }) => {
-                let served_max = last_possibly_served(lost.served_epoch, lost.found_in);
+        let is_lost = match copy {
+            CopyFound::Nothing => counts,
+            CopyFound::Log { .. } if !counts && mutation::is_on(Mutation::OldDiskContinuesItsLog) => false,
+            // An older disk matters outside the ISR too: compaction has relied on what the replica once had.
+            CopyFound::Log { data_dir_served, .. } => {
+                data_dir_served < self.broker_served && !mutation::is_on(Mutation::OldDiskIsNewest)
+            }
+        };
+        match (is_lost, self.are_complete) {
+            (false, _) => LogPresence::AsKnown,
+            (true, false) => LogPresence::Missing,
+            (true, true) => LogPresence::Gone,
+        }
+    }
+
+    /// Returns what to report of a copy that the controllers count as lost already.
+    fn judge_lost(&self, lost: LostStorage, copy: CopyFound) -> LogPresence {
+        let LossKind::Missing { served_epoch } = lost.kind else { return LogPresence::AsKnown };
+        match copy {
+            CopyFound::Log { data_dir_served, created_in } => {
+                let served_max = last_possibly_served(served_epoch, lost.found_in);
                 // A later log was started from scratch, in the place of the lost one.
                 let is_original = created_in.is_some_and(|run| run <= served_max);
-                let returns = lost.served_epoch != BrokerEpoch::NONE
-                    && (lost.served_epoch..=served_max).contains(&data_dir_served);
-                if returns && is_original { CopyVerdict::Returned } else { CopyVerdict::AsKnown }
+                let returns = (served_epoch..=served_max).contains(&data_dir_served);
+                if returns && is_original { LogPresence::Returned } else { LogPresence::AsKnown }
             }
-            // The data dir that had the copy is back, and the copy is not on it. So it is gone for good.
-            (Some(lost), CopyFound::Nothing) => {
-                let is_gone = self.are_complete && lost.served_epoch == self.broker_served;
-                if is_gone && lost.served_epoch != BrokerEpoch::NONE { CopyVerdict::Lost } else { CopyVerdict::AsKnown }
-            }
-            (None, CopyFound::Nothing) if !counts => CopyVerdict::AsKnown,
-            (None, CopyFound::Nothing) => CopyVerdict::Lost,
-            (None, CopyFound::Log { .. }) if !counts && mutation::is_on(Mutation::OldDiskContinuesItsLog) => {
-                CopyVerdict::AsKnown
-            }
-            // An older disk matters outside the ISR too: compaction has relied on what the replica once had.
-            (None, CopyFound::Log { data_dir_served, .. }) => {
-                if data_dir_served < self.broker_served && !mutation::is_on(Mutation::OldDiskIsNewest) {
-                    CopyVerdict::Lost
-                } else {
-                    CopyVerdict::AsKnown
-                }
-            }
+            // The data dir that had the copy is back, and the copy is not on it.
+            CopyFound::Nothing if self.are_complete && served_epoch == self.broker_served => LogPresence::Gone,
+            CopyFound::Nothing => LogPresence::AsKnown,
         }
     }
 
@@ -112,14 +159,13 @@ impl DataDirsFound {
             CopyFound::Nothing => None,
             CopyFound::Log { data_dir_served, .. } => Some(data_dir_served),
         };
-        (self.judge(broker, state, copy) == CopyVerdict::Returned, served)
+        (self.judge(broker, state, copy) == LogPresence::Returned, served)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica_condition::LostStorage;
 
     const ME: BrokerId = BrokerId::new(1);
 
@@ -133,9 +179,9 @@ mod tests {
 
     /// Returns the verdict on a copy in the ISR. With `lost_after`, the controllers count the copy as lost since that
     /// run.
-    fn verdict(broker_served: i64, lost_after: Option<i64>, copy: CopyFound) -> CopyVerdict {
+    fn verdict(broker_served: i64, lost_after: Option<i64>, copy: CopyFound) -> LogPresence {
         let mut state = PartitionState::new(vec![ME], vec![ME]);
-        let lost = lost_after.map(|epoch| LostStorage { served_epoch: run(epoch), found_in: run(epoch + 1) });
+        let lost = lost_after.map(|epoch| LostStorage { kind: run(epoch).into(), found_in: run(epoch + 1) });
         state.update_condition(ME, |condition| condition.lost = lost);
         dirs(broker_served).judge(ME, &state, copy)
     }
@@ -146,41 +192,41 @@ mod tests {
 
     #[test]
     fn a_log_from_a_run_that_was_never_unfenced_is_not_the_copy() {
-        assert_eq!(verdict(5, None, log(5, 5)), CopyVerdict::AsKnown);
-        assert_eq!(verdict(5, None, log(5, 6)), CopyVerdict::Lost);
+        assert_eq!(verdict(5, None, log(5, 5)), LogPresence::AsKnown);
+        assert_eq!(verdict(5, None, log(5, 6)), LogPresence::Gone);
         let state = PartitionState::new(vec![ME], vec![ME]);
         assert!(dirs(5).rank(ME, &state, log(5, 2)) > dirs(5).rank(ME, &state, log(5, 6)), "the original counts");
         let restored = DataDirsFound { served_max: last_possibly_served(run(5), run(7 + (1 << 20))), ..dirs(5) };
-        assert_eq!(restored.judge(ME, &state, log(9, 9)), CopyVerdict::AsKnown, "the metadata has forgotten run 9");
-        assert_eq!(restored.judge(ME, &state, log(9, 6 + (1 << 20))), CopyVerdict::Lost);
+        assert_eq!(restored.judge(ME, &state, log(9, 9)), LogPresence::AsKnown, "the metadata has forgotten run 9");
+        assert_eq!(restored.judge(ME, &state, log(9, 6 + (1 << 20))), LogPresence::Gone);
     }
 
     #[test]
     fn a_copy_counts_only_if_its_disk_was_there_when_the_broker_was_last_online() {
-        assert_eq!(verdict(5, None, log(5, 2)), CopyVerdict::AsKnown);
-        assert_eq!(verdict(5, None, log(3, 2)), CopyVerdict::Lost, "an older copy of the directory");
-        assert_eq!(verdict(5, None, CopyFound::Nothing), CopyVerdict::Lost, "its files were removed");
+        assert_eq!(verdict(5, None, log(5, 2)), LogPresence::AsKnown);
+        assert_eq!(verdict(5, None, log(3, 2)), LogPresence::Gone, "an older copy of the directory");
+        assert_eq!(verdict(5, None, CopyFound::Nothing), LogPresence::Gone, "its files were removed");
         let state = PartitionState::new(vec![ME, BrokerId::new(2)], vec![BrokerId::new(2)]);
         let found = dirs(5);
-        assert_eq!(found.judge(ME, &state, CopyFound::Nothing), CopyVerdict::AsKnown, "nobody counts on it");
-        assert_eq!(found.judge(ME, &state, log(3, 2)), CopyVerdict::Lost, "an older log must not be continued");
+        assert_eq!(found.judge(ME, &state, CopyFound::Nothing), LogPresence::AsKnown, "nobody counts on it");
+        assert_eq!(found.judge(ME, &state, log(3, 2)), LogPresence::Gone, "an older log must not be continued");
     }
 
     #[test]
     fn a_lost_copy_returns_only_with_the_disk_that_had_it() {
-        assert_eq!(verdict(6, Some(5), log(5, 2)), CopyVerdict::Returned);
-        assert_eq!(verdict(6, Some(5), log(3, 2)), CopyVerdict::AsKnown, "a backup from before");
-        assert_eq!(verdict(6, Some(5), log(6, 6)), CopyVerdict::AsKnown, "the one that was started from scratch");
+        assert_eq!(verdict(6, Some(5), log(5, 2)), LogPresence::Returned);
+        assert_eq!(verdict(6, Some(5), log(3, 2)), LogPresence::AsKnown, "a backup from before");
+        assert_eq!(verdict(6, Some(5), log(6, 6)), LogPresence::AsKnown, "the one that was started from scratch");
         assert_eq!(
             verdict(5, Some(5), log(5, 6)),
-            CopyVerdict::Lost,
+            LogPresence::Gone,
             "the disk is back with a log from a run that was never unfenced"
         );
-        assert_eq!(verdict(6, Some(5), log(5, -1)), CopyVerdict::Returned, "created before runs were written down");
+        assert_eq!(verdict(6, Some(5), log(5, -1)), LogPresence::Returned, "created before runs were written down");
         let unknown = CopyFound::Log { data_dir_served: run(5), created_in: None };
-        assert_eq!(verdict(6, Some(5), unknown), CopyVerdict::AsKnown);
-        assert_eq!(verdict(6, Some(-1), log(-1, -1)), CopyVerdict::AsKnown, "gone for good");
-        assert_eq!(verdict(5, Some(5), CopyFound::Nothing), CopyVerdict::Lost, "the disk is back without it");
-        assert_eq!(verdict(6, Some(5), CopyFound::Nothing), CopyVerdict::AsKnown);
+        assert_eq!(verdict(6, Some(5), unknown), LogPresence::AsKnown);
+        assert_eq!(verdict(6, Some(-1), log(-1, -1)), LogPresence::AsKnown, "gone for good");
+        assert_eq!(verdict(5, Some(5), CopyFound::Nothing), LogPresence::Gone, "the disk is back without it");
+        assert_eq!(verdict(6, Some(5), CopyFound::Nothing), LogPresence::AsKnown);
     }
 }

@@ -365,7 +365,7 @@ fn only_doubtful_copies_are_left(state: &PartitionState) -> bool {
 /// Returns whether a log is gone for good: its files were removed from disks that are there, or were never written before
 /// the power was lost. A missing data dir is another matter, because an administrator may mount it again.
 fn is_gone(state: &PartitionState, broker: BrokerId) -> bool {
-    state.lost_storage(broker).is_some_and(|lost| lost.served_epoch == BrokerEpoch::NONE)
+    state.lost_storage(broker).is_some_and(|lost| lost.is_gone())
 }
 
 /// Returns whether no replica has its log, and none can get it back. Replicas that a move has brought do not count as

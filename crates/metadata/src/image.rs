@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::Access;
 use crate::backup::Backups;
 use crate::cluster_configs::ClusterConfigs;
+use crate::copies_found::DataDirPaths;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;
@@ -62,6 +63,14 @@ pub struct BrokerState {
     /// The last broker epoch in which the broker was unfenced; [`BrokerEpoch::NONE`] if it never was. By this number a
     /// starting broker tells whether its disks are those of its last unfenced run (see [`crate::DataDirsFound`]).
     pub served_epoch: BrokerEpoch,
+    /// The data dirs with which the process has registered (KIP-858). Empty if they are not known, because the broker
+    /// or a controller ran version 0.4.0 or older.
+    #[serde(default, skip_serializing_if = "DataDirPaths::is_empty")]
+    pub data_dirs: DataDirPaths,
+    /// The data dirs of the run `served_epoch`, which have all copies that the controllers count on. Empty if they are
+    /// not known.
+    #[serde(default, skip_serializing_if = "DataDirPaths::is_empty")]
+    pub served_data_dirs: DataDirPaths,
     /// The identity of the lock on the broker's data dir, where it proves something (see
     /// [`Registration::data_dir_lock`]).
     ///

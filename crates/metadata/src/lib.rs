@@ -73,7 +73,7 @@ pub use command::{
     ElectionOutcome, IsrMember, KnownMetadata, ListChange, NodeCommand, PartitionLogEnd, PlanBasis, QuotaChange,
     Registration, ThrottleChange,
 };
-pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
+pub use copies_found::{CopyFound, DataDirFound, DataDirPaths, DataDirsFound};
 pub use decide::{
     Decision, DecisionInputs, PARTITIONS_PER_TOPIC_MAX, PreferredReturns, REPLICATION_FACTOR_MAX, Unreachable,
     cut_off_partitions, decide, decide_with, last_possibly_served, next_preferred_returns,
@@ -94,7 +94,7 @@ pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};
 pub use replica_condition::{
-    Availability, LogPresence, LostStorage, ReplicaCondition, ReplicaConditions, ReplicaReport,
+    Availability, LogPresence, LossKind, LostStorage, ReplicaCondition, ReplicaConditions, ReplicaReport,
 };
 pub use shared_objects::BorrowedObjects;
 pub use snapshot::SnapshotError;

@@ -1,7 +1,7 @@
 //! The state of one partition: its replicas, their leader, and what is known of their logs.
 
 use highwater_types::invariant;
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
+use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::replica_condition::{Availability, LostStorage, ReplicaCondition, ReplicaConditions, is_default};
@@ -229,7 +229,7 @@ impl PartitionState {
 
     /// Returns the replicas whose log is lost, but can come back with a data dir that is missing now.
     pub fn missing_replicas(&self) -> Vec<BrokerId> {
-        let may_return = |lost: LostStorage| lost.served_epoch != BrokerEpoch::NONE;
+        let may_return = |lost: LostStorage| !lost.is_gone();
         self.replicas.iter().copied().filter(|broker| self.lost_storage(*broker).is_some_and(may_return)).collect()
     }
 

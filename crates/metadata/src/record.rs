@@ -265,6 +265,7 @@ impl ClusterImage {
                 state.changed_at = Some(*at);
                 if !fenced {
                     state.served_epoch = *broker_epoch;
+                    state.served_data_dirs.clone_from(&state.data_dirs);
                 }
             }
             Record::BrokerDrained { broker, drained, .. } => {

@@ -61,13 +61,50 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// The loss of a replica's log: it is not on the disks that the broker has now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostStorage {
-    /// The last broker epoch in which the copy was in use. If a data dir says the same of itself, it still has the
-    /// copy, and brings it back. [`BrokerEpoch::NONE`]: the copy was removed from a disk that is there, and can't come
-    /// back.
-    pub served_epoch: BrokerEpoch,
+    #[serde(rename = "served_epoch")]
+    pub kind: LossKind,
     /// The broker epoch in which the loss was found. A log that was created in an earlier one does not replace the
     /// copy: it is from an older disk.
     pub found_in: BrokerEpoch,
+}
+
+impl LostStorage {
+    /// Returns whether the copy can't come back.
+    pub fn is_gone(self) -> bool {
+        self.kind == LossKind::Gone
+    }
+}
+
+/// Says whether a lost copy can come back. It is stored as a broker epoch, with -1 for [`LossKind::Gone`], because that
+/// is what all released versions read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "BrokerEpoch", into = "BrokerEpoch")]
+pub enum LossKind {
+    /// The copy may be in a data dir that is missing.
+    Missing {
+        /// The last broker epoch in which the copy was in use. If a data dir says the same of itself, it still has the
+        /// copy, and brings it back.
+        served_epoch: BrokerEpoch,
+    },
+    /// The copy was removed from a data dir that is there, or has never been in use.
+    Gone,
+}
+
+/// Converts the last broker epoch in which a copy was in use. A broker that was never unfenced had no copy that could
+/// come back.
+impl From<BrokerEpoch> for LossKind {
+    fn from(served_epoch: BrokerEpoch) -> Self {
+        if served_epoch == BrokerEpoch::NONE { Self::Gone } else { Self::Missing { served_epoch } }
+    }
+}
+
+impl From<LossKind> for BrokerEpoch {
+    fn from(kind: LossKind) -> Self {
+        match kind {
+            LossKind::Missing { served_epoch } => served_epoch,
+            LossKind::Gone => Self::NONE,
+        }
+    }
 }
 
 /// The conditions of a partition's replicas.
@@ -138,5 +175,17 @@ mod tests {
         roundabout.set(three, ReplicaCondition::default());
         assert_eq!(direct, roundabout);
         assert_eq!(serde_json::to_string(&direct).unwrap(), r#"[[1,{"doubtful":true}],[2,{"doubtful":true}]]"#);
+    }
+
+    #[test]
+    fn a_loss_keeps_the_json_of_released_versions() {
+        let missing = LossKind::Missing { served_epoch: BrokerEpoch::new(5) };
+        for (kind, json) in
+            [(missing, r#"{"served_epoch":5,"found_in":6}"#), (LossKind::Gone, r#"{"served_epoch":-1,"found_in":6}"#)]
+        {
+            let lost = LostStorage { kind, found_in: BrokerEpoch::new(6) };
+            assert_eq!(serde_json::to_string(&lost).unwrap(), json);
+            assert_eq!(serde_json::from_str::<LostStorage>(json).unwrap(), lost);
+        }
     }
 }

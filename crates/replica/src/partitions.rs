@@ -36,15 +36,17 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crossbeam_utils::sync::ShardedLock;
-use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd};
+use highwater_env::Entropy;
+use highwater_metadata::{Changes, ClusterImage, DataDirPaths, PartitionLogEnd};
 use highwater_metrics::Histogram;
 use highwater_replication_core::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
-    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, OpenedDataDir, finish_interrupted_copies, run_on,
+    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, OpenedDataDir, finish_interrupted_copies,
+    give_clones_new_ids, run_on,
 };
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerId, MetadataVersion, PartitionId, TopicId, TopicPartition};
+use highwater_types::{BrokerId, DataDirId, MetadataVersion, PartitionId, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -102,6 +104,7 @@ impl Partitions {
     pub(crate) async fn open(
         settings: &BrokerSettings,
         disk: &Arc<dyn Disk>,
+        entropy: Arc<dyn Entropy>,
         context: Arc<PartitionContext>,
     ) -> Result<(Self, LastRun), DataDirsError> {
         let disk = Arc::clone(disk);
@@ -110,8 +113,11 @@ impl Partitions {
         let paths: Vec<PathBuf> = settings.data_dirs.clone();
         let opener = Arc::clone(&disk);
         let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirError> {
-            let open = |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, reserve);
+            let new_id = || DataDirId::from_u128(entropy.next_u128());
+            let open =
+                |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, new_id(), reserve);
             let mut opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+            give_clones_new_ids(&opened, new_id)?;
             finish_interrupted_copies(&mut opened)?;
             Ok(opened)
         };
@@ -399,6 +405,11 @@ impl Partitions {
 
     pub fn data_dirs(&self) -> impl Iterator<Item = &Arc<DataDir>> {
         self.dirs.iter().map(|dir| &dir.data_dir)
+    }
+
+    /// Returns the ids and paths of all data dirs, for the broker's registration.
+    pub fn data_dir_paths(&self) -> DataDirPaths {
+        self.data_dirs().map(|dir| (dir.id(), dir.path().display().to_string())).collect()
     }
 
     /// Notified when a partition may have become unusable, or usable again.

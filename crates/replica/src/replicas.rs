@@ -82,7 +82,8 @@ impl Replicas {
             metrics: Arc::clone(&metrics),
             is_traced: tracer.is_some(),
         };
-        let (partitions, last_run) = Partitions::open(settings, disk, Arc::new(context)).await?;
+        let (partitions, last_run) =
+            Partitions::open(settings, disk, Arc::clone(&env.entropy), Arc::new(context)).await?;
         let this = Self {
             partitions: Arc::new(partitions),
             throttles: Arc::new(Throttles::new(settings, &clock)),

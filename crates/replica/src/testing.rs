@@ -260,6 +260,8 @@ pub fn broker_state(id: u32, epoch: i64) -> BrokerState {
         shutting_down: false,
         drained: false,
         served_epoch: BrokerEpoch::NONE,
+        data_dirs: Default::default(),
+        served_data_dirs: Default::default(),
         data_dir_lock: None,
         changed_at: None,
     }

@@ -304,6 +304,7 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
         kept_page_cache: last_run.kept_page_cache,
         cluster_time: Arc::clone(parts.replicas.clock.cluster_time()),
         data_dir_lock: last_run.data_dir_lock,
+        data_dirs: parts.replicas.partitions.data_dir_paths(),
         known_metadata: last_run.known_metadata,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! **Invariants**
 //! - One process uses it at a time (a lock file).
-//! - It belongs to one broker of one cluster, and has a known [`FormatVersion`] (`meta.json`).
+//! - It belongs to one broker of one cluster, and has an id and a known format version (`meta.json`, see [`meta`]).
 //! - It says in which runs of that broker it was unfenced (`runs`, see [`ServiceRun`]).
 //! - It lists the logs that were created in it (`created-logs`, see [`CreatedLogs`]).
 //! - It has a [`Journal`] only until its logs are closed.
@@ -16,6 +16,7 @@
 mod copies;
 mod directories;
 mod journal;
+mod meta;
 mod new_logs;
 mod page_cache;
 mod removal;
@@ -28,16 +29,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use highwater_types::{
-    BrokerEpoch, BrokerId, FormatHeader, FormatVersion, LeaderEpoch, TimestampMs, TopicPartition, UnsupportedFormat,
-};
+use highwater_types::{BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, TimestampMs, TopicPartition, UnsupportedFormat};
 use serde::{Deserialize, Serialize};
 
 use crate::config::LogConfig;
 use crate::created_logs::{CreatedLogs, CreatedLogsFile};
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
-use crate::journal::{JOURNAL_FILE, Journal};
+use crate::journal::Journal;
 use crate::log::{Log, LogOpenOptions};
 use crate::log_directory::{self, DirectoryOwner, LogOrigin};
 use crate::placeholder::Placeholder;
@@ -45,11 +44,13 @@ use crate::recovery::RecoveryReport;
 use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
 use directories::Directories;
+use meta::DataDirMeta;
 use removal::set_directory_aside;
 use service::Runs;
 
 pub use copies::finish_interrupted_copies;
 pub(crate) use copies::{AdoptError, remove_directory};
+pub use meta::give_clones_new_ids;
 pub use new_logs::NewLog;
 pub use scrub::ScrubProgress;
 pub use service::ServiceRun;
@@ -61,18 +62,6 @@ const RUNS_FILE: &str = "runs";
 const DELETED_SUFFIX: &str = ".deleted";
 const ASIDE_SUFFIX: &str = ".aside";
 const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
-
-/// The owner of a data dir.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct DataDirMeta {
-    format_version: FormatVersion,
-    broker_id: BrokerId,
-    /// The id of the cluster. It is known once the broker has registered for the first time.
-    cluster_id: Option<String>,
-    /// The number of journals that were started in the data dir.
-    #[serde(default)]
-    journals: u32,
-}
 
 #[derive(Debug, Serialize, Deserialize)]
 /// The content of the clean-shutdown marker: the run of the broker that closed the data dir.
@@ -124,13 +113,15 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     meta: Mutex<DataDirMeta>,
+    /// The id in `meta`. Its readers must not wait for that lock, which is held during fsyncs.
+    id: Mutex<DataDirId>,
     status: Arc<DirStatus>,
     journal: Arc<Journal>,
     reserve_bytes: u64,
     /// The data dir was closed cleanly before this run.
     was_clean: bool,
     /// The identity of the directory that was opened. It shows whether another one was mounted over it since.
-    id: Option<FileId>,
+    file_id: Option<FileId>,
     runs: Mutex<(SlotFile, Runs)>,
     /// The broker epoch of the current run, once it is known.
     current_run: OnceLock<BrokerEpoch>,
@@ -148,12 +139,14 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens or creates the data dir for `broker`, and removes its clean-shutdown marker. Appends are rejected while
-    /// less than `reserve_bytes` are free. Blocks, so call it at start-up.
+    /// Opens or creates the data dir for `broker`, and removes its clean-shutdown marker. If it has no id yet, it gets
+    /// `new_id`, which must be random. Appends are rejected while less than `reserve_bytes` are free. Blocks, so call it
+    /// at start-up.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
         broker: BrokerId,
+        new_id: DataDirId,
         reserve_bytes: u64,
     ) -> Result<(Arc<Self>, OpenedDataDir), DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
@@ -162,28 +155,10 @@ impl DataDir {
             io::ErrorKind::WouldBlock => DataDirError::Locked { path: path.to_owned() },
             _ => io(error),
         })?;
-        let id = disk.file_id(path).map_err(io)?;
-        if let Some(header) = read_json::<FormatHeader>(&*disk, &path.join(META_FILE))? {
-            header
-                .check(FormatVersion::PLACEHOLDERS)
-                .map_err(|format| DataDirError::Format { path: path.to_owned(), format })?;
-        }
-        let found: Option<DataDirMeta> = read_json(&*disk, &path.join(META_FILE))?;
+        let file_id = disk.file_id(path).map_err(io)?;
+        let found = DataDirMeta::load(&*disk, path, broker)?;
         let created = found.is_none();
-        // The logs need their journal also if somebody has removed `meta.json`.
-        let format_version =
-            if disk.exists(&path.join(JOURNAL_FILE)) { FormatVersion::JOURNAL } else { FormatVersion::FIRST };
-        let meta = found.unwrap_or(DataDirMeta { format_version, broker_id: broker, cluster_id: None, journals: 0 });
-        if meta.broker_id != broker {
-            return Err(DataDirError::Foreign {
-                path: path.to_owned(),
-                expected: format!("broker {broker}"),
-                found: format!("broker {}", meta.broker_id),
-            });
-        }
-        if created {
-            write_json(&*disk, &path.join(META_FILE), &meta)?;
-        }
+        let meta = found.map_or_else(|| DataDirMeta::create(&*disk, path, broker, new_id), Ok)?;
         let (runs_file, runs) = SlotFile::open(&*disk, &path.join(RUNS_FILE)).map_err(io)?;
         // An unreadable marker does not prove a clean shutdown.
         let marker_path = path.join(CLEAN_FILE);
@@ -208,12 +183,13 @@ impl DataDir {
             scrub: Mutex::new(scrub::load_progress(&*disk, path)),
             disk,
             path: path.to_owned(),
+            id: Mutex::new(meta.data_dir_id),
             meta: Mutex::new(meta),
             journal: Arc::new(journal),
             status,
             reserve_bytes,
             was_clean: was_clean.is_some(),
-            id,
+            file_id,
             runs: Mutex::new((runs_file, runs)),
             current_run: OnceLock::new(),
             set_aside: Mutex::new(set_aside),
@@ -221,6 +197,9 @@ impl DataDir {
             placeholders: Mutex::new(placeholders),
             lock: Mutex::new(Some(lock)),
         };
+        if this.id().is_nil() {
+            this.set_id(new_id)?;
+        }
         this.refresh_space().map_err(io)?;
         // From the start, so that the replicas here do not lead before anybody has looked at the disk again.
         this.status.set_short_of_space(this.status.is_full());
@@ -236,30 +215,6 @@ impl DataDir {
     /// The health of the data dir, which its logs share.
     pub fn status(&self) -> &Arc<DirStatus> {
         &self.status
-    }
-    /// The id of the cluster that the data dir belongs to, once it is known.
-    pub fn cluster_id(&self) -> Option<String> {
-        self.meta.lock().cluster_id.clone()
-    }
-
-    /// Notes the cluster that the data dir belongs to. Fails if it belongs to another one. Blocks when it is called for
-    /// the first time.
-    pub fn bind_cluster(&self, cluster_id: &str) -> Result<(), DataDirError> {
-        let mut meta = self.meta.lock();
-        match &meta.cluster_id {
-            Some(known) if known == cluster_id => Ok(()),
-            Some(known) => Err(DataDirError::Foreign {
-                path: self.path.clone(),
-                expected: format!("cluster {cluster_id}"),
-                found: format!("cluster {known}"),
-            }),
-            None => {
-                let bound = DataDirMeta { cluster_id: Some(cluster_id.to_owned()), ..meta.clone() };
-                write_json(&*self.disk, &self.path.join(META_FILE), &bound)?;
-                *meta = bound;
-                Ok(())
-            }
-        }
     }
 
     /// Returns the last run in which this data dir was in use. `served` is the last run in which the broker itself
@@ -326,7 +281,7 @@ impl DataDir {
     /// its disk was unmounted, or another disk was mounted over it. Whatever was written there would not be found
     /// again.
     pub fn check_place(&self) -> io::Result<()> {
-        if self.id.is_some() && self.disk.file_id(&self.path)? != self.id {
+        if self.file_id.is_some() && self.disk.file_id(&self.path)? != self.file_id {
             let path = self.path.display();
             self.status.take_offline(&format!(
                 "{path} is not the directory any more that was opened: it was removed or unmounted"

@@ -60,6 +60,7 @@ pub use config::{CompactionConfig, LogConfig};
 pub use created_logs::{CreatedLogs, CreatedLogsFile};
 pub use data_dir::{
     DataDir, DataDirError, NewLog, OpenedDataDir, ScrubProgress, ServiceRun, finish_interrupted_copies,
+    give_clones_new_ids,
 };
 pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode, RealDisk, is_disk_full,

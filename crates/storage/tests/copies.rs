@@ -15,8 +15,8 @@ use highwater_storage::{
     OpenedDataDir, ReadPlan, ServiceRun, finish_interrupted_copies,
 };
 use highwater_types::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TimestampMs,
-    TimestampType, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence,
+    TimestampMs, TimestampType, TopicId, TopicPartition,
 };
 use proptest::prelude::*;
 
@@ -50,7 +50,8 @@ fn config() -> LogConfig {
 
 /// Opens the data dirs as a broker does when it starts.
 fn open_dirs(hardware: &SimDisk) -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirError> {
-    let open = |path: &str| DataDir::open(hardware.mount(), Path::new(path), BrokerId::new(1), 1000);
+    let open =
+        |path: &str| DataDir::open(hardware.mount(), Path::new(path), BrokerId::new(1), DataDirId::from_u128(1), 1000);
     let mut opened = PATHS.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
     finish_interrupted_copies(&mut opened)?;
     Ok(opened)
@@ -66,7 +67,7 @@ fn start(hardware: &SimDisk, run: i64) -> (Vec<Arc<DataDir>>, Option<usize>) {
         let names = dir.disk().read_dir(dir.path()).unwrap().into_iter().filter(|entry| entry.is_dir);
         let leftovers: Vec<_> = names.filter(|entry| entry.name != partition().to_string()).collect();
         assert_eq!(leftovers, [], "in {}", dir.path().display());
-        let service = ServiceRun { broker_epoch: BrokerEpoch::new(run), data_dirs: 2, index: Some(0) };
+        let service = ServiceRun { broker_epoch: BrokerEpoch::new(run), data_dirs: 2 };
         dir.begin_run(service, BrokerEpoch::new(run - 1)).unwrap();
     }
     (opened.into_iter().map(|(dir, _)| dir).collect(), with_partition.first().copied())
@@ -208,7 +209,9 @@ fn number(value: &[u8]) -> u64 {
 
 /// Returns an empty log that takes the place of one that is being closed.
 fn open_log_elsewhere() -> Box<Log> {
-    let (dir, _) = DataDir::open(SimDisk::new(0).mount(), Path::new("/other"), BrokerId::new(1), 1000).unwrap();
+    let (dir, _) =
+        DataDir::open(SimDisk::new(0).mount(), Path::new("/other"), BrokerId::new(1), DataDirId::from_u128(1), 1000)
+            .unwrap();
     open_log(&dir)
 }
 
@@ -295,12 +298,16 @@ fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
     disk.sync_dir_blocking(Path::new("/b")).unwrap();
     world.hardware.crash(Crash::Process);
     // The broker starts without /b.
-    let (dir, _) = DataDir::open(world.hardware.mount(), Path::new("/a"), BrokerId::new(1), 1000).unwrap();
-    let service = ServiceRun { broker_epoch: BrokerEpoch::new(2), data_dirs: 1, index: Some(0) };
+    let (dir, _) =
+        DataDir::open(world.hardware.mount(), Path::new("/a"), BrokerId::new(1), DataDirId::from_u128(1), 1000)
+            .unwrap();
+    let service = ServiceRun { broker_epoch: BrokerEpoch::new(2), data_dirs: 1 };
     dir.begin_run(service, BrokerEpoch::new(1)).unwrap();
     world.hardware.crash(Crash::Process);
 
-    let open = |path: &str| DataDir::open(world.hardware.mount(), Path::new(path), BrokerId::new(1), 1000).unwrap();
+    let open = |path: &str| {
+        DataDir::open(world.hardware.mount(), Path::new(path), BrokerId::new(1), DataDirId::from_u128(1), 1000).unwrap()
+    };
     let mut opened: Vec<_> = PATHS.into_iter().map(open).collect();
     finish_interrupted_copies(&mut opened).unwrap();
     assert!(opened.iter().all(|(_, found)| found.partitions == [partition()]), "the broker chooses among the two");

@@ -11,7 +11,7 @@ use highwater_record::{BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_storage::{AppendError, CreatedLogs, DataDir, Log, LogConfig, NewLog, OpenedDataDir, ServiceRun};
 use highwater_types::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
 };
 
 const NOW: TimestampMs = TimestampMs::new(0);
@@ -22,13 +22,13 @@ fn partition(index: u32) -> TopicPartition {
 }
 
 fn open(disk: &SimDisk) -> (Arc<DataDir>, OpenedDataDir) {
-    DataDir::open(disk.mount(), Path::new("/data"), BrokerId::new(1), 0).unwrap()
+    DataDir::open(disk.mount(), Path::new("/data"), BrokerId::new(1), DataDirId::from_u128(1), 0).unwrap()
 }
 
 fn start(disk: &SimDisk) -> Arc<DataDir> {
     let (dir, _) = open(disk);
     dir.maintain_journal(1 << 20);
-    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE)
+    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE)
         .unwrap();
     dir
 }

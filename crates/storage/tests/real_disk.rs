@@ -11,7 +11,8 @@ use highwater_storage::{
     DataDir, DataDirError, Disk, Flushable, Flusher, Log, LogConfig, OpenMode, ReadPlan, RealDisk, SyncJob, dump,
 };
 use highwater_types::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId,
+    TopicPartition,
 };
 use tokio::sync::watch;
 
@@ -56,7 +57,7 @@ fn append(log: &mut Log, bytes: usize) -> Offset {
 }
 
 fn open_dir(disk: RealDisk, path: &Path) -> (Arc<DataDir>, highwater_storage::OpenedDataDir) {
-    DataDir::open(Arc::new(disk), path, BrokerId::new(1), 1 << 20).unwrap()
+    DataDir::open(Arc::new(disk), path, BrokerId::new(1), DataDirId::from_u128(1), 1 << 20).unwrap()
 }
 
 async fn read_all(log: &Log) -> Vec<Batch> {
@@ -172,7 +173,8 @@ async fn recovery_cuts_a_torn_tail_that_the_dump_shows(new_disk: fn() -> RealDis
 fn a_second_process_can_not_open_the_data_dir() {
     let directory = tempfile::tempdir().unwrap();
     let _first = open_dir(RealDisk::new(), directory.path());
-    let second = DataDir::open(Arc::new(RealDisk::new()), directory.path(), BrokerId::new(1), 0);
+    let second =
+        DataDir::open(Arc::new(RealDisk::new()), directory.path(), BrokerId::new(1), DataDirId::from_u128(1), 0);
     assert!(matches!(second, Err(DataDirError::Locked { .. })));
 }
 

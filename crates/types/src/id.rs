@@ -1,4 +1,4 @@
-//! Ids of nodes, topics, partitions and producers.
+//! Ids of nodes, data directories, topics, partitions and producers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -130,6 +130,11 @@ uuid_id! {
     /// Identifies one run of a broker process, which chooses it at random when it starts. At registration the
     /// controller gives that run its broker epoch.
     IncarnationId
+}
+uuid_id! {
+    /// Identifies a data directory of a broker, whatever its path is (KIP-858). It is chosen at random, and stored in
+    /// the directory. So a backup of the directory has the same id.
+    DataDirId
 }
 
 /// A partition, named by its topic's id and its index.

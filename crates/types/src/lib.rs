@@ -52,7 +52,7 @@ pub use group::{
     GroupId, InstanceId, IsolationLevel, MemberId, PUBLISHER_PREFIX, TEXT_ID_BYTES_MAX, TextIdError, TransactionalId,
 };
 pub use host_port::HostPort;
-pub use id::{BrokerId, ControllerId, IncarnationId, PartitionId, ProducerId, TopicId, TopicPartition};
+pub use id::{BrokerId, ControllerId, DataDirId, IncarnationId, PartitionId, ProducerId, TopicId, TopicPartition};
 pub use member_change::{MemberChange, MemberChangeKind};
 pub use move_reason::MoveReason;
 pub use name::{GROUPS_TOPIC, NameError, TRANSACTIONS_TOPIC, TopicName, is_internal_topic};

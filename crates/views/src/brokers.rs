@@ -1,5 +1,6 @@
 //! The state of a broker and of its data dirs.
 
+use highwater_types::DataDirId;
 use serde::{Serialize, Serializer};
 
 /// The state of a broker.
@@ -51,6 +52,8 @@ pub struct DataDirCheck {
     pub is_cordoned: bool,
     /// Why the data dir is offline. `None` if it is in use.
     pub error: Option<String>,
+    /// The id of the data dir (KIP-858). `None` if the broker runs version 0.4.0 or older.
+    pub id: Option<DataDirId>,
 }
 
 impl DataDirCheck {

@@ -6,13 +6,18 @@ use highwater_metadata::{
 use highwater_proto::internal::{self, AlterPartitionResult, RegisterBroker};
 use highwater_proto::v1;
 use highwater_types::{
-    BrokerEpoch, BrokerId, FeatureLevel, HostPort, LeaderEpoch, MetadataVersion, PartitionEpoch, RequestError,
+    BrokerEpoch, BrokerId, DataDirId, FeatureLevel, HostPort, LeaderEpoch, MetadataVersion, PartitionEpoch,
+    RequestError,
 };
 
 use super::LinkContext;
 
 fn listener_to_wire(listener: &NamedEndpoint) -> internal::NamedEndpoint {
     internal::NamedEndpoint { name: listener.name.clone(), endpoint: Some(v1::Endpoint::from(&listener.endpoint)) }
+}
+
+fn data_dir_to_wire((id, path): (&DataDirId, &String)) -> internal::RegisteredDataDir {
+    internal::RegisteredDataDir { id: bytes::Bytes::copy_from_slice(id.as_bytes()), path: path.clone() }
 }
 
 /// Returns the active controller, if the error names it.
@@ -44,6 +49,7 @@ pub(super) fn registration(shared: &LinkContext, from_snapshot: bool) -> Registe
         kept_page_cache: config.kept_page_cache.map(BrokerEpoch::get),
         metadata_version: version,
         data_dir_lock: config.data_dir_lock.clone().unwrap_or_default(),
+        data_dirs: config.data_dirs.iter().map(data_dir_to_wire).collect(),
         known_metadata: known_metadata.into_iter().map(history_to_wire).collect(),
         metadata_in_use,
     }

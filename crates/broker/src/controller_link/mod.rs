@@ -32,8 +32,8 @@ use std::time::Duration;
 
 use highwater_env::Env;
 use highwater_metadata::{
-    AlterPartition, AlteredPartition, BrokerDisks, BrokerTraffic, ClusterImage, MetadataHistory, NamedEndpoint,
-    PartitionLogEnd, ReplicaReport,
+    AlterPartition, AlteredPartition, BrokerDisks, BrokerTraffic, ClusterImage, DataDirPaths, MetadataHistory,
+    NamedEndpoint, PartitionLogEnd, ReplicaReport,
 };
 use highwater_replica::ClusterTime;
 use highwater_transport::Peers;
@@ -76,6 +76,8 @@ pub struct LinkConfig {
     /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
     /// has ended.
     pub data_dir_lock: Option<String>,
+    /// The ids and paths of all data dirs.
+    pub data_dirs: DataDirPaths,
     /// The metadata that earlier runs have applied, as the data dirs remember it.
     pub known_metadata: Vec<MetadataHistory>,
 }

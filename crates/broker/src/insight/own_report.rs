@@ -187,6 +187,7 @@ fn data_dirs(observer: &Observer, samples: &BrokerSamples) -> Vec<DataDirReport>
         let latencies = samples.sync_took.get(dir.path()).unwrap_or(&at_the_start);
         DataDirReport {
             path: dir.path().display().to_string(),
+            id: Some(dir.id()),
             total_bytes: status.total_bytes(),
             free_bytes: status.free_bytes(),
             reserve_bytes: observer.config.settings.disk_reserve_bytes,

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use highwater_metadata::{AdminCommand, ClusterImage, CommandResponse, Election, ElectionOutcome, ThrottleChange};
 use highwater_replica::LogDirReplica;
 use highwater_security::Operation;
-use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, RequestError, TopicPartition};
+use highwater_types::{BrokerId, ControllerId, DataDirId, ErrorCode, HostPort, RequestError, TopicPartition};
 
 use super::{AdminRequests, Caller, unexpected_response};
 use crate::audit::{AdminChange, partition_name};
@@ -28,6 +28,8 @@ pub struct BrokerLogDirs {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogDir {
     pub path: String,
+    /// `None` if the broker runs version 0.4.0 or older.
+    pub id: Option<DataDirId>,
     /// The reason why the data dir is offline.
     pub error: Option<RequestError>,
     pub total_bytes: u64,

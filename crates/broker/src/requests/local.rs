@@ -47,6 +47,7 @@ impl LocalPartitions for Partitions {
             let in_dir = locations.iter().filter(|(at, _)| Arc::ptr_eq(at, dir) && error.is_none());
             LogDir {
                 path: dir.path().display().to_string(),
+                id: Some(dir.id()),
                 total_bytes: status.total_bytes(),
                 usable_bytes: status.free_bytes(),
                 is_full: status.is_full(),

@@ -146,6 +146,7 @@ mod tests {
                 kept_page_cache: None,
                 previous_broker_epoch: BrokerEpoch::NONE,
                 data_dir_lock: Some(lock.to_owned()),
+                data_dirs: Default::default(),
                 known_metadata: KnownMetadata::default(),
             }))
         }

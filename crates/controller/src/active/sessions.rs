@@ -221,6 +221,8 @@ mod tests {
             shutting_down: false,
             drained: false,
             served_epoch: BrokerEpoch::NONE,
+            data_dirs: Default::default(),
+            served_data_dirs: Default::default(),
             data_dir_lock: None,
             changed_at: None,
         };

@@ -1,15 +1,15 @@
 //! Converts messages to and from the types of `highwater-metadata`.
 
 use highwater_metadata::{
-    AlterPartition, AlteredPartition, Availability, BrokerDisks, BrokerTraffic, CommandError, DataDirSpace, IsrMember,
-    KnownMetadata, LogPresence, MetadataHistory, MetadataTerm, NamedEndpoint, PartitionLogEnd, Registration,
-    ReplicaReport,
+    AlterPartition, AlteredPartition, Availability, BrokerDisks, BrokerTraffic, CommandError, DataDirPaths,
+    DataDirSpace, IsrMember, KnownMetadata, LogPresence, MetadataHistory, MetadataTerm, NamedEndpoint, PartitionLogEnd,
+    Registration, ReplicaReport,
 };
 use highwater_proto::internal::{self, AlterPartitionResult, BrokerHeartbeat, RegisterBroker, TopicIdPartition};
 use highwater_proto::{PartitionKey, ProtocolError, v1};
 use highwater_types::{
-    BrokerEpoch, BrokerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset, PartitionEpoch,
-    TopicPartition,
+    BrokerEpoch, BrokerId, DataDirId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset,
+    PartitionEpoch, TopicPartition,
 };
 
 use crate::active::Heartbeat;
@@ -20,8 +20,8 @@ type Result<T> = std::result::Result<T, ProtocolError>;
 const PARTITIONS_MAX: usize = 200_000;
 /// The most listeners of a broker.
 const LISTENERS_MAX: usize = 32;
-/// The most histories of the metadata that a broker may state. It has at most one for each of its data dirs.
-const HISTORIES_MAX: usize = 1_000;
+/// The most data dirs of a broker. It states at most one history of the metadata for each of them.
+const DATA_DIRS_MAX: usize = 1_000;
 /// The most terms of active controllers in one history.
 const TERMS_MAX: usize = 1_000;
 /// The most brokers in one history.
@@ -45,14 +45,29 @@ pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
         previous_broker_epoch: BrokerEpoch::new(message.previous_broker_epoch),
         kept_page_cache: message.kept_page_cache.map(BrokerEpoch::new),
         data_dir_lock: Some(message.data_dir_lock).filter(|lock| !lock.is_empty()),
+        data_dirs: data_dirs(message.data_dirs)?,
         known_metadata: known_metadata(message.known_metadata, message.metadata_in_use)?,
     })
+}
+
+/// Fails rather than leave a data dir out, because nobody would notice later that this one is missing.
+fn data_dirs(named: Vec<internal::RegisteredDataDir>) -> Result<DataDirPaths> {
+    let count = named.len();
+    if count > DATA_DIRS_MAX {
+        return Err(ProtocolError::Value { field: "data_dirs", value: count as i64 });
+    }
+    let dirs: DataDirPaths =
+        named.into_iter().filter_map(|dir| Some((DataDirId::from_slice(&dir.id)?, dir.path))).collect();
+    if dirs.len() < count {
+        return Err(ProtocolError::Missing("data_dirs.id (16 bytes, different ones for each data dir)"));
+    }
+    Ok(dirs)
 }
 
 fn known_metadata(known: Vec<internal::MetadataHistory>, in_use: bool) -> Result<KnownMetadata> {
     let is_too_long =
         |history: &internal::MetadataHistory| history.terms.len() > TERMS_MAX || history.brokers.len() > BROKERS_MAX;
-    if known.len() > HISTORIES_MAX || known.iter().any(is_too_long) {
+    if known.len() > DATA_DIRS_MAX || known.iter().any(is_too_long) {
         return Err(ProtocolError::Value { field: "known_metadata", value: known.len() as i64 });
     }
     let term = |term: internal::MetadataTerm| MetadataTerm { after: MetadataVersion::new(term.after), id: term.id };

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use highwater_metadata::ClusterImage;
 use highwater_types::{
-    BrokerId, CertificateValidity, ControllerId, Offset, TimestampMs, TlsStatus, TopicId, TopicName, TopicPartition,
+    BrokerId, CertificateValidity, ControllerId, DataDirId, Offset, TimestampMs, TlsStatus, TopicId, TopicName,
+    TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -189,6 +190,9 @@ pub struct LimitUse {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DataDirReport {
     pub path: String,
+    /// `None` if the broker runs version 0.4.0 or older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<DataDirId>,
     pub total_bytes: u64,
     pub free_bytes: u64,
     /// `broker.disk_reserve_bytes`.

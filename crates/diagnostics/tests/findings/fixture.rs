@@ -173,6 +173,8 @@ fn broker(id: u32) -> BrokerState {
         shutting_down: false,
         drained: false,
         served_epoch: broker_epoch,
+        data_dirs: Default::default(),
+        served_data_dirs: Default::default(),
         data_dir_lock: None,
         changed_at: Some(ago(3 * 3600)),
     }

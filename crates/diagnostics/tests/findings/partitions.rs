@@ -50,7 +50,8 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
     partition.leader = None;
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2), b(3)];
-    let lost = LostStorage { served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) };
+    let lost =
+        LostStorage { kind: LossKind::Missing { served_epoch: BrokerEpoch::new(1) }, found_in: BrokerEpoch::new(2) };
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     partition.update_condition(b(3), |condition| condition.doubtful = true);
     fixture.assert_finds(
@@ -73,7 +74,8 @@ fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     let tp = highwater_types::TopicPartition::new(topic.id, highwater_types::PartitionId::new(0));
     let partition = &mut topic.partitions[0];
     (partition.leader, partition.isr) = (None, Vec::new());
-    let lost = LostStorage { served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) };
+    let lost =
+        LostStorage { kind: LossKind::Missing { served_epoch: BrokerEpoch::new(1) }, found_in: BrokerEpoch::new(2) };
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     fixture.broker(1).kept_logs = vec![tp];
     fixture.assert_finds(
@@ -311,7 +313,7 @@ fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named(
     partition.leader = None;
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2)];
-    let lost = LostStorage { served_epoch: BrokerEpoch::NONE, found_in: BrokerEpoch::new(2) };
+    let lost = LostStorage { kind: LossKind::Gone, found_in: BrokerEpoch::new(2) };
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     partition.log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
     fixture.assert_finds(

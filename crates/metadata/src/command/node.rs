@@ -9,6 +9,7 @@ use highwater_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::backup::ConfigRecovery;
+use crate::copies_found::DataDirPaths;
 use crate::decide::Unreachable;
 use crate::event::FenceReason;
 use crate::history::MetadataHistory;
@@ -146,6 +147,9 @@ pub struct Registration {
     /// identity, both have held the same lock, so the older process is gone. `None` if the identity proves nothing, as
     /// on network file systems.
     pub data_dir_lock: Option<String>,
+    /// All data dirs of the process (KIP-858). Versions up to 0.4.0 name none.
+    #[serde(default)]
+    pub data_dirs: DataDirPaths,
     pub known_metadata: KnownMetadata,
 }
 

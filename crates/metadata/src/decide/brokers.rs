@@ -87,6 +87,8 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         shutting_down: false,
         drained: known.map_or(removed.is_some() && registration.cluster_id.is_some(), |known| known.drained),
         served_epoch: known.map_or(BrokerEpoch::NONE, |known| known.served_epoch),
+        data_dirs: registration.data_dirs.clone(),
+        served_data_dirs: known.map(|known| known.served_data_dirs.clone()).unwrap_or_default(),
         data_dir_lock: registration.data_dir_lock.clone(),
         changed_at: None,
     };
@@ -112,7 +114,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         next.update_condition(broker, |condition| {
             condition.unsynced &= !was_clean;
             if storage_is_new && condition.lost.is_none() {
-                condition.lost = Some(LostStorage { served_epoch: state.served_epoch, found_in: state.broker_epoch });
+                condition.lost = Some(LostStorage { kind: state.served_epoch.into(), found_in: state.broker_epoch });
             }
             // The stored report is from the previous run. The new process reports corrupt data again before it is
             // unfenced.

@@ -12,7 +12,7 @@ use crate::error::{CommandError, Ineligible};
 use crate::image::ClusterImage;
 use crate::partition_state::{PartitionState, ReplicaLogEnd};
 use crate::record::Record;
-use crate::replica_condition::{LogPresence, LostStorage, ReplicaReport};
+use crate::replica_condition::{LogPresence, LossKind, LostStorage, ReplicaReport};
 
 /// Decides the ISR proposals of a leader. Each is accepted or rejected by itself.
 ///
@@ -201,8 +201,7 @@ pub(super) fn report_replicas(
         let is_lost = report.presence.is_lost() && state.fenced && state.served_epoch != broker_epoch;
         let may_return = report.presence == LogPresence::Missing;
         // A broker repeats a report until it sees its effect in the metadata. The repetition must not change anything.
-        let is_newly_lost =
-            is_lost && known.lost.is_none_or(|lost| !may_return && lost.served_epoch != BrokerEpoch::NONE);
+        let is_newly_lost = is_lost && known.lost.is_none_or(|lost| !may_return && !lost.is_gone());
         let returns = report.presence == LogPresence::Returned && known.lost.is_some() && state.fenced;
         let had_all = next.last_known_elr.contains(&broker) && !known.doubtful;
         let is_copy_again = returns && had_all && !known.unsynced && topic.config().durability == Durability::Sync;
@@ -216,8 +215,8 @@ pub(super) fn report_replicas(
             condition.availability = report.availability;
             condition.doubtful |= is_newly_doubtful;
             if is_newly_lost {
-                let served_epoch = if may_return { state.served_epoch } else { BrokerEpoch::NONE };
-                condition.lost = Some(LostStorage { served_epoch, found_in: broker_epoch });
+                let kind = if may_return { state.served_epoch.into() } else { LossKind::Gone };
+                condition.lost = Some(LostStorage { kind, found_in: broker_epoch });
             } else if returns {
                 condition.lost = None;
             }

@@ -124,6 +124,7 @@ impl Cluster {
             kept_page_cache: None,
             previous_broker_epoch: clean.unwrap_or(BrokerEpoch::NONE),
             data_dir_lock: None,
+            data_dirs: Default::default(),
             known_metadata: KnownMetadata::default(),
         }
     }

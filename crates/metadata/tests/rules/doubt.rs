@@ -1,7 +1,7 @@
 //! Replicas in doubt: recovery had to truncate their log where synced records may have been (T43).
 
 use crate::cluster::{Cluster, b, ids, replicas_with};
-use highwater_metadata::{AdminCommand, CopyFound, CopyVerdict, DataDirsFound, Election, LogPresence, ReplicaReport};
+use highwater_metadata::{AdminCommand, CopyFound, DataDirsFound, Election, LogPresence, ReplicaReport};
 use highwater_types::*;
 
 /// All three replicas are in the ISR when all brokers lose power.
@@ -314,7 +314,7 @@ fn the_earlier_disk_of_an_uncleanly_elected_replica_is_no_copy() {
     let dirs = DataDirsFound { broker_served: served, served_max: served, are_complete: false };
     let earlier_disk = CopyFound::Log { data_dir_served: first_run, created_in: Some(first_run) };
     for found in [earlier_disk, CopyFound::Nothing] {
-        assert_eq!(dirs.judge(b(3), cluster.partition(), found), CopyVerdict::Lost, "{found:?}");
+        assert_eq!(dirs.judge(b(3), cluster.partition(), found), LogPresence::Missing, "{found:?}");
     }
     cluster.report_data_dir(3, true);
     assert_eq!(cluster.partition().elr, ids(&[]));

@@ -165,6 +165,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             kept_page_cache: None,
             previous_broker_epoch: if clean { epoch(broker) } else { BrokerEpoch::NONE },
             data_dir_lock: same_lock.then(|| format!("lock of {broker}")),
+            data_dirs: Default::default(),
             known_metadata: KnownMetadata::default(),
         })
         .into(),

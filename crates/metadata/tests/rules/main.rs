@@ -7,6 +7,7 @@ mod balance;
 mod brokers;
 mod cluster;
 mod cluster_configs;
+mod data_dirs;
 mod descriptors;
 mod doubt;
 mod events;

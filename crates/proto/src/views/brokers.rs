@@ -1,6 +1,6 @@
 //! Converts the state of a broker and of its data dirs.
 
-use highwater_types::ErrorCode;
+use highwater_types::{DataDirId, ErrorCode};
 use highwater_views::{BrokerStatus, DataDirCheck};
 
 use crate::v1;
@@ -41,6 +41,7 @@ impl From<DataDirCheck> for v1::LogDir {
             error: dir.error.map(|why| v1::Error::new(ErrorCode::StorageOffline, why)),
             replicas: Vec::new(),
             log_count: 0,
+            id: dir.id.map(|id| id.as_bytes().to_vec().into()).unwrap_or_default(),
         }
     }
 }
@@ -54,6 +55,7 @@ impl From<v1::LogDir> for DataDirCheck {
             is_full: wire.is_full,
             is_cordoned: wire.is_cordoned,
             error: wire.error.map(|error| error.message),
+            id: DataDirId::from_slice(&wire.id),
         }
     }
 }

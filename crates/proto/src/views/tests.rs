@@ -149,11 +149,13 @@ fn the_states_of_a_broker_keep_their_json() {
 #[test]
 fn a_data_dir_keeps_its_json() {
     let full = v1::LogDir { path: "/d".into(), usable_bytes: 1, total_bytes: 2, is_full: true, ..Default::default() };
-    let expected = r#"{"path":"/d","free_bytes":1,"total_bytes":2,"is_full":true,"is_cordoned":false,"error":null}"#;
+    let expected =
+        r#"{"path":"/d","free_bytes":1,"total_bytes":2,"is_full":true,"is_cordoned":false,"error":null,"id":null}"#;
     assert_eq!(json_of::<DataDirCheck, _>(full), expected);
     let error = Some(v1::Error::new(ErrorCode::StorageOffline, "I/O error"));
-    let offline = v1::LogDir { is_cordoned: true, error, ..Default::default() };
-    assert!(json_of::<DataDirCheck, _>(offline).ends_with(r#""is_cordoned":true,"error":"I/O error"}"#));
+    let offline = v1::LogDir { is_cordoned: true, error, id: vec![0xAB; 16].into(), ..Default::default() };
+    let end = r#""is_cordoned":true,"error":"I/O error","id":"abababababababababababababababab"}"#;
+    assert!(json_of::<DataDirCheck, _>(offline).ends_with(end));
 }
 
 #[test]

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_metadata::{
-    ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LogPresence, LostStorage, PartitionState, ReplicaReport,
-    last_possibly_served,
+    BrokerState, ClusterImage, CopyFound, DataDirFound, DataDirsFound, LogPresence, LostStorage, PartitionState,
+    ReplicaReport, last_possibly_served,
 };
 use highwater_storage::{CreatedLogs, DataDir, DataDirError, ServiceRun, run_on};
 use highwater_types::mutation::{self, Mutation};
@@ -43,27 +43,47 @@ impl Partitions {
     pub(super) async fn begin_run(&self, image: &ClusterImage) {
         let Some(me) = image.broker(self.context.me) else { return };
         let Some(mut found) = self.local.lock().found_at_start.take() else { return };
-        let served_max = last_possibly_served(me.served_epoch, me.broker_epoch);
-        let (served, dirs) = self.dirs_found(me.served_epoch, served_max);
-        self.choose_among_two(image, dirs, &served, &mut found).await;
-        let lists = self.dirs.iter().map(|dir| dir.data_dir.take_created_logs()).zip(&served);
-        let in_use = lists.filter(|(_, run)| run.broker_epoch == me.served_epoch);
+        let found_dirs = self.find_data_dirs(me);
+        let dirs = DataDirsFound::new(me, &found_dirs);
+        self.choose_among_two(image, dirs, &found_dirs, &mut found).await;
+        let lists = self.dirs.iter().map(|dir| dir.data_dir.take_created_logs()).zip(&found_dirs);
+        let in_use = lists.filter(|(_, dir)| dir.last_run == me.served_epoch);
         let history = LogHistory::new(dirs, in_use.map(|(list, _)| list));
-        let mut copies: BTreeMap<TopicPartition, CopyFound> =
-            self.all().iter().map(|(tp, partition)| (*tp, self.copy_found(partition, &served, &found.logs))).collect();
+        let mut copies: BTreeMap<TopicPartition, CopyFound> = self
+            .all()
+            .iter()
+            .map(|(tp, partition)| (*tp, self.copy_found(partition, &found_dirs, &found.logs)))
+            .collect();
         self.judge_copies(image, dirs, &copies, &history);
         for tp in self.lost() {
             copies.entry(tp).or_insert(CopyFound::Nothing);
         }
-        self.note_run(served_max, history.next_list(me.broker_epoch, copies)).await;
+        self.note_run(dirs.served_max, history.next_list(me.broker_epoch, copies)).await;
     }
 
-    /// Returns the last run in which each data dir was in use. `broker_served` is the last run in which this
-    /// broker is known to have been, and `served_max` the last in which it may have been.
-    fn dirs_found(&self, broker_served: BrokerEpoch, served_max: BrokerEpoch) -> (Vec<ServiceRun>, DataDirsFound) {
-        let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(served_max)).collect();
-        let are_complete = ServiceRun::has_all_data_dirs(&served, broker_served);
-        (served, DataDirsFound { broker_served, served_max, are_complete })
+    /// Describes each data dir, in the order of the settings. Logs them, and those that the broker `me` lacks.
+    fn find_data_dirs(&self, me: &BrokerState) -> Vec<DataDirFound> {
+        let served_max = last_possibly_served(me.served_epoch, me.broker_epoch);
+        let mut found = Vec::new();
+        for dir in self.data_dirs() {
+            let id = dir.id();
+            let ServiceRun { broker_epoch: last_run, data_dirs } = dir.last_in_use(served_max);
+            let state = match last_run {
+                BrokerEpoch::NONE => "new",
+                _ if last_run < me.served_epoch => "from an earlier run",
+                _ => "up to date",
+            };
+            tracing::info!(path = %dir.path().display(), %id, state, "using a data dir");
+            found.push(DataDirFound { id, last_run, was_only_one: data_dirs == 1 });
+        }
+        for (id, path) in me.missing_data_dirs(&found) {
+            tracing::warn!(
+                %path, %id,
+                "a data dir that this broker had when it was last online is missing, or an older copy is in its place. \
+                 Unless it was removed or replaced on purpose, stop the broker and put it back"
+            );
+        }
+        found
     }
 
     /// Compares each copy that the metadata assigns to this broker with what is on its disks, and notes what to report.
@@ -77,20 +97,18 @@ impl Partitions {
         let me = self.context.me;
         for (tp, state) in image.partitions_of(me) {
             let copy = copies.get(&tp).copied().unwrap_or(CopyFound::Nothing);
-            let presence = match dirs.judge(me, state, copy) {
-                CopyVerdict::AsKnown => continue,
-                CopyVerdict::Lost if state.lost_storage(me).is_none() && history.never_had(tp, copy) => continue,
-                CopyVerdict::Lost if dirs.are_complete => LogPresence::Gone,
-                CopyVerdict::Lost => LogPresence::Missing,
-                CopyVerdict::Returned => LogPresence::Returned,
-            };
-            self.update_local(tp, |replica| replica.presence = presence);
+            let presence = dirs.judge(me, state, copy);
+            let was_never_created =
+                presence.is_lost() && state.lost_storage(me).is_none() && history.never_had(tp, copy);
+            if presence != LogPresence::AsKnown && !was_never_created {
+                self.update_local(tp, |replica| replica.presence = presence);
+            }
         }
         let lost = self.lost();
         if let Some(first) = lost.first() {
             reach::mark(Mark::CopyLostAtStart);
             tracing::error!(
-                partitions = lost.len(), %first, data_dir_missing = !dirs.are_complete,
+                partitions = lost.len(), %first, may_return = !dirs.are_complete,
                 "the data dirs lack records that this broker had when it was last online. It does not lead these \
                  partitions, and fetches them from other replicas. If a disk is not mounted, or an older copy of a \
                  data dir was put back, stop the broker and put the right one in its place"
@@ -107,10 +125,10 @@ impl Partitions {
     }
 
     /// Describes the open log of a partition, as it was when this process started.
-    fn copy_found(&self, partition: &Partition, served: &[ServiceRun], logs: &FoundLogs) -> CopyFound {
+    fn copy_found(&self, partition: &Partition, found_dirs: &[DataDirFound], logs: &FoundLogs) -> CopyFound {
         match (logs.get(&partition.tp()), self.index_of(&partition.dir())) {
             (Some(log), Some(index)) => {
-                CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in: log.created_in }
+                CopyFound::Log { data_dir_served: found_dirs[index].last_run, created_in: log.created_in }
             }
             _ => CopyFound::Nothing,
         }
@@ -119,10 +137,8 @@ impl Partitions {
     /// Writes the current run and its list of logs into every data dir that is online.
     async fn note_run(&self, served: BrokerEpoch, list: CreatedLogs) {
         let list = Arc::new(list);
-        let data_dirs = self.dirs.len() as u32;
-        for (index, data_dir) in (0..).zip(self.data_dirs()).filter(|(_, dir)| dir.status().offline_reason().is_none())
-        {
-            let run = ServiceRun { broker_epoch: list.run, data_dirs, index: Some(index) };
+        let run = ServiceRun { broker_epoch: list.run, data_dirs: self.dirs.len() as u32 };
+        for data_dir in self.data_dirs().filter(|dir| dir.status().offline_reason().is_none()) {
             let dir = Arc::clone(data_dir);
             let path = data_dir.path().to_owned();
             let list = Arc::clone(&list);
@@ -143,7 +159,7 @@ impl Partitions {
         &self,
         image: &ClusterImage,
         dirs: DataDirsFound,
-        served: &[ServiceRun],
+        found_dirs: &[DataDirFound],
         found: &mut FoundAtStart,
     ) {
         for (tp, index) in std::mem::take(&mut found.second_directories) {
@@ -152,8 +168,8 @@ impl Partitions {
             let (Some(state), Some(open)) = (image.partition(tp), self.all().get(&tp).cloned()) else { continue };
             let dir = &self.dirs[index];
             let created_in = dir.data_dir.origin_at_start(tp).map(|origin| origin.run);
-            let second = CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in };
-            let first = self.copy_found(&open, served, &found.logs);
+            let second = CopyFound::Log { data_dir_served: found_dirs[index].last_run, created_in };
+            let first = self.copy_found(&open, found_dirs, &found.logs);
             if dirs.rank(self.context.me, state, second) <= dirs.rank(self.context.me, state, first) {
                 set_aside(&dir.data_dir, tp).await;
                 continue;
@@ -255,11 +271,10 @@ impl Partitions {
 /// Returns whether `state` shows what the broker `me` reports of its log, or does not need that report any more.
 fn is_known(presence: LogPresence, me: BrokerId, state: &PartitionState) -> bool {
     let lost = state.lost_storage(me);
-    let is_gone = |lost: LostStorage| lost.served_epoch == BrokerEpoch::NONE;
     match presence {
         LogPresence::AsKnown => true,
         LogPresence::Missing => !state.replicas.contains(&me) || lost.is_some(),
-        LogPresence::Gone => !state.replicas.contains(&me) || lost.is_some_and(is_gone),
+        LogPresence::Gone => !state.replicas.contains(&me) || lost.is_some_and(LostStorage::is_gone),
         LogPresence::Returned => lost.is_none(),
     }
 }

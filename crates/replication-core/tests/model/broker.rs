@@ -6,10 +6,10 @@
 use std::rc::Rc;
 
 use highwater_metadata::{
-    CopyFound, CopyVerdict, DataDirsFound, KnownMetadata, LogPresence, MetadataHistory, PartitionLogEnd, Registration,
+    CopyFound, DataDirFound, DataDirsFound, KnownMetadata, LogPresence, MetadataHistory, PartitionLogEnd, Registration,
     ReplicaReport, RetiredLog, last_possibly_served,
 };
-use highwater_types::{BrokerEpoch, BrokerId, FeatureLevel, HostPort, IncarnationId};
+use highwater_types::{BrokerEpoch, BrokerId, DataDirId, FeatureLevel, HostPort, IncarnationId};
 
 use crate::controller::{CLUSTER_ID, Metadata};
 use crate::coverage::{Coverage, State};
@@ -21,6 +21,8 @@ use crate::roles::Role;
 pub struct DataDir {
     /// The partition's directory. Logs that were set aside are not modeled, because no broker reads them again.
     pub log: Option<Log>,
+    /// `None` until a process has opened the data dir.
+    id: Option<DataDirId>,
     has_cluster_id: bool,
     /// The last run that began with this data dir.
     latest_run: BrokerEpoch,
@@ -36,6 +38,7 @@ impl DataDir {
     pub fn empty() -> Self {
         Self {
             log: None,
+            id: None,
             has_cluster_id: false,
             latest_run: BrokerEpoch::NONE,
             run_before: BrokerEpoch::NONE,
@@ -128,6 +131,7 @@ impl Broker {
     pub fn registration(&mut self) -> Registration {
         self.starts += 1;
         let clean_shutdown = self.dir.clean_shutdown.take();
+        let data_dir = *self.dir.id.get_or_insert(DataDirId::from_u128(self.starts.into()));
         Registration {
             broker: self.id,
             incarnation: IncarnationId::from_u128(self.starts.into()),
@@ -142,6 +146,7 @@ impl Broker {
             previous_broker_epoch: clean_shutdown.unwrap_or(BrokerEpoch::NONE),
             kept_page_cache: self.dir.page_cache_of,
             data_dir_lock: Some(self.mounts.to_string()),
+            data_dirs: [(data_dir, String::new())].into(),
             known_metadata: KnownMetadata::Remembered(self.dir.known_metadata.iter().cloned().collect()),
         }
     }
@@ -173,19 +178,15 @@ impl Broker {
     /// Compares the log with the first metadata of the process, and notes the run in the data dir.
     pub fn begin_run(&mut self, metadata: &Metadata) {
         let process = self.process.as_mut().unwrap();
-        let broker_served = metadata.image.broker(self.id).unwrap().served_epoch;
-        let served_max = last_possibly_served(broker_served, process.broker_epoch);
+        let me = metadata.image.broker(self.id).unwrap();
+        let served_max = last_possibly_served(me.served_epoch, process.broker_epoch);
         let data_dir_served = if self.dir.latest_run > served_max { self.dir.run_before } else { self.dir.latest_run };
-        let dirs = DataDirsFound { broker_served, served_max, are_complete: data_dir_served == broker_served };
+        let dir = DataDirFound { id: self.dir.id.unwrap(), last_run: data_dir_served, was_only_one: true };
+        let dirs = DataDirsFound::new(me, &[dir]);
         let found = |log: &Log| CopyFound::Log { data_dir_served, created_in: Some(log.created_in_run) };
         let copy = self.dir.log.as_ref().map_or(CopyFound::Nothing, found);
         if metadata.view.replicas.contains(&self.id) {
-            process.presence = match dirs.judge(self.id, metadata.state(), copy) {
-                CopyVerdict::AsKnown => LogPresence::AsKnown,
-                CopyVerdict::Lost if dirs.are_complete => LogPresence::Gone,
-                CopyVerdict::Lost => LogPresence::Missing,
-                CopyVerdict::Returned => LogPresence::Returned,
-            };
+            process.presence = dirs.judge(self.id, metadata.state(), copy);
         }
         self.coverage.count_if(process.presence == LogPresence::Missing, State::LogMissing);
         self.coverage.count_if(process.presence == LogPresence::Gone, State::LogGone);
@@ -203,7 +204,7 @@ impl Broker {
         let is_heard = match process.presence {
             LogPresence::AsKnown => true,
             LogPresence::Missing => lost.is_some(),
-            LogPresence::Gone => lost.is_some_and(|lost| lost.served_epoch == BrokerEpoch::NONE),
+            LogPresence::Gone => lost.is_some_and(|lost| lost.is_gone()),
             LogPresence::Returned => lost.is_none(),
         };
         if is_heard || !state.replicas.contains(&self.id) {

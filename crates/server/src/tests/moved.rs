@@ -339,7 +339,7 @@ async fn start_on_older_disk(change: impl FnOnce(&mut PartitionState)) -> (TestB
 
 fn lost_after(served_epoch: i64) -> LostStorage {
     let served_epoch = BrokerEpoch::new(served_epoch);
-    LostStorage { served_epoch, found_in: served_epoch.next() }
+    LostStorage { kind: served_epoch.into(), found_in: served_epoch.next() }
 }
 
 /// Compaction may have removed tombstones that the older log never had.

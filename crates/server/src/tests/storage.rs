@@ -200,7 +200,7 @@ async fn a_replica_without_its_directory_is_reported_as_lost() {
 
 /// Describes the loss of this broker's storage, which was last in use in `served_epoch`.
 fn lost_after(served_epoch: BrokerEpoch) -> LostStorage {
-    LostStorage { served_epoch, found_in: served_epoch.next() }
+    LostStorage { kind: served_epoch.into(), found_in: served_epoch.next() }
 }
 
 /// Starts a broker, appends a record to a partition, kills the broker, and starts it again. `change` changes the disk

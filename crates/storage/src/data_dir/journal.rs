@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use highwater_types::{FormatVersion, TopicPartition};
 
-use super::{DataDir, DataDirError, DataDirMeta, META_FILE, write_json};
+use super::{DataDir, DataDirError};
 use crate::disk::{self, Disk, OpenMode};
 use crate::journal::{JOURNAL_FILE, Journal, JournalContent, JournalId, PAGE_BYTES, PAGES_MIN, read_journal};
 use crate::log::remove_files;
@@ -95,16 +95,5 @@ impl DataDir {
         // The error that keeps a log from being opened may also hit the lookup of its directory.
         let has_directory = |partition| !matches!(self.disk.file_id(&self.partition_path(partition)), Ok(None));
         self.journal.any_user(|partition| self.placeholder(partition).is_some() || has_directory(partition))
-    }
-
-    pub(super) fn change_meta(&self, change: impl FnOnce(&mut DataDirMeta)) -> Result<(), DataDirError> {
-        let mut meta = self.meta.lock();
-        let mut changed = meta.clone();
-        change(&mut changed);
-        if changed != *meta {
-            write_json(&*self.disk, &self.path.join(META_FILE), &changed)?;
-            *meta = changed;
-        }
-        Ok(())
     }
 }

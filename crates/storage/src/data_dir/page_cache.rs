@@ -48,7 +48,7 @@ impl DataDir {
 
 #[cfg(test)]
 mod tests {
-    use highwater_types::BrokerId;
+    use highwater_types::{BrokerId, DataDirId};
 
     use super::*;
     use crate::ServiceRun;
@@ -60,9 +60,11 @@ mod tests {
         let cases = [(Crash::Process, false, Some(run)), (Crash::Process, true, None), (Crash::Power, false, None)];
         for (crash, has_failed, expected) in cases {
             let disk = SimDisk::new(1);
-            let open = || DataDir::open(disk.mount(), Path::new("/data"), BrokerId::new(1), 0).unwrap();
+            let open = || {
+                DataDir::open(disk.mount(), Path::new("/data"), BrokerId::new(1), DataDirId::from_u128(1), 0).unwrap()
+            };
             let (dir, _) = open();
-            dir.begin_run(ServiceRun { broker_epoch: run, data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE).unwrap();
+            dir.begin_run(ServiceRun { broker_epoch: run, data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
             disk.sync_all();
             if has_failed {
                 dir.status().take_offline("an fsync has failed");

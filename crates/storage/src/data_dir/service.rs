@@ -7,8 +7,6 @@
 //! **Example**: broker 1 is unfenced in runs 5 and 9. Its data dir says "9, before that 5". An administrator restores
 //! a backup that was made between the two runs. That one says "5", so none of its partitions counts as a full copy.
 
-use std::collections::BTreeSet;
-
 use highwater_types::BrokerEpoch;
 use serde::{Deserialize, Serialize};
 
@@ -19,26 +17,11 @@ pub struct ServiceRun {
     pub broker_epoch: BrokerEpoch,
     /// The number of data dirs that the broker had in that run.
     pub data_dirs: u32,
-    /// The index of this data dir among them. It tells another data dir from a clone of this one. `None`: the run was
-    /// one of version 0.4.0 or older.
-    #[serde(default)]
-    pub index: Option<u32>,
-}
-
-impl ServiceRun {
-    /// Returns whether `found` has every data dir that was in use in the run `broker_epoch`. `found` has the last run of
-    /// each data dir that is there.
-    pub fn has_all_data_dirs(found: &[Self], broker_epoch: BrokerEpoch) -> bool {
-        let in_run = || found.iter().filter(|run| run.broker_epoch == broker_epoch);
-        let indexes: BTreeSet<u32> = in_run().filter_map(|run| run.index).collect();
-        let count = indexes.len() + in_run().filter(|run| run.index.is_none()).count();
-        in_run().next().is_some_and(|run| count >= run.data_dirs as usize)
-    }
 }
 
 impl Default for ServiceRun {
     fn default() -> Self {
-        Self { broker_epoch: BrokerEpoch::NONE, data_dirs: 0, index: None }
+        Self { broker_epoch: BrokerEpoch::NONE, data_dirs: 0 }
     }
 }
 
@@ -81,19 +64,7 @@ mod tests {
     }
 
     fn run(broker_epoch: i64) -> ServiceRun {
-        ServiceRun { broker_epoch: epoch(broker_epoch), data_dirs: 1, index: Some(0) }
-    }
-
-    #[test]
-    fn a_clone_or_an_older_copy_does_not_stand_in_for_a_missing_data_dir() {
-        let dir = |broker_epoch, index| ServiceRun { data_dirs: 2, index: Some(index), ..run(broker_epoch) };
-        let has_all = |found: &[ServiceRun]| ServiceRun::has_all_data_dirs(found, epoch(5));
-        assert!(has_all(&[dir(5, 1), ServiceRun::default(), dir(5, 0)]));
-        assert!(!has_all(&[dir(5, 0)]));
-        assert!(!has_all(&[dir(5, 0), dir(5, 0)]));
-        assert!(!has_all(&[dir(5, 0), dir(4, 1)]));
-        let of_0_4: ServiceRun = serde_json::from_str(r#"{"broker_epoch":5,"data_dirs":2}"#).unwrap();
-        assert!(has_all(&[of_0_4, of_0_4]) && !has_all(&[of_0_4]));
+        ServiceRun { broker_epoch: epoch(broker_epoch), data_dirs: 1 }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::disk::sim::{Crash, SimDisk};
 const PATH: &str = "/var/lib/highwater";
 
 fn open(hardware: &SimDisk) -> Result<(Arc<DataDir>, OpenedDataDir), DataDirError> {
-    DataDir::open(hardware.mount(), Path::new(PATH), BrokerId::new(1), 1000)
+    DataDir::open(hardware.mount(), Path::new(PATH), BrokerId::new(1), DataDirId::from_u128(1), 1000)
 }
 
 fn partition(topic: u128, index: u32) -> TopicPartition {
@@ -90,6 +90,51 @@ fn a_data_dir_of_version_0_1_is_opened_although_a_later_release_has_added_fields
     assert_eq!(open(&hardware).unwrap().0.cluster_id().as_deref(), Some("c"));
 }
 
+/// Opens the data dir at `path`, which gets the id `new_id` if it has none.
+fn open_at(hardware: &SimDisk, path: &str, new_id: u128) -> (Arc<DataDir>, OpenedDataDir) {
+    DataDir::open(hardware.mount(), Path::new(path), BrokerId::new(1), DataDirId::from_u128(new_id), 0).unwrap()
+}
+
+#[test]
+fn a_data_dir_keeps_its_first_id_also_under_another_path() {
+    let hardware = SimDisk::new(1);
+    drop(open_at(&hardware, "/a", 7));
+    hardware.crash(Crash::PowerLosingAll);
+    hardware.exchange_mounts("a", "b");
+    assert_eq!(open_at(&hardware, "/b", 8).0.id(), DataDirId::from_u128(7));
+    assert_eq!(open_at(&hardware, "/a", 9).0.id(), DataDirId::from_u128(9));
+}
+
+#[test]
+fn a_data_dir_of_version_0_4_gets_an_id_and_opens_on_a_full_disk_too() {
+    for (is_full, id_at_next_start) in [(false, 8), (true, 9)] {
+        let hardware = SimDisk::new(1);
+        drop(open_at(&hardware, "/a", 7));
+        let meta = r#"{"format_version":1,"broker_id":1,"cluster_id":"c","journals":2}"#;
+        disk::replace_file(&*hardware.mount(), &Path::new("/a").join(META_FILE), meta.as_bytes()).unwrap();
+        if is_full {
+            hardware.set_capacity(hardware.used_bytes());
+        }
+        for (new_id, id) in [(8, 8), (9, id_at_next_start)] {
+            let (dir, opened) = open_at(&hardware, "/a", new_id);
+            assert_eq!(dir.id(), DataDirId::from_u128(id), "full: {is_full}");
+            assert_eq!((dir.cluster_id().as_deref(), opened.created), (Some("c"), false));
+            hardware.crash(Crash::PowerLosingAll);
+        }
+    }
+}
+
+#[test]
+fn of_two_clones_the_one_that_was_in_use_last_keeps_the_id() {
+    let hardware = SimDisk::new(1);
+    let dirs = [open_at(&hardware, "/older", 7), open_at(&hardware, "/newer", 7), open_at(&hardware, "/other", 8)];
+    dirs[1].0.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    give_clones_new_ids(&dirs, || DataDirId::from_u128(9)).unwrap();
+    hardware.crash(Crash::PowerLosingAll);
+    let ids = ["/older", "/newer", "/other"].map(|path| open_at(&hardware, path, 1).0.id());
+    assert_eq!(ids, [9, 7, 8].map(DataDirId::from_u128));
+}
+
 #[test]
 fn a_data_dir_accepts_one_process_at_a_time_and_one_broker_of_one_cluster() {
     let hardware = SimDisk::new(1);
@@ -100,7 +145,7 @@ fn a_data_dir_accepts_one_process_at_a_time_and_one_broker_of_one_cluster() {
     dir.bind_cluster("c1").unwrap();
     assert!(matches!(dir.bind_cluster("c2"), Err(DataDirError::Foreign { .. })));
     hardware.crash(Crash::PowerLosingAll);
-    let other = DataDir::open(hardware.mount(), Path::new(PATH), BrokerId::new(2), 0);
+    let other = DataDir::open(hardware.mount(), Path::new(PATH), BrokerId::new(2), DataDirId::from_u128(1), 0);
     let message = other.err().unwrap().to_string();
     assert!(message.contains("broker 1") && message.contains("broker 2"), "{message}");
     assert_eq!(open(&hardware).unwrap().0.cluster_id().as_deref(), Some("c1"));

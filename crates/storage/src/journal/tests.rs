@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
 use highwater_record::{BatchBuilder, Compression, split};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId};
+use highwater_types::{
+    BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId,
+};
 use proptest::prelude::*;
 
 use super::format::{GroupHeader, encode_group};
@@ -29,7 +31,7 @@ fn partition(index: usize) -> TopicPartition {
 }
 
 fn open_dir(hardware: &SimDisk) -> Arc<DataDir> {
-    DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), 0).unwrap().0
+    DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), DataDirId::from_u128(1), 0).unwrap().0
 }
 
 fn open_log(dir: &Arc<DataDir>, index: usize) -> Log {
@@ -354,9 +356,7 @@ fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
     f.write(0, 3);
     block_on(f.dir.delete_partition(partition(0))).unwrap();
     assert_eq!(f.dir.journal().pinned_bytes(), Some(0));
-    f.dir
-        .begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE)
-        .unwrap();
+    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
     f.logs[0] = open_log(&f.dir, 0);
     let f = f.restart(Crash::PowerLosingAll);
     assert_eq!((f.ends(), f.doubts()), (vec![0], vec![false]));
@@ -437,9 +437,7 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
 #[test]
 fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
     let mut f = Fixture::new(0, 1 << 20);
-    f.dir
-        .begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1, index: Some(0) }, BrokerEpoch::NONE)
-        .unwrap();
+    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
     f.logs.push(open_log(&f.dir, 0));
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);

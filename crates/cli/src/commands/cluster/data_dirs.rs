@@ -212,7 +212,15 @@ mod tests {
     fn dir(path: &str, free_bytes: u64, is_cordoned: bool, sizes: &[u64]) -> DataDirContents {
         let path = path.to_owned();
         DataDirContents {
-            state: DataDirCheck { path, free_bytes, total_bytes: 1000, is_full: false, is_cordoned, error: None },
+            state: DataDirCheck {
+                path,
+                free_bytes,
+                total_bytes: 1000,
+                is_full: false,
+                is_cordoned,
+                error: None,
+                id: None,
+            },
             log_count: sizes.len() as u64,
             logs: (0..).map(partition).zip(sizes.iter().copied()).collect(),
             future_logs: BTreeMap::new(),

@@ -231,6 +231,7 @@ mod tests {
             is_full,
             is_cordoned: false,
             error: None,
+            id: None,
         };
         let mut cluster = ClusterOut {
             problems: vec!["Broker 2 is down.".to_owned(), "`orders` can't be written.".to_owned()],

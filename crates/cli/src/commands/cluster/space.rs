@@ -60,6 +60,7 @@ mod tests {
             is_full,
             is_cordoned: false,
             error: None,
+            id: None,
         };
         BrokerCheck {
             id: BrokerId::new(id),

@@ -154,6 +154,7 @@ impl Fake {
             kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::NONE,
             data_dir_lock: None,
+            data_dirs: Default::default(),
             known_metadata: KnownMetadata::default(),
         }));
         let Ok(CommandResponse::Registered { broker_epoch, .. }) = response else { panic!("{response:?}") };
@@ -284,6 +285,7 @@ impl Controller for Node {
             kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::new(register.previous_broker_epoch),
             data_dir_lock: None,
+            data_dirs: Default::default(),
             known_metadata: known_metadata(&register),
         }))?;
         let CommandResponse::Registered { broker_epoch, cluster_id } = response else { panic!("{response:?}") };

@@ -35,6 +35,7 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
         kept_page_cache: None,
         cluster_time: Arc::default(),
         data_dir_lock: None,
+        data_dirs: Default::default(),
         known_metadata: Vec::new(),
     }
 }
