@@ -5,7 +5,8 @@
 //! and acknowledges records. It is killed before it has heard of Q. Then somebody removes the directory of P. The next
 //! start finds neither log. P is listed, so its log is lost. Q is not, so its log is created as if nothing had happened.
 //!
-//! Each run of the broker writes a new list, and appends the logs that it creates.
+//! Each run of the broker writes a new list, and appends the logs that it creates. An empty log has nothing to lose, so
+//! its entry is not fsynced before the log gets a record. That fsync covers all entries, so the logs of a topic share one.
 //!
 //! **Invariants**
 //! - A log is listed durably before any of its records counts as durable. If its records are acknowledged without an
@@ -84,12 +85,28 @@ fn decode(entry: &[u8]) -> Option<(TopicPartition, BrokerEpoch)> {
 
 /// Appends to the list of the current run. All logs of a data dir share it. It does nothing before the list is begun.
 #[derive(Default)]
-pub struct CreatedLogsFile(Mutex<Option<OpenList>>);
+pub struct CreatedLogsFile {
+    open: Mutex<Option<OpenList>>,
+    /// Held during an fsync, so that logs that need one at the same time wait for it, and do not repeat it.
+    syncing: tokio::sync::Mutex<()>,
+}
 
 struct OpenList {
     run: BrokerEpoch,
     /// Stays open, so that listing a log needs no free file descriptor.
     file: Arc<dyn DiskFile>,
+    len: u64,
+    /// The length up to which the file is durable. `None` after a failed fsync, because a later one would prove nothing
+    /// (T44).
+    synced_len: Option<u64>,
+    /// Each listed log, with the length up to which the file has to be durable for it.
+    logs: BTreeMap<TopicPartition, u64>,
+}
+
+/// An fsync that the list needs.
+struct ListSync {
+    file: Arc<dyn DiskFile>,
+    /// The length of the file before the fsync.
     len: u64,
 }
 
@@ -106,40 +123,82 @@ impl CreatedLogsFile {
         // On a full disk every byte counts, so an incomplete file is removed.
         let file = disk::write_file(disk, &temporary, &bytes).inspect_err(|_| _ = disk.remove_file(&temporary))?;
         file.sync_blocking()?;
-        *self.0.lock() = Some(OpenList { run: list.run, file, len: bytes.len() as u64 });
+        let len = bytes.len() as u64;
+        let logs = list.logs.keys().map(|partition| (*partition, len)).collect();
+        *self.open.lock() = Some(OpenList { run: list.run, file, len, synced_len: Some(len), logs });
         disk.rename(&temporary, &path)?;
         disk.sync_dir_blocking(data_dir)
     }
 
-    /// Lists these logs in the page cache. Returns the file, which has to be synced, or `None` if there is no list. On
-    /// a full disk the list is given up, which blocks on an fsync.
-    pub(crate) fn add(&self, partitions: &[TopicPartition]) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        let mut open = self.0.lock();
-        let Some(list) = &mut *open else { return Ok(None) };
-        let bytes = encode(partitions.iter().map(|partition| (*partition, list.run)));
+    /// Lists these logs in the page cache, unless they are listed. On a full disk the list is given up, which blocks on
+    /// an fsync.
+    pub(crate) fn add(&self, partitions: &[TopicPartition]) -> io::Result<()> {
+        let mut open = self.open.lock();
+        let Some(list) = &mut *open else { return Ok(()) };
+        let new: Vec<_> = partitions.iter().copied().filter(|partition| !list.logs.contains_key(partition)).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let bytes = encode(new.iter().map(|partition| (*partition, list.run)));
         match list.file.write_at(list.len, &[IoSlice::new(&bytes)]) {
             Err(error) if disk::is_disk_full(&error) => {
                 list.file.truncate(0)?;
                 list.file.sync_blocking()?;
                 *open = None;
-                Ok(None)
             }
             written => {
                 written?;
                 list.len += bytes.len() as u64;
-                Ok(Some(Arc::clone(&list.file)))
+                list.logs.extend(new.into_iter().map(|partition| (partition, list.len)));
             }
         }
+        Ok(())
     }
 
-    /// Lists these logs durably. Blocks.
-    pub(crate) fn add_durably(&self, partitions: &[TopicPartition]) -> io::Result<()> {
-        self.add(partitions)?.map_or(Ok(()), |file| file.sync_blocking())
+    /// Lists a log durably. That takes no fsync if one has begun since the log was [added](Self::add).
+    pub(crate) async fn add_durably(&self, partition: TopicPartition) -> io::Result<()> {
+        self.add(&[partition])?;
+        let _only_sync = self.syncing.lock().await;
+        let Some(ListSync { file, len }) = self.sync_needed_by(&[partition])? else { return Ok(()) };
+        let synced = file.sync().await;
+        self.finish_sync(len, synced)
     }
+
+    /// Does the same for several logs, and blocks.
+    pub(crate) fn add_durably_blocking(&self, partitions: &[TopicPartition]) -> io::Result<()> {
+        self.add(partitions)?;
+        let Some(ListSync { file, len }) = self.sync_needed_by(partitions)? else { return Ok(()) };
+        self.finish_sync(len, file.sync_blocking())
+    }
+
+    /// Returns `None` if the entries of these logs are durable, or if there is no list.
+    fn sync_needed_by(&self, partitions: &[TopicPartition]) -> io::Result<Option<ListSync>> {
+        let open = self.open.lock();
+        let Some(list) = &*open else { return Ok(None) };
+        let synced_len = list.synced_len.ok_or_else(earlier_sync_failed)?;
+        let is_durable = |partition| list.logs.get(partition).is_some_and(|len| *len <= synced_len);
+        Ok((!partitions.iter().all(is_durable)).then(|| ListSync { file: Arc::clone(&list.file), len: list.len }))
+    }
+
+    /// Notes the `result` of an fsync that began when the file had `len` bytes. Fails if this or another one has failed.
+    fn finish_sync(&self, len: u64, result: io::Result<()>) -> io::Result<()> {
+        let mut open = self.open.lock();
+        let Some(list) = &mut *open else { return result };
+        let before = list.synced_len.take();
+        result?;
+        list.synced_len = Some(before.ok_or_else(earlier_sync_failed)?.max(len));
+        Ok(())
+    }
+}
+
+fn earlier_sync_failed() -> io::Error {
+    io::Error::other(format!("an earlier fsync of {FILE_NAME} has failed"))
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::executor::block_on;
+
     use super::*;
     use crate::disk::sim::{Crash, SimDisk};
 
@@ -154,7 +213,7 @@ mod tests {
         let file = CreatedLogsFile::default();
         let list = CreatedLogs { run: RUN, logs: [(partition(0), BrokerEpoch::NONE)].into() };
         file.begin(&*hardware.mount(), Path::new("/"), &list).unwrap();
-        file.add_durably(&[partition(1)]).unwrap();
+        file.add_durably_blocking(&[partition(1)]).unwrap();
         file
     }
 
@@ -167,11 +226,22 @@ mod tests {
         for seed in 0..200 {
             let hardware = SimDisk::new(seed);
             let file = two_logs(&hardware);
-            (2..5).for_each(|index| drop(file.add(&[partition(index)]).unwrap()));
+            (2..5).for_each(|index| file.add(&[partition(index)]).unwrap());
             hardware.crash(Crash::Power);
             let CreatedLogs { run, logs } = load(&hardware).unwrap();
             assert_eq!((run, logs[&partition(0)], logs[&partition(1)]), (RUN, BrokerEpoch::NONE, RUN), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn no_entry_becomes_durable_after_a_failed_fsync() {
+        let hardware = SimDisk::new(1);
+        let file = two_logs(&hardware);
+        file.add(&[partition(2), partition(3)]).unwrap();
+        hardware.fail_syncs(Some("created-logs"));
+        block_on(file.add_durably(partition(2))).unwrap_err();
+        hardware.fail_syncs(None);
+        block_on(file.add_durably(partition(3))).unwrap_err();
     }
 
     #[test]
@@ -188,7 +258,7 @@ mod tests {
     fn a_list_that_has_lost_an_initial_entry_proves_nothing() {
         for is_zeroed in [false, true] {
             let hardware = SimDisk::new(1);
-            let file = two_logs(&hardware).add(&[]).unwrap().unwrap();
+            let file = two_logs(&hardware).open.into_inner().unwrap().file;
             if is_zeroed {
                 file.write_at(ENTRY_BYTES as u64, &[IoSlice::new(&[0; ENTRY_BYTES])]).unwrap();
             } else {
@@ -203,7 +273,7 @@ mod tests {
         let hardware = SimDisk::new(1);
         let file = two_logs(&hardware);
         hardware.set_capacity(hardware.used_bytes());
-        file.add_durably(&[partition(2)]).unwrap();
+        file.add_durably_blocking(&[partition(2)]).unwrap();
         hardware.crash(Crash::PowerLosingAll);
         assert_eq!(load(&hardware), None);
     }

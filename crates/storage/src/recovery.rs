@@ -100,8 +100,9 @@ pub(crate) fn recover(
     let origin = claim_directory(disk, dir, DirectoryOwner { partition, origin: options.origin })?;
     compaction::recover_interrupted_swaps(disk, dir).map_err(at(dir))?;
     let bases = segment_base_offsets(disk, dir).map_err(at(dir))?;
-    let (checkpoint_file, checkpoint, has_checkpoint) = open_checkpoint(disk, dir, &bases).map_err(at(dir))?;
     let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
+    // This creates the last files of a new log, and makes the names of all of them durable.
+    let (checkpoint_file, checkpoint, has_checkpoint) = open_checkpoint(disk, dir, &bases).map_err(at(dir))?;
     let mut recovery = Recovery {
         disk,
         dir,

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use highwater_record::{BatchBuilder, Compression, split};
-use highwater_storage::sim::{Crash, SimDisk};
+use highwater_storage::sim::{Crash, SimDisk, View};
 use highwater_storage::{AppendError, CreatedLogs, DataDir, Log, LogConfig, NewLog, OpenedDataDir, ServiceRun};
 use highwater_types::{
-    BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId,
+    TopicPartition,
 };
 
 const NOW: TimestampMs = TimestampMs::new(0);
@@ -28,8 +29,7 @@ fn open(disk: &SimDisk) -> (Arc<DataDir>, OpenedDataDir) {
 fn start(disk: &SimDisk) -> Arc<DataDir> {
     let (dir, _) = open(disk);
     dir.maintain_journal(1 << 20);
-    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE)
-        .unwrap();
+    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
     dir
 }
 
@@ -218,33 +218,101 @@ fn is_listed_and_found(disk: &SimDisk, crash: Crash) -> (bool, bool) {
     (dir.take_created_logs().unwrap().logs.contains_key(&partition(0)), found.partitions == [partition(0)])
 }
 
+/// The ways in which a new log gets its first durable record.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum FirstRecord {
+    InBulk,
+    WithFirstSync,
+    /// This and the next two come after the log was synced while it was empty.
+    InJournal,
+    InSegment,
+    AtClose,
+}
+
+/// Returns `None` if the disk fails before the record is durable.
+fn write_first_record(dir: &Arc<DataDir>, way: FirstRecord) -> Option<()> {
+    let mut log = if way == FirstRecord::InBulk {
+        let new = NewLog { partition: partition(0), leader_epoch: EPOCH, config: LogConfig::default() };
+        block_on(dir.create_logs(vec![new]))?.remove(0)
+    } else {
+        block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).ok()?.0
+    };
+    if !matches!(way, FirstRecord::InBulk | FirstRecord::WithFirstSync) {
+        let job = log.begin_sync()?;
+        block_on(job.run()).ok()?;
+        log.finish_sync(job);
+    }
+    append(&mut log, if way == FirstRecord::InSegment { 100_000 } else { 10 }).ok()?;
+    match way {
+        FirstRecord::AtClose => log.flush_and_close(Offset::ZERO).ok(),
+        FirstRecord::InJournal => block_on(log.begin_journal_sync()?.run()).ok(),
+        _ => block_on(log.begin_sync()?.run()).ok(),
+    }
+}
+
 #[test]
 fn after_a_power_loss_at_any_call_a_log_with_durable_records_is_listed_and_a_listed_log_exists() {
-    for (is_bulk, seed) in [false, true].into_iter().flat_map(|is_bulk| (0..24).map(move |seed| (is_bulk, seed))) {
-        for calls in 0.. {
-            let disk = SimDisk::new(seed);
-            let dir = start_listing(&disk);
-            disk.end_run_after(calls);
-            let write_durably = || {
-                let mut log = if is_bulk {
-                    let new = NewLog { partition: partition(0), leader_epoch: EPOCH, config: LogConfig::default() };
-                    block_on(dir.create_logs(vec![new]))?.remove(0)
-                } else {
-                    block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).ok()?.0
-                };
-                append(&mut log, 10).ok()?;
-                block_on(log.begin_sync()?.run()).ok()
+    use FirstRecord::*;
+    for way in [InBulk, WithFirstSync, InJournal, InSegment, AtClose] {
+        for seed in 0..24 {
+            let is_durable_after = |calls| {
+                let disk = SimDisk::new(seed);
+                let dir = start_listing(&disk);
+                disk.end_run_after(calls);
+                let is_durable = write_first_record(&dir, way).is_some();
+                let (is_listed, is_found) = is_listed_and_found(&disk, Crash::Power);
+                assert!(is_durable <= is_listed && is_listed <= is_found, "{way:?}, seed {seed}, call {calls}");
+                let logs = recover(&disk, Crash::Process);
+                assert!(logs.iter().all(|(_, doubt)| doubt.is_none()), "{way:?}, seed {seed}, call {calls}");
+                is_durable
             };
-            let is_durable = write_durably().is_some();
-            let (is_listed, is_found) = is_listed_and_found(&disk, Crash::Power);
-            assert!(is_durable <= is_listed && is_listed <= is_found, "bulk: {is_bulk}, seed {seed}, call {calls}");
-            let logs = recover(&disk, Crash::Process);
-            assert!(logs.iter().all(|(_, doubt)| doubt.is_none()), "bulk: {is_bulk}, seed {seed}, call {calls}");
-            if is_durable {
-                break;
-            }
+            assert!((0..1000).any(is_durable_after), "{way:?}, seed {seed}");
         }
     }
+}
+
+#[test]
+fn logs_that_are_created_one_by_one_share_one_fsync_of_the_list_when_they_get_records() {
+    let fsyncs_after = |start: fn(&SimDisk) -> Arc<DataDir>| {
+        let disk = SimDisk::new(1);
+        let dir = start(&disk);
+        let before = disk.sync_count();
+        let open = |index| block_on(dir.open_log(partition(index), LogConfig::default(), NOW)).unwrap().0;
+        let mut logs: Vec<Log> = (0..12).map(open).collect();
+        logs.iter_mut().for_each(sync);
+        let created = disk.sync_count() - before;
+        for log in &mut logs {
+            append(log, 10).unwrap();
+            sync(log);
+        }
+        (created, disk.sync_count() - before)
+    };
+    let (created, written) = fsyncs_after(start);
+    assert_eq!(fsyncs_after(start_listing), (created, written + 1));
+}
+
+#[test]
+fn the_directory_of_a_new_log_needs_no_second_fsync() {
+    let disk = SimDisk::new(1);
+    let dir = start(&disk);
+    let path = dir.partition_path(partition(0));
+    let (mut log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    disk.fail_dir_syncs(Some(&path));
+    append(&mut log, 10).unwrap();
+    sync(&mut log);
+    assert_eq!(disk.names_in(&path, View::Durable), disk.names_in(&path, View::Cached));
+    disk.fail_dir_syncs(None);
+    assert_eq!(recover(&disk, Crash::PowerLosingAll), [(1, None)]);
+}
+
+#[test]
+fn a_log_that_is_emptied_after_its_first_sync_is_listed_durably() {
+    let disk = SimDisk::new(1);
+    let dir = start_listing(&disk);
+    let (mut log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    sync(&mut log);
+    log.restart_at(Offset::new(100)).unwrap();
+    assert_eq!(is_listed_and_found(&disk, Crash::PowerLosingAll), (true, true));
 }
 
 #[test]

@@ -74,7 +74,7 @@ impl DataDir {
                 }
             }
             let partitions: Vec<TopicPartition> = logs.iter().map(|log| log.partition).collect();
-            if let Err(error) = this.created_logs.add_durably(&partitions) {
+            if let Err(error) = this.created_logs.add_durably_blocking(&partitions) {
                 this.status.take_offline(&format!("the list of created logs can't be written: {error}"));
                 return None;
             }

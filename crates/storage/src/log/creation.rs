@@ -11,6 +11,7 @@ use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
 use super::journaling::UnsyncedAppends;
+use super::sync_job::Listing;
 use super::{Log, RecoveredLog};
 use crate::checkpoint::CheckpointFile;
 use crate::config::LogConfig;
@@ -116,15 +117,18 @@ impl Log {
         self.directory.placeholder().is_some()
     }
 
-    /// Returns whether the [list of created logs](crate::created_logs) may lack this log after a power loss. The next sync
-    /// ends that. A log with a placeholder was listed when it was created.
-    pub(super) fn may_be_unlisted(&self) -> bool {
-        matches!(self.directory, DirectoryState::Unsynced { placeholder: None })
+    /// Returns what a sync that begins now has to do for the [list of created logs](crate::created_logs).
+    pub(super) fn listing(&self) -> Option<Listing> {
+        (!self.is_listed).then(|| Listing {
+            list: Arc::clone(&self.config.created_logs),
+            partition: self.partition,
+            is_durable: self.end_offset() > Offset::ZERO,
+        })
     }
 
     /// Lists the log in the page cache, if its records are acknowledged without waiting for its first sync.
     pub(super) fn list_unless_synced_first(&self) -> io::Result<()> {
-        if self.may_be_unlisted() && !self.config.fsyncs_appends {
+        if !self.config.fsyncs_appends {
             self.config.created_logs.add(&[self.partition])?;
         }
         Ok(())
@@ -207,9 +211,7 @@ impl Log {
         }
         self.disk.sync_dir_blocking(&self.dir)?;
         self.dir.parent().map_or(Ok(()), |parent| self.disk.sync_dir_blocking(parent))?;
-        let Some(placeholder) = self.directory.placeholder() else {
-            return self.config.created_logs.add_durably(&[self.partition]);
-        };
+        let Some(placeholder) = self.directory.placeholder() else { return Ok(()) };
         self.disk.open(&self.dir.join(TOPIC_ID_FILE), disk::OpenMode::ReadWrite)?.sync_blocking()?;
         placeholder::remove_durably(&*self.disk, placeholder)
     }

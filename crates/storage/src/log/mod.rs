@@ -120,6 +120,8 @@ pub struct Log {
     /// Bytes that were appended since the last [`Log::checkpoint`].
     bytes_since_checkpoint: u64,
     directory: DirectoryState,
+    /// A sync has made sure that the [list of created logs](crate::created_logs) has this log durably.
+    is_listed: bool,
     /// `Some` while a sync job runs: the log's end offset when the job began, or the lowest offset to which the log was
     /// truncated since. Only records below it become durable by this job.
     sync_valid_to: Option<Offset>,
@@ -167,7 +169,7 @@ impl Log {
             log.active.first_append_at = Some(now);
         }
         if !report.clean {
-            log.mark_unsynced_after_recovery(unsynced_indexes);
+            log.mark_unsynced_after_recovery(unsynced_indexes, report.created);
         }
         log.compaction =
             CompactionState::load(&*log.disk, &log.dir, &log.epochs, (log.end_offset(), report.recovery_point))
@@ -175,7 +177,7 @@ impl Log {
         log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         // A log that was closed cleanly needs no first sync, and may have been copied here since the list was begun.
         let listed = if report.clean {
-            log.config.created_logs.add_durably(&[partition])
+            log.config.created_logs.add_durably_blocking(&[partition])
         } else {
             log.list_unless_synced_first()
         };
@@ -225,6 +227,7 @@ impl Log {
             unsynced: Unsynced::default(),
             bytes_since_checkpoint: 0,
             directory,
+            is_listed: false,
             sync_valid_to: None,
             removals: PendingRemovals::default(),
             running_heal: None,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::creation::DirectoryState;
 use super::journaling::UnsyncedAppends;
-use super::sync_job::{FileSync, PageCacheUse, SyncJob, SyncWork};
+use super::sync_job::{FileSync, Listing, PageCacheUse, SyncJob, SyncWork};
 use super::{Log, LogState};
 use crate::disk::{self, DiskFile};
 use crate::error::LogError;
@@ -119,7 +119,7 @@ impl Log {
 
     pub(super) fn begin_job(&mut self, work: SyncWork) -> SyncJob {
         self.sync_valid_to = Some(self.end_offset());
-        SyncJob { began: Instant::now(), end: self.end_offset(), work }
+        SyncJob { began: Instant::now(), end: self.end_offset(), work, listing: self.listing() }
     }
 
     /// Returns the files that have to be synced to flush the log, if [`Log::begin_sync`] can return a job.
@@ -181,7 +181,6 @@ impl Log {
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
             covers_names: unsynced.directory_name,
             placeholder: self.directory.placeholder().cloned(),
-            unlisted: self.may_be_unlisted().then(|| (self.config.created_logs.clone(), self.partition)),
             removals: covers_checkpoint.then(|| (self.removals.clone(), self.removals.next)),
             page_cache: self.page_cache,
             void: unsynced.void_entries.then(|| (self.config.journal.clone(), self.entry_header())),
@@ -198,6 +197,7 @@ impl Log {
             // Records that were truncated and written again since the job began are not covered by it.
             let cut_to = log.sync_valid_to.take().unwrap_or(Offset::ZERO);
             log.durable = log.durable.max(job.end.min(cut_to));
+            log.is_listed |= job.listing.is_some_and(|listing| listing.is_durable);
             let SyncWork::Files(sync) = job.work else { return log.durable };
             log.flushed = log.durable;
             log.journal_use.unflushed_bytes = 0;
@@ -240,9 +240,10 @@ impl Log {
     }
 
     /// Marks everything above the durable offset as unsynced. After an unclean stop it is not known how much of it the
-    /// disk has.
-    pub(super) fn mark_unsynced_after_recovery(&mut self, indexes: Vec<PathBuf>) {
+    /// disk has. If the log `is_new`, recovery has made the names of its first files durable.
+    pub(super) fn mark_unsynced_after_recovery(&mut self, indexes: Vec<PathBuf>, is_new: bool) {
         self.unsynced.add_directory();
+        self.unsynced.file_names = !is_new || !indexes.is_empty();
         self.unsynced.closed_files = indexes;
         self.unsynced.closed_files.push(self.dir.join(TOPIC_ID_FILE));
         // A segment that ends exactly at the durable offset may have been sealed after the last sync.
@@ -317,7 +318,7 @@ impl Log {
             return result.map_err(LogError::Io);
         }
         let job = self.begin_job(SyncWork::Files(Box::new(sync)));
-        if let Err(error) = result {
+        if let Err(error) = result.and_then(|()| job.listing.as_ref().map_or(Ok(()), Listing::run_blocking)) {
             self.fail_sync(job, &error);
             return Err(LogError::Io(error));
         }

@@ -75,6 +75,27 @@ pub struct SyncJob {
     /// The log's end offset when the job began.
     pub(super) end: Offset,
     pub(super) work: SyncWork,
+    /// Follows the work, because a log must be durable before it is listed.
+    pub(super) listing: Option<Listing>,
+}
+
+/// The entry of a log in the [list of created logs](crate::created_logs).
+pub(super) struct Listing {
+    pub(super) list: Arc<CreatedLogsFile>,
+    pub(super) partition: TopicPartition,
+    /// The entry has to become durable, because the log is not empty.
+    pub(super) is_durable: bool,
+}
+
+impl Listing {
+    async fn run(&self) -> io::Result<()> {
+        if self.is_durable { self.list.add_durably(self.partition).await } else { self.list.add(&[self.partition]) }
+    }
+
+    pub(super) fn run_blocking(&self) -> io::Result<()> {
+        let partitions = [self.partition];
+        if self.is_durable { self.list.add_durably_blocking(&partitions) } else { self.list.add(&partitions) }
+    }
 }
 
 pub(super) enum SyncWork {
@@ -95,8 +116,6 @@ pub(super) struct FileSync {
     pub(super) covers_names: bool,
     /// Removed once the files and their names are durable.
     pub(super) placeholder: Option<PathBuf>,
-    /// Listed once the files and their names are durable.
-    pub(super) unlisted: Option<(Arc<CreatedLogsFile>, TopicPartition)>,
     pub(super) removals: Option<(PendingRemovals, u64)>,
     pub(super) page_cache: PageCacheUse,
     /// The entry that voids the log's earlier ones, which are needed until the files are synced.
@@ -113,14 +132,17 @@ impl SyncJob {
     /// again (T44).
     pub async fn run(&self) -> io::Result<()> {
         match &self.work {
-            SyncWork::Journal(journal, group) => journal.commit(*group).await,
+            SyncWork::Journal(journal, group) => journal.commit(*group).await?,
             SyncWork::Files(sync) => {
                 sync.run().await?;
-                match sync.add_void_entry() {
-                    Some((journal, group)) => journal.commit(group).await,
-                    None => Ok(()),
+                if let Some((journal, group)) = sync.add_void_entry() {
+                    journal.commit(group).await?;
                 }
             }
+        }
+        match &self.listing {
+            Some(listing) => listing.run().await,
+            None => Ok(()),
         }
     }
 }
@@ -130,11 +152,6 @@ impl FileSync {
     fn add_void_entry(&self) -> Option<(&Journal, GroupId)> {
         let (journal, header) = self.void.as_ref()?;
         Some((journal, journal.add(header, &[])?))
-    }
-
-    /// Returns the file of the list, if it has to be synced.
-    fn add_to_created_logs(&self) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        self.unlisted.as_ref().map_or(Ok(None), |(list, partition)| list.add(&[*partition]))
     }
 
     /// Syncs the files, several at a time, and then the directories.
@@ -162,9 +179,6 @@ impl FileSync {
         for dir in &self.dirs {
             with_descriptor(|| self.disk.sync_dir(dir)).await?;
         }
-        if let Some(list) = self.add_to_created_logs()? {
-            list.sync().await?;
-        }
         if let Some(path) = &self.placeholder {
             let remove = || {
                 let disk = self.disk.clone();
@@ -191,7 +205,6 @@ impl FileSync {
         }
         self.files.iter().try_for_each(|file| file.sync_blocking())?;
         self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
-        self.add_to_created_logs()?.map_or(Ok(()), |list| list.sync_blocking())?;
         self.placeholder.iter().try_for_each(|path| placeholder::remove_durably(&*self.disk, path))?;
         self.add_void_entry();
         match &self.removals {

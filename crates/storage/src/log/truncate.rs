@@ -173,6 +173,7 @@ impl Log {
         };
         self.checkpoint.write_durably(&*self.disk, state)?;
         self.sync_names_if_needed()?;
+        self.config.created_logs.add_durably_blocking(&[self.partition])?;
         let active = self.segment_at(self.end_offset());
         let old: Vec<_> = self.sealed.iter().chain([&active]).collect();
         // Later segments are removed first, newest first, so that a crash leaves no gap before intact batches.
