@@ -91,9 +91,9 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         changed_at: None,
     };
     let storage_is_new = registration.cluster_id.is_none();
-    // The marker of a clean shutdown counts only if it is from the last run. Later runs may have ended uncleanly. Runs
-    // in which the broker was never unfenced do not matter.
-    let is_last_run = |run| known.is_some_and(|known| [known.broker_epoch, known.served_epoch].contains(&run));
+    // The marker of a clean shutdown, or a page cache, must not be older than the last run in which the broker was
+    // unfenced. Later runs have acknowledged nothing, and the registration of each has checked the runs before it.
+    let is_last_run = |run| known.is_some_and(|known| (known.served_epoch..=known.broker_epoch).contains(&run));
     let was_clean = !storage_is_new && registration.clean_shutdown && is_last_run(registration.previous_broker_epoch);
     let has_all_writes = was_clean || registration.kept_page_cache.is_some_and(is_last_run);
     let mut records = restored.as_ref().map_or_else(Vec::new, |found| found.records(image));

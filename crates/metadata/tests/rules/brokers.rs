@@ -123,6 +123,26 @@ fn with_durability_replicated_a_replica_stays_eligible_if_the_page_cache_of_its_
 }
 
 #[test]
+fn starts_that_end_before_the_broker_is_unfenced_do_not_outdate_its_page_cache() {
+    for last_noted in 0..3 {
+        let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
+        cluster.fence(2);
+        cluster.fence(1);
+        // A process notes the page cache once it has metadata. The runs after `last_noted` end before that.
+        let mut noted = BrokerEpoch::NONE;
+        for run in 0..3 {
+            if run <= last_noted {
+                noted = cluster.epoch(2);
+            }
+            let registration = Registration { kept_page_cache: Some(noted), ..cluster.registration(2, None, true) };
+            cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
+        }
+        cluster.unfence(2);
+        assert_eq!(cluster.leader(), Some(2), "run {last_noted}");
+    }
+}
+
+#[test]
 fn with_durability_sync_a_replica_stays_eligible_after_an_unclean_restart() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);
