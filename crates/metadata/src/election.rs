@@ -123,6 +123,7 @@ pub(crate) fn decide_leadership(
         reach::mark_if(report.given_up().is_some(), Mark::UncleanElectionGivesUpRecords);
         reach::mark_if(!report.not_heard.is_empty(), Mark::UncleanElectionWithoutAll);
         next.recovering = true;
+        next.update_conditions(|broker, condition| condition.may_diverge = broker != report.chosen.broker);
         next.unclean = Some(UncleanReport { leader_epoch: next.leader_epoch, ..report });
     }
     with_new_partition_epoch(old, next)
@@ -180,6 +181,7 @@ fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId]) {
         if isr.contains(&broker) {
             condition.lost = None;
             condition.doubtful = false;
+            condition.may_diverge = false;
             condition.new_since = None;
         }
     });

@@ -233,6 +233,11 @@ impl PartitionState {
         self.replicas.iter().copied().filter(|broker| self.lost_storage(*broker).is_some_and(may_return)).collect()
     }
 
+    /// Returns the replicas for which [`ReplicaCondition::may_diverge`] holds.
+    pub fn possibly_diverged_replicas(&self) -> Vec<BrokerId> {
+        self.replicas.iter().copied().filter(|broker| self.condition(*broker).may_diverge).collect()
+    }
+
     /// Returns the brokers that the [`LogSearch`] still waits for; empty if there is no search.
     pub fn unheard_brokers(&self) -> &[BrokerId] {
         self.log_search.as_ref().map_or(&[], |search| &search.unheard)

@@ -38,6 +38,10 @@ pub struct ReplicaCondition {
     /// whose log goes furthest leads.
     #[serde(skip_serializing_if = "is_default")]
     pub doubtful: bool,
+    /// An unclean election has chosen another replica's log, so this log may have another history. This ends when the
+    /// replica rejoins the ISR. Until then it can't enter the ELR, and the leader does not trust its log start offset.
+    #[serde(skip_serializing_if = "is_default")]
+    pub may_diverge: bool,
     /// The replica's storage is missing or lost. This ends when it rejoins the ISR, or the storage is back.
     #[serde(skip_serializing_if = "is_default")]
     pub lost: Option<LostStorage>,

@@ -36,6 +36,7 @@ impl Bench {
             partition_epoch: PartitionEpoch::new(0),
             unusable: Vec::new(),
             missing: Vec::new(),
+            possibly_diverged: Vec::new(),
             recovering: false,
         };
         let alive: BTreeMap<_, _> = ids.iter().map(|id| (*id, BrokerEpoch::new(1))).collect();

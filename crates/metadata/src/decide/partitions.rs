@@ -204,7 +204,7 @@ pub(super) fn report_replicas(
         let is_newly_lost =
             is_lost && known.lost.is_none_or(|lost| !may_return && lost.served_epoch != BrokerEpoch::NONE);
         let returns = report.presence == LogPresence::Returned && known.lost.is_some() && state.fenced;
-        let had_all = next.last_known_elr.contains(&broker) && !known.doubtful;
+        let had_all = next.last_known_elr.contains(&broker) && !known.doubtful && !known.may_diverge;
         let is_copy_again = returns && had_all && !known.unsynced && topic.config().durability == Durability::Sync;
         // A doubt arises when a log is opened. A replica that is in the ISR has joined it since, and is not in doubt
         // any more.

@@ -320,6 +320,29 @@ fn the_earlier_disk_of_an_uncleanly_elected_replica_is_no_copy() {
     assert_eq!(cluster.partition().elr, ids(&[]));
 }
 
+#[test]
+fn a_disk_that_was_missing_in_an_unclean_election_returns_as_a_copy_only_after_its_replica_was_in_sync() {
+    let mut cluster = after_power_loss(&[("unclean.leader.election", "proactive")]);
+    let restart = |cluster: &mut Cluster, is_missing| {
+        cluster.fence(2);
+        cluster.register(2, None, true).unwrap();
+        cluster.report_data_dir(2, is_missing);
+    };
+    restart(&mut cluster, true);
+    cluster.unfence(3);
+    cluster.report_end(3, 0, 70);
+    assert_eq!((cluster.leader(), cluster.partition().possibly_diverged_replicas()), (Some(3), ids(&[1, 2])));
+    restart(&mut cluster, false);
+    assert_eq!(cluster.partition().elr, ids(&[]));
+
+    cluster.unfence(2);
+    cluster.set_isr(&[2, 3]);
+    assert_eq!(cluster.partition().possibly_diverged_replicas(), ids(&[1]));
+    restart(&mut cluster, true);
+    restart(&mut cluster, false);
+    assert_eq!(cluster.partition().elr, ids(&[2]));
+}
+
 /// A broker that skips the metadata with its loss goes on reporting it.
 #[test]
 fn a_loss_that_is_reported_again_after_a_fencing_does_not_count_twice() {

@@ -1,5 +1,6 @@
 //! Tests one broker's tiers with a simulated bucket. Each test plays the controller, with its real rules.
 
+mod followers;
 mod restores;
 mod scrub;
 

@@ -237,7 +237,7 @@ impl Leader {
         self.view.replicas.contains(&broker)
             && acknowledged >= self.high_watermark
             && acknowledged >= self.epoch_start
-            && progress.log_start() >= self.tier_start.unwrap_or(self.log.start)
+            && progress.log_start() >= self.tier.as_ref().map_or(self.log.start, |tier| tier.start)
             && (progress.has_synced_backlog() || mutation::is_on(Mutation::MoveEndsBeforeFsync))
             && self.is_eligible(broker, progress)
             && (!self.is_behind(progress) || progress.has_whole_log(self.log.end, self.config.durability))

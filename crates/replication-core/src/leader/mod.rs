@@ -11,6 +11,7 @@ mod isr;
 mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub use isr::{IsrMember, Proposal, ProposalOutcome, isr_error_outcome};
 pub use progress::ReplicaProgress;
 
 use crate::error::FetchError;
-use crate::fetch::{FetchOutcome, FollowerFetch, find_divergence};
+use crate::fetch::{FetchOutcome, FollowerFetch, check_start_of_empty_log, find_divergence};
 use crate::view::{LogOffsets, PartitionView};
 use isr::IsrProposals;
 use progress::FollowerProgress;
@@ -59,8 +60,8 @@ pub struct Leader {
     high_watermark: Offset,
     /// The log's end when this leader began: its own records start here.
     epoch_start: Offset,
-    /// See [`Leader::set_tier_start`].
-    tier_start: Option<Offset>,
+    /// See [`Leader::set_tier`].
+    tier: Option<Range<Offset>>,
     /// Every replica but this one.
     followers: BTreeMap<BrokerId, FollowerProgress>,
     alive: AliveBrokers,
@@ -87,7 +88,7 @@ impl Leader {
             log,
             high_watermark: high_watermark.clamp(log.start, log.end),
             epoch_start: log.end,
-            tier_start: None,
+            tier: None,
             followers: BTreeMap::new(),
             alive: Arc::clone(alive),
             proposals: IsrProposals::default(),
@@ -135,10 +136,11 @@ impl Leader {
         })
     }
 
-    /// Sets the first offset in the bucket; `None` if no records are there. A follower must have deleted only the records
-    /// before it to join the ISR, and may keep more than this leader's disk. Returns whether the offset has changed.
-    pub fn set_tier_start(&mut self, start: Option<Offset>) -> bool {
-        self.checked(|leader| std::mem::replace(&mut leader.tier_start, start) != start)
+    /// Sets the offsets in the bucket; `None` if no records are there. A follower must have deleted only the records
+    /// before them to join the ISR, and may keep more than this leader's disk. Returns whether their start has changed.
+    pub fn set_tier(&mut self, offsets: Option<Range<Offset>>) -> bool {
+        let start = offsets.as_ref().map(|tier| tier.start);
+        self.checked(|leader| std::mem::replace(&mut leader.tier, offsets).map(|tier| tier.start) != start)
     }
 
     /// Handles a fetch of one follower. Returns whether the follower's log diverges, and what its acknowledgement
@@ -171,6 +173,9 @@ impl Leader {
             if fetch.broker_epoch < newest {
                 reach::mark(Mark::FetchFromEarlierRun);
                 return Err(FetchError::StaleBrokerEpoch { follower, asked: fetch.broker_epoch, current: newest });
+            }
+            if leader.view.possibly_diverged.contains(&follower) {
+                check_start_of_empty_log(fetch, leader.log, leader.tier.as_ref().map(|tier| tier.end))?;
             }
             if let Some(diverging) = find_divergence(fetch, epochs, leader.log)? {
                 return Ok(FetchOutcome { diverging: Some(diverging), effects: Effects::default() });

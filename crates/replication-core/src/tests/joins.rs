@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_types::BrokerEpoch;
+use highwater_types::{BrokerEpoch, LeaderEpoch};
 
 use super::leader::{TestLeader, b, high_watermark, no_effects, o, view};
 use crate::*;
@@ -127,4 +127,25 @@ fn a_replica_joins_only_once_it_has_synced_what_it_copied() {
     assert!(!proposes(&fetch(100, 0), 3), "the log is only in the page cache");
     assert!(!proposes(&fetch(110, 99), 3));
     assert!(proposes(&fetch(120, 100), 3), "records that were written since need no fsync");
+}
+
+#[test]
+fn after_an_unclean_election_an_empty_log_does_not_start_after_records_that_only_the_leader_has() {
+    let mut test = TestLeader::replicated(&[1], 1);
+    let _ = test.on_view(&PartitionView { possibly_diverged: vec![b(3)], ..view(&[1], 8) }, &[1, 2, 3]);
+    let empty = |follower, at| FollowerFetch {
+        last_fetched_epoch: LeaderEpoch::NONE,
+        log_start_offset: o(at),
+        ..TestLeader::fetch_at(follower, at, at)
+    };
+    let out_of_range = |at| FetchError::OffsetOutOfRange { follower: b(3), asked: o(at), start: o(0), end: o(100) };
+    assert_eq!(test.try_fetch(&empty(3, 70)), Err(out_of_range(70)));
+    assert!(test.try_fetch(&empty(3, 0)).is_ok());
+    assert!(test.try_fetch(&empty(2, 70)).is_ok(), "broker 2 has deleted the leader's records");
+    let matching = FollowerFetch { log_start_offset: o(70), ..TestLeader::fetch_at(3, 80, 80) };
+    assert!(test.try_fetch(&matching).is_ok(), "its last epoch shows that broker 3 has the leader's history");
+
+    test.leader.set_tier(Some(o(0)..o(70)));
+    assert!(test.try_fetch(&empty(3, 70)).is_ok());
+    assert_eq!(test.try_fetch(&empty(3, 71)), Err(out_of_range(71)));
 }

@@ -43,6 +43,7 @@ pub(super) fn view(isr: &[u32], partition_epoch: i32) -> PartitionView {
         partition_epoch: PartitionEpoch::new(partition_epoch),
         unusable: Vec::new(),
         missing: Vec::new(),
+        possibly_diverged: Vec::new(),
         recovering: false,
     }
 }

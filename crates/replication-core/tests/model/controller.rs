@@ -44,6 +44,7 @@ impl Metadata {
             elr: state.elr.clone(),
             unusable: state.unusable_replicas(),
             missing: state.missing_replicas(),
+            possibly_diverged: state.possibly_diverged_replicas(),
             leader: state.leader,
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,

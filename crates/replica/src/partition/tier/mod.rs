@@ -198,8 +198,7 @@ impl LockedState {
     pub(super) fn apply_tier_start(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         let (Some(leader), Some(log)) = (self.role.leader_mut(), self.log.open_mut()) else { return };
         let state = self.tier.as_ref().map(|tier| &tier.view.state);
-        let mut has_moved =
-            leader.set_tier_start(state.filter(|state| state.newest.is_some()).map(|state| state.start));
+        let mut has_moved = leader.set_tier(state.and_then(|state| Some(state.start..state.newest.as_ref()?.end)));
         if let Some(state) = state.filter(|state| state.start > log.start_offset()) {
             has_moved = true;
             if log.advance_start(state.start).is_err() {
