@@ -84,8 +84,6 @@ pub struct Broker {
     /// Changes when the machine reboots or gets another disk. Then the lock on the data dir has another identity.
     pub mounts: u32,
     starts: u32,
-    /// The last run in which the broker has registered.
-    registered_in: BrokerEpoch,
     /// The last run in which the broker has asked to be unfenced.
     pub ready_in: BrokerEpoch,
     /// The logs that the broker has deleted, until the invariants have seen them.
@@ -103,7 +101,6 @@ impl Broker {
             backup: None,
             mounts: 0,
             starts: 0,
-            registered_in: BrokerEpoch::NONE,
             ready_in: BrokerEpoch::NONE,
             deleted: Vec::new(),
             coverage: Coverage::default(),
@@ -117,11 +114,6 @@ impl Broker {
     /// Returns whether the last run that began with the data dir has ended before the broker asked to be unfenced.
     pub fn has_aborted_run(&self) -> bool {
         self.dir.latest_run > self.ready_in
-    }
-
-    /// Returns whether the last process that has registered has also got metadata.
-    pub fn has_begun_last_run(&self) -> bool {
-        self.dir.latest_run == self.registered_in
     }
 
     /// Opens the data dir for a new process, and returns its registration.
@@ -148,7 +140,6 @@ impl Broker {
 
     pub fn on_registered(&mut self, broker_epoch: BrokerEpoch, first_version: usize) {
         self.dir.has_cluster_id = true;
-        self.registered_in = broker_epoch;
         self.process = Some(Process {
             broker_epoch,
             first_version,

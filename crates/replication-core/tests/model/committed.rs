@@ -13,10 +13,12 @@ pub struct Committed {
     records: Vec<Option<Record>>,
     /// The ids of all records that were ever committed, also of those that an unclean election gave up.
     ids: BTreeSet<u32>,
+    /// The ids of all records that a client has deleted. An unclean election can give their offsets to other records.
+    deleted: BTreeSet<u32>,
+    /// The offset of the first record that no client has deleted.
+    start: usize,
     /// The highest high watermark of any leader.
     pub high_watermark_max: usize,
-    /// The highest offset below which a client has deleted records.
-    pub deleted_below: usize,
     /// The leader epoch of the last unclean election. Earlier leaders and their followers may have another history.
     pub since: LeaderEpoch,
 }
@@ -26,8 +28,9 @@ impl Committed {
         Self {
             records: Vec::new(),
             ids: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            start: 0,
             high_watermark_max: 0,
-            deleted_below: 0,
             since: LeaderEpoch::NONE,
         }
     }
@@ -36,14 +39,24 @@ impl Committed {
         self.records.len()
     }
 
-    pub fn was_ever_committed(&self, record: Record) -> bool {
-        self.ids.contains(&record.id)
+    /// Returns the first record from offset `from` on that no client has deleted, with its offset.
+    pub fn first_from(&self, from: usize) -> Option<(usize, Record)> {
+        let at = from.max(self.start);
+        Some((at, self.records.get(at)?.expect("only deleted records are unknown")))
+    }
+
+    /// Returns whether the record was ever committed, and no client has deleted it.
+    pub fn must_be_kept(&self, record: Record) -> bool {
+        self.ids.contains(&record.id) && !self.deleted.contains(&record.id)
     }
 
     /// Returns the offset of the first committed record that `log` does not have below `end`. If it has all, returns
-    /// [`Self::end`]. Records before the log's start count as present.
+    /// [`Self::end`]. A record before the log's start is missing, unless a client has deleted it.
     pub fn first_missing(&self, log: &Log, end: usize) -> usize {
-        let start = log.start().min(self.end());
+        if log.start() > self.start {
+            return self.start;
+        }
+        let start = log.start();
         let end = end.clamp(start, self.end());
         let mut pairs = self.records[start..end].iter().zip(log.records());
         let differs = pairs.position(|(committed, own)| committed.is_some_and(|committed| committed.id != own.id));
@@ -66,11 +79,24 @@ impl Committed {
             self.records.push(log.get(at));
             self.ids.extend(log.get(at).map(|record| record.id));
         }
+        self.advance_start();
+    }
+
+    /// Notes that a client deletes these records at a leader.
+    pub fn delete(&mut self, records: &[Record]) {
+        self.deleted.extend(records.iter().map(|record| record.id));
+        self.advance_start();
+    }
+
+    fn advance_start(&mut self) {
+        let is_deleted = |record: &&Option<Record>| record.is_none_or(|record| self.deleted.contains(&record.id));
+        self.start += self.records[self.start..].iter().take_while(is_deleted).count();
     }
 
     /// Gives up the records from `end` on, because of the unclean election that begins `epoch`.
     pub fn give_up(&mut self, end: usize, epoch: LeaderEpoch) {
         self.records.truncate(end);
+        self.start = self.start.min(end);
         self.since = epoch;
     }
 }

@@ -49,7 +49,6 @@ fn log_agrees_below_its_high_watermark(world: &World, broker: &Broker, log: &Log
         (log.start()..=log.end().min(committed.high_watermark_max)).contains(&high_watermark),
         "a high watermark is outside the log, or no leader had it: {high_watermark} at broker {id}"
     );
-    assert!(log.start() <= committed.deleted_below, "a log starts after records that nobody deleted: broker {id}");
     if log.matched_in >= committed.since {
         let missing = committed.first_missing(log, high_watermark);
         assert!(
@@ -128,17 +127,18 @@ pub fn on_decision(before: &Metadata, after: &Metadata) {
 /// An unclean election is held only if the faults excuse it. It gives up only records that the faults have taken (P1).
 /// Returns the offset from which the elected log lacks committed records.
 ///
-/// A log that has other records at these offsets needs no further excuse. It is elected for its later leader epoch,
-/// although a leader of a still later epoch has committed the older records.
+/// The one exception is a log that ends in a later leader epoch than the first record that it lacks. It is elected for
+/// that epoch, although a leader of a still later epoch has committed the older record. No disk records that.
 pub fn on_unclean_election(world: &World, elected: &Log) -> usize {
     let World { excuses, committed, .. } = world;
     assert!(excuses.allow_unclean_election(), "an unclean election has no excuse: {excuses:?}");
     let missing = committed.first_missing(elected, elected.end());
-    let lost = missing.max(committed.deleted_below);
-    assert!(
-        lost >= committed.end() || missing < elected.end() || excuses.allow_loss(lost),
-        "a committed record is lost without an excuse: offset {lost}, {excuses:?}"
-    );
+    if let Some((at, lost)) = committed.first_from(missing) {
+        assert!(
+            elected.extent().last_record_epoch > lost.epoch || excuses.allow_loss(at),
+            "a committed record is lost without an excuse: offset {at}, {excuses:?}"
+        );
+    }
     missing
 }
 
@@ -147,7 +147,7 @@ pub fn on_unclean_election(world: &World, elected: &Log) -> usize {
 pub fn on_deletion(world: &World, id: BrokerId, deleted: &ClosedLog) {
     let others: Vec<&Log> = world.brokers.iter().filter_map(|broker| broker.dir.log.as_ref()).collect();
     for (at, record) in (deleted.log.start()..).zip(deleted.log.records()) {
-        if at < world.committed.deleted_below || !world.committed.was_ever_committed(*record) {
+        if !world.committed.must_be_kept(*record) {
             continue;
         }
         let durable = others.iter().filter(|log| log.get(at) == Some(*record)).map(|log| log.durable()).max();

@@ -35,6 +35,7 @@ impl Broker {
             self.release_log(before.is_some_and(|before| before.view.replicas.contains(&self.id)), metadata);
             Effects::default()
         };
+        self.delete_replaced(|log| log.fate(&metadata.image, None) == Fate::Delete);
         self.drop_reported(metadata);
         effects
     }
@@ -51,8 +52,7 @@ impl Broker {
     pub fn on_confirmation(&mut self, confirmation: LeaderConfirmation) {
         let metadata = Rc::clone(self.metadata().unwrap());
         let is_confirmed = |log: &RetiredLog| log.fate(&metadata.image, Some(confirmation)) == Fate::Delete;
-        let replaced: Vec<_> = self.running().replaced.extract_if(.., |old| is_confirmed(&old.retired)).collect();
-        replaced.into_iter().for_each(|old| self.delete(old));
+        self.delete_replaced(is_confirmed);
         if let Some(kept) = self.running().kept.take_if(|kept| is_confirmed(kept)) {
             self.coverage.count(State::MoveConfirmed);
             self.remove_log(kept, Fate::Delete);
@@ -139,6 +139,11 @@ impl Broker {
                 self.running().replaced.push(closed);
             }
         }
+    }
+
+    fn delete_replaced(&mut self, is_unneeded: impl Fn(&RetiredLog) -> bool) {
+        let replaced: Vec<_> = self.running().replaced.extract_if(.., |old| is_unneeded(&old.retired)).collect();
+        replaced.into_iter().for_each(|old| self.delete(old));
     }
 
     fn delete(&mut self, closed: ClosedLog) {

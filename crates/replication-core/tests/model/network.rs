@@ -176,8 +176,11 @@ impl World {
         None
     }
 
+    /// Returns `None` until the leader's metadata shows the follower's registration, which a real session waits for.
     fn serve_fetch(&mut self, leader: usize, fetch: &FollowerFetch, records_max: usize) -> Option<FetchResult> {
-        self.brokers[leader].process.as_ref()?;
+        if self.brokers[leader].metadata()?.image.broker(fetch.follower)?.broker_epoch < fetch.broker_epoch {
+            return None;
+        }
         let (result, effects) = self.brokers[leader].on_fetch(fetch, records_max, self.now);
         self.carry_out(leader, effects);
         Some(result)

@@ -93,3 +93,47 @@ fn the_earlier_disk_of_an_uncleanly_elected_replica_is_not_eligible() {
     steps.extend([hear_metadata(1), Step::Heartbeat(1), toggle_mount]);
     assert_passes(&setup(2, 1, Durability::Sync), &steps, State::UncleanElection, 1);
 }
+
+/// Broker 1 wins an unclean election while the disk of broker 3, which has another history, is not mounted. When that disk
+/// is back, broker 3 must not be eligible: it would lead after the crash of broker 1, whose log would then be deleted.
+#[test]
+fn a_disk_that_was_missing_in_an_unclean_election_does_not_return_as_a_copy() {
+    let toggle_mount = |brokers, restart| Step::Disk { brokers, fault: DiskFault::ToggleMount, restart };
+    // Broker 1 commits three records, and then wins a first election on an empty mount point.
+    let mut steps = vec![append(3), Step::Exchange(0), toggle_mount(0b001, true)];
+    steps.extend([Step::Move { brokers: 0b101 }, Step::Calm { rounds: 4 }, append(2), Step::Exchange(2)]);
+    // It wins the second one with its own disk, when broker 3 stops to get its disk back.
+    steps.extend([toggle_mount(0b100, true), toggle_mount(0b001, true), hear_metadata(0), Step::Heartbeat(0)]);
+    steps.extend([Step::Move { brokers: 0b100 }, toggle_mount(0b100, true), Step::Calm { rounds: 1 }, Step::Crash(0)]);
+    let setup = Setup { replicas: 1, unclean_election: UncleanElection::Balanced, ..setup(3, 2, Durability::Sync) };
+    assert_passes(&setup, &steps, State::UncleanElection, 2);
+}
+
+/// Broker 1 deletes all its records, and broker 2 wins an unclean election without them. It then writes other records at
+/// the same offsets. Broker 1 must copy them, although its empty log starts after them.
+#[test]
+fn an_emptied_log_goes_back_to_the_start_of_an_uncleanly_elected_leader() {
+    let mut steps = vec![Step::Fence(1), hear_metadata(0), append(3)];
+    steps.extend([Step::DeleteRecords { choice: 0, sixteenths: 16 }, Step::StopCleanly(0), Step::Fence(0)]);
+    steps.extend([Step::Heartbeat(1), Step::ElectUncleanly, Step::Calm { rounds: 2 }, append(4), Step::Recover]);
+    assert_passes(&setup(2, 1, Durability::Replicated), &steps, State::RestartedLog, 1);
+}
+
+/// The only replica is killed three times: while it leads, before it is unfenced again, and before it gets metadata. Its
+/// page cache has outlived all these processes, so it is still eligible.
+#[test]
+fn interrupted_starts_do_not_make_a_page_cache_count_as_lost() {
+    let start = Step::Start { choice: 0, ready: false };
+    let mut steps = vec![append(2), Step::Crash(0), start, hear_metadata(0), Step::Crash(0), start, Step::Crash(0)];
+    steps.push(Step::Recover);
+    assert_passes(&setup(1, 1, Durability::Replicated), &steps, State::ElectionFromElr, 1);
+}
+
+/// The exception that P1 documents: broker 2 has an uncommitted record of a later leader epoch, and wins the election
+/// after a restore of the metadata. If this history loses no record any more, remove the exception and its excuse.
+#[test]
+fn a_record_of_a_later_epoch_outranks_a_committed_one_in_an_unclean_election() {
+    let mut steps = vec![append(1), Step::Failover { broker: 1, count: 1 }, Step::Crash(1), Step::Fence(1)];
+    steps.extend([Step::Calm { rounds: 3 }, Step::RestoreMetadata { back: 1, broker: 0 }, Step::Recover]);
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LossExcused, 1);
+}

@@ -197,10 +197,6 @@ impl World {
     /// Starts a process, which registers. The last one is fenced first, unless the new one proves that it is gone.
     pub fn start(&mut self, at: usize) {
         self.stalled.take_if(|stalled| *stalled == at);
-        if !self.setup.is_sync() && self.brokers[at].has_aborted_run() && !self.brokers[at].has_begun_last_run() {
-            // A known limit: the page cache counts only if it is that of the last run, or of the last unfenced one.
-            self.excuses.take_proof(at);
-        }
         let command = NodeCommand::RegisterBroker(self.brokers[at].registration());
         let mut response = self.execute(command.clone());
         if matches!(response, Err(CommandError::DuplicateRegistration { .. })) {
@@ -323,8 +319,8 @@ impl World {
     fn delete_records(&mut self, at: usize, sixteenths: usize) {
         let (leadership, log) = self.brokers[at].as_leader().unwrap();
         let start = log.start() + (index(leadership.leader.high_watermark()) - log.start()) * sixteenths / 16;
+        self.committed.delete(&log.records()[..start - log.start()]);
         log.advance_start(start);
-        self.committed.deleted_below = self.committed.deleted_below.max(start);
         self.lead(at, |leader, _| leader.on_log_start(offset(start)));
     }
 
