@@ -38,7 +38,7 @@ fn append(log: &mut Log, batches: &[Batch]) {
 /// Empties the log once it is large, to keep the directory small.
 fn forget(log: &mut Log) {
     if log.size_bytes() > 1 << 30 {
-        log.restart_at(Offset::ZERO).unwrap();
+        log.restart_at(Offset::ZERO, &[]).unwrap();
     }
 }
 

@@ -471,7 +471,7 @@ impl World {
                 self.sync().unwrap();
                 self.log.advance_start(Offset::new(part_of_log(part))).unwrap();
             }
-            Op::Restart(gap) => self.log.restart_at(Offset::new(end + i64::from(gap))).unwrap(),
+            Op::Restart(gap) => self.log.restart_at(Offset::new(end + i64::from(gap)), &[]).unwrap(),
             Op::NewEpoch => {
                 self.epoch = self.epoch.next();
                 self.log.begin_epoch(self.epoch).unwrap();

@@ -171,7 +171,7 @@ impl World {
             Op::TruncateCommitted(part) => self.cut(start + (end - start) * i64::from(part) / 256),
             Op::RestartAt(at) => {
                 let at = i64::from(at);
-                self.log.restart_at(Offset::new(at)).unwrap();
+                self.log.restart_at(Offset::new(at), &[]).unwrap();
                 self.model.now.clear();
                 self.model.durable = at;
                 self.model.committed = at;

@@ -246,7 +246,7 @@ impl World {
             }
             Op::RestartAt(offset) => {
                 self.note_truncation(index, Offset::ZERO);
-                self.replicas[index].log.restart_at(Offset::new(offset.into()))?;
+                self.replicas[index].log.restart_at(Offset::new(offset.into()), &[])?;
             }
             // A process that has ended does not come back, also if no operation has returned an error yet:
             // `Log::finish_sync` leaves its errors to the next write.

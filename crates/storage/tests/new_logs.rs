@@ -258,7 +258,7 @@ fn a_log_that_can_acknowledge_before_its_first_sync_is_listed_before_that() {
         let (mut log, _) = block_on(dir.open_log(partition(0), config, NOW)).unwrap();
         match case {
             "changed to replicated" => log.update_config(replicated(log.config().clone())),
-            "emptied" => log.restart_at(Offset::new(100)).unwrap(),
+            "emptied" => log.restart_at(Offset::new(100), &[]).unwrap(),
             _ => {}
         }
         assert_eq!(is_listed_and_found(&disk, Crash::Process), (true, true), "{case}");

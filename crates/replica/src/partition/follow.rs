@@ -155,18 +155,20 @@ impl Partition {
         follower.leader().map(|leader| (leader, fetch))
     }
 
-    /// Applies a leader's response. `batches` are the whole, checked batches that came with it.
+    /// Applies a leader's response. `batches` are the whole, checked batches that came with it. `deleted_batches` has
+    /// the leader's producer states as of its log start, if the response says that the logs diverge.
     pub fn on_leader_response(
         &self,
         response: &LeaderResponse,
         batches: &[Batch],
+        deleted_batches: &[u8],
     ) -> Result<AppliedResponse, PartitionError> {
         self.with_state(|state, wakeups| {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Err(state.not_leader_error(self.context.me, response.position.leader_epoch));
             };
             let effects = follower.on_response(response, log_offsets(log), log.epochs());
-            let applied = state.apply_follower_effects(&effects, batches, wakeups)?;
+            let applied = state.apply_follower_effects(&effects, batches, deleted_batches, wakeups)?;
             if applied.appended {
                 let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
                 self.context.metrics.replica_bytes_in.add(bytes);
@@ -180,21 +182,13 @@ impl Partition {
         self.lock().log.open().map(|log| log.batches_before(start)).unwrap_or_default()
     }
 
-    /// Takes over the leader's [`Self::deleted_batches`], if this follower has begun an empty log at the leader's start.
-    pub(crate) fn adopt_deleted_batches(&self, bytes: &[u8]) {
-        if bytes.is_empty() {
-            return;
-        }
-        self.with_state(|state, wakeups| {
-            if let (Some(_), Some(log)) = (state.role.follower(), state.log.open_mut()) {
-                log.adopt_deleted_batches(bytes);
-                wakeups.request_flush();
-            }
-        });
-    }
-
-    /// Applies a leader's error for this partition. Returns how to go on.
-    pub(crate) fn on_leader_error(&self, error: &LeaderError) -> Result<FollowerReaction, PartitionError> {
+    /// Applies a leader's error for this partition. Returns how to go on. `deleted_batches` has the leader's producer
+    /// states as of the offset at which this log has to restart, if it has to.
+    pub(crate) fn on_leader_error(
+        &self,
+        error: &LeaderError,
+        deleted_batches: &[u8],
+    ) -> Result<FollowerReaction, PartitionError> {
         self.with_state(|state, wakeups| {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Ok(FollowerReaction::WaitForMetadata);
@@ -210,7 +204,7 @@ impl Partition {
                          deleting the log, and starting a new one at the leader's log start"
                     );
                 }
-                state.apply_follower_effects(&[FollowerEffect::RestartAt(offset)], &[], wakeups)?;
+                state.apply_follower_effects(&[FollowerEffect::RestartAt(offset)], &[], deleted_batches, wakeups)?;
             }
             Ok(reaction)
         })
@@ -224,6 +218,7 @@ impl LockedState {
         &mut self,
         effects: &[FollowerEffect],
         batches: &[Batch],
+        deleted_batches: &[u8],
         wakeups: &mut DeferredWakeups,
     ) -> Result<AppliedResponse, PartitionError> {
         let must_sync = self.must_sync() || self.role.follower().is_some_and(|follower| follower.must_sync_to_join());
@@ -240,11 +235,13 @@ impl LockedState {
                         partition = %log.partition(), %offset, end = %log.end_offset(),
                         "truncating the log: its last records are not in the leader's log"
                     );
-                    log.truncate_to(offset).map_err(PartitionError::from)
+                    log.truncate_to(offset)
+                        .map(|()| log.adopt_deleted_batches(deleted_batches))
+                        .map_err(PartitionError::from)
                 }
                 FollowerEffect::RestartAt(offset) => {
                     applied.truncated = true;
-                    log.restart_at(offset).map_err(PartitionError::from)
+                    log.restart_at(offset, deleted_batches).map_err(PartitionError::from)
                 }
                 FollowerEffect::Append => {
                     applied.appended = true;

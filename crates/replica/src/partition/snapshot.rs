@@ -177,7 +177,8 @@ impl Partition {
             state.waiting.fail_all(wakeups);
             let log = state.log.get_mut()?;
             // The truncation removes no record, but a leader epoch without records (T3).
-            let mut result = if end < start { log.restart_at(start) } else { log.truncate_to(end) }.map_err(Into::into);
+            let mut result =
+                if end < start { log.restart_at(start, &[]) } else { log.truncate_to(end) }.map_err(Into::into);
             if result.is_ok() && !batches.is_empty() {
                 result = log.append_follower(batches).map(drop).map_err(|error| self.append_rejected(error));
             }

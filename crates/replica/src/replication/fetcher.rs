@@ -318,11 +318,8 @@ impl Fetcher {
             }
         };
         let response = wire::response_from_wire(&result, &batches);
-        match following.partition.on_leader_response(&response, &batches) {
+        match following.partition.on_leader_response(&response, &batches, &result.deleted_batches) {
             Ok(applied) if result.completes_fetch => {
-                if applied.truncated {
-                    following.partition.adopt_deleted_batches(&result.deleted_batches);
-                }
                 if applied.appended || applied.truncated {
                     following.disk_full = false;
                     following.backoff.reset();
@@ -368,9 +365,8 @@ impl Fetcher {
                 )
             }
         }
-        match following.partition.on_leader_error(&wire::error_from_wire(result, error)) {
+        match following.partition.on_leader_error(&wire::error_from_wire(result, error), &result.deleted_batches) {
             Ok(FollowerReaction::RestartAt(_)) => {
-                following.partition.adopt_deleted_batches(&result.deleted_batches);
                 following.backoff.reset();
                 self.followed.to_fetch.insert(tp);
             }

@@ -67,7 +67,7 @@ async fn change_partition(test: &mut TestBroker, random: &dyn Entropy, tp: Topic
         6 if leads => drop(futures::FutureExt::now_or_never(partition.delete_records(None))),
         0..=6 if state.leader == Some(broker(2)) => {
             let response = leader_response(test, tp, |response| response.high_watermark = Offset::new(end));
-            partition.on_leader_response(&response, &[]).unwrap();
+            partition.on_leader_response(&response, &[], &[]).unwrap();
         }
         7 | 8 if state.isr.len() == 2 => {
             let leader = pick(random, &[Some(broker(ME)), Some(broker(ME)), Some(broker(2)), None]);

@@ -40,7 +40,7 @@ fn replicate(test: &TestBroker, tp: TopicPartition, base: i64, values: &[&str], 
         response.records = (!values.is_empty()).then_some((Offset::new(base), next));
         response.high_watermark = Offset::new(committed);
     });
-    test.partition(tp).on_leader_response(&response, &batches).unwrap();
+    test.partition(tp).on_leader_response(&response, &batches, &[]).unwrap();
 }
 
 /// Sends a request, and returns the result for its partition. `None`: there are no records.

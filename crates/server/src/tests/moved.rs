@@ -210,7 +210,9 @@ fn send_first_record(test: &TestBroker, tp: TopicPartition) {
         diverging: None,
         records: Some((Offset::ZERO, Offset::new(1))),
     };
-    assert!(partition.on_leader_response(&response, &highwater_record::split(bytes.into()).unwrap()).unwrap().appended);
+    assert!(
+        partition.on_leader_response(&response, &highwater_record::split(bytes.into()).unwrap(), &[]).unwrap().appended
+    );
 }
 
 #[tokio::test]

@@ -38,7 +38,7 @@ async fn records_that_the_next_leader_commits_are_acknowledged_by_the_previous_o
     eventually(|| test.log_end(tp) == 2).await;
     test.change(tp, |state| state.leader = Some(broker(2))).await;
     let response = leader_response(&test, tp, |response| response.high_watermark = Offset::new(1));
-    test.partition(tp).on_leader_response(&response, &[]).unwrap();
+    test.partition(tp).on_leader_response(&response, &[], &[]).unwrap();
     let acknowledged = producer.next_response().await;
     assert_eq!((acknowledged.request_id, acknowledged.partitions[0].error.clone()), (1, None));
     // When this broker leads again, it can commit the second record itself.
@@ -59,14 +59,14 @@ async fn truncated_records_are_never_acknowledged() {
     let response = leader_response(&test, tp, |response| {
         response.diverging = Some(EpochEnd { epoch: LeaderEpoch::new(0), end: Offset::ZERO });
     });
-    assert!(test.partition(tp).on_leader_response(&response, &[]).unwrap().truncated);
+    assert!(test.partition(tp).on_leader_response(&response, &[], &[]).unwrap().truncated);
     assert!(producer.next_response().await.partitions[0].error.clone().unwrap().outcome_unknown);
     // The new leader has another record at that offset, and commits it.
     let response = leader_response(&test, tp, |response| {
         response.records = Some((Offset::ZERO, Offset::new(1)));
         response.high_watermark = Offset::new(1);
     });
-    test.partition(tp).on_leader_response(&response, &replicated(&["x"], 0, 1)).unwrap();
+    test.partition(tp).on_leader_response(&response, &replicated(&["x"], 0, 1), &[]).unwrap();
     producer.expect_no_response().await;
 }
 
@@ -169,7 +169,7 @@ async fn a_follower_acknowledges_records_on_its_disk_and_has_them_when_it_leads(
         response.records = Some((Offset::ZERO, Offset::new(2)));
         response.high_watermark = Offset::new(1);
     });
-    let followed = partition.on_leader_response(&response, &batches).unwrap();
+    let followed = partition.on_leader_response(&response, &batches, &[]).unwrap();
     assert!(followed.appended && !followed.truncated);
     assert_eq!(test.high_watermark(tp), 1);
     soon(async {
@@ -200,7 +200,7 @@ async fn a_follower_truncates_where_the_logs_diverge_before_it_adopts_the_high_w
         response.diverging = Some(EpochEnd { epoch: LeaderEpoch::new(0), end: Offset::new(1) });
         response.high_watermark = Offset::new(2);
     });
-    let followed = partition.on_leader_response(&response, &[]).unwrap();
+    let followed = partition.on_leader_response(&response, &[], &[]).unwrap();
     assert!(followed.truncated);
     assert_eq!(
         (test.log_end(tp), test.high_watermark(tp)),

@@ -116,7 +116,7 @@ impl Log {
         self.checked(|log| log.producers.states.expire(has_gone))
     }
 
-    /// Encodes what the log remembers of batches before its start, for [`Self::adopt_deleted_batches`] of another replica.
+    /// Encodes what the log remembers of batches before its start, for [`Self::restart_at`] of another replica.
     pub fn deleted_batches(&self) -> Vec<u8> {
         self.batches_before(self.start)
     }
@@ -126,12 +126,20 @@ impl Log {
         self.producers.states.encode_deleted(start)
     }
 
-    /// Takes over the leader's [`Self::deleted_batches`]. Does nothing unless this log is empty, and has the same start.
+    /// Adds the unknown producers of the leader's [`Self::deleted_batches`] after a truncation, which may have removed the
+    /// snapshots that had them. Does nothing unless this log is empty, and has the same start. Blocks on small fsyncs; rare.
     pub fn adopt_deleted_batches(&mut self, bytes: &[u8]) {
         self.checked(|log| {
             let is_empty = log.check_open().is_ok() && log.end_offset() == log.start;
-            if is_empty && log.producers.states.adopt_deleted(log.start, bytes) {
-                log.write_producer_snapshot();
+            if !is_empty || !log.producers.states.adopt_deleted(log.start, bytes) {
+                return;
+            }
+            let written = Snapshots::write_for_start(&*log.disk, &log.dir, log.start, &log.producers.states);
+            if let Err(error) = written.and_then(|()| log.keep_only_snapshot_at_start()) {
+                tracing::warn!(
+                    partition = %log.partition, %error,
+                    "can't store the producers of deleted batches; a crash before the next snapshot loses them"
+                );
             }
         });
     }
@@ -302,11 +310,16 @@ impl Log {
         }
     }
 
-    pub(super) fn clear_producers(&mut self) -> io::Result<()> {
-        self.producers.states = ProducerStates::default();
+    /// Replaces the producer states of an empty log by `states`, which are those of the snapshot at its start.
+    pub(super) fn restart_producers(&mut self, states: ProducerStates) -> io::Result<()> {
+        self.producers.states = states;
         self.producers.gaps.clear();
+        self.keep_only_snapshot_at_start()
+    }
+
+    fn keep_only_snapshot_at_start(&mut self) -> io::Result<()> {
         match &mut self.producers.snapshots {
-            Some(snapshots) => snapshots.remove_all(&*self.disk, &self.dir),
+            Some(snapshots) => snapshots.keep_only(&*self.disk, &self.dir, self.start),
             None => Ok(()),
         }
     }

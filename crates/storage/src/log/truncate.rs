@@ -12,7 +12,11 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::{self, OpenMode};
 use crate::epoch_file::EpochRecord;
 use crate::error::LogError;
+use crate::producers::{ProducerStates, Snapshots};
 use crate::segment::{ActiveSegment, Indexer, Segment, locate_batch};
+
+/// The extension of a restarted log's first segment, until it replaces the old ones. A heal job may still write to `tmp`.
+const EMPTY_SEGMENT: &str = "empty.tmp";
 
 impl Log {
     /// Removes all records from `offset` on, with the whole batch that holds `offset`. Removes their leader epochs and
@@ -65,7 +69,7 @@ impl Log {
             if end < log.start {
                 // The log's start lies inside that batch, so nothing is left of the log.
                 reach::mark(Mark::TruncatedIntoStartBatch);
-                return log.restart_at(log.start);
+                return log.restart_at(log.start, &[]);
             }
 
             let settled = log.prepare_truncation(end);
@@ -137,31 +141,40 @@ impl Log {
     /// offset move there together (T5). The move is durable, so that no crash brings the old records back. Blocks on
     /// small fsyncs; rare.
     ///
-    /// Without disk space for the new segment, or without two free file descriptors, the log is unchanged.
-    pub fn restart_at(&mut self, offset: Offset) -> Result<(), LogError> {
+    /// `deleted_batches` is another replica's [`Self::batches_before`] for `offset`, or empty. These producer states are
+    /// durable before the log moves, so after any crash a log that starts at `offset` has them (T30).
+    ///
+    /// Without disk space for the new files, or without two free file descriptors, the log is unchanged.
+    pub fn restart_at(&mut self, offset: Offset, deleted_batches: &[u8]) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
             log.create_files()?;
             // The new segment may have the name of an old one, so its file gets that name last.
             let segment = Segment::new(log.dir.clone(), offset);
-            let file = log.disk.open(&segment.path("tmp"), OpenMode::Create);
+            let file = log.disk.open(&segment.path(EMPTY_SEGMENT), OpenMode::Create);
             let file = log.check_retriable_io(file.and_then(|file| file.truncate(0).map(|()| file)))?;
             log.require_free_descriptor()?;
+            let mut states = ProducerStates::default();
+            states.adopt_deleted(offset, deleted_batches);
+            // A snapshot without producers is needed too. It hides older ones, whose open transactions would never end.
+            let written = Snapshots::write_for_start(&*log.disk, &log.dir, offset, &states);
+            log.check_retriable_io(written)?;
             log.cancel_heal_from(Offset::ZERO);
             let settled = log.prepare_truncation(Offset::ZERO);
             log.check_io(settled)?;
             // From here on the files and the log in memory may disagree, so any error ends all writing.
-            log.replace_segments(ActiveSegment::resume(segment, file, offset, 0, Indexer::default())).map_err(|error| {
+            let empty = ActiveSegment::resume(segment, file, offset, 0, Indexer::default());
+            log.replace_segments(empty, states).map_err(|error| {
                 log.fail_after("emptying", &error);
                 LogError::Io(error)
             })
         })
     }
 
-    /// Replaces all segments by `empty`, whose file still has a temporary name.
+    /// Replaces all segments by `empty`, whose file still has a temporary name, and the producer states by `states`.
     ///
     /// The directory has a segment at every moment, because recovery takes a log without one for one that has lost files.
-    fn replace_segments(&mut self, empty: ActiveSegment) -> io::Result<()> {
+    fn replace_segments(&mut self, empty: ActiveSegment, states: ProducerStates) -> io::Result<()> {
         let offset = empty.base();
         let state = Checkpoint {
             start_offset: offset,
@@ -181,7 +194,7 @@ impl Log {
         self.removals.remove_all(&*self.disk)?;
         let [path, indexes @ ..] = empty.segment.paths();
         remove_files(&*self.disk, &indexes)?;
-        self.disk.rename(&empty.segment.path("tmp"), &path)?;
+        self.disk.rename(&empty.segment.path(EMPTY_SEGMENT), &path)?;
         self.disk.sync_dir_blocking(&self.dir)?;
         earlier.iter().filter(|sealed| sealed.base() != offset).try_for_each(|sealed| self.remove_segment(sealed))?;
         self.sealed.clear();
@@ -201,6 +214,6 @@ impl Log {
             true
         };
         let cleared = self.change_epochs(clear, EpochRecord::Clear { following: 0 });
-        self.clear_producers().and(cleared)
+        self.restart_producers(states).and(cleared)
     }
 }

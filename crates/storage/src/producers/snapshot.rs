@@ -20,6 +20,7 @@ use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampM
 
 use super::{AbortedTransaction, BATCHES_KEPT, ListedAborted, ProducerState, ProducerStates, StoredBatch};
 use crate::disk::{self, Disk, OpenMode};
+use crate::log::remove_files;
 
 const EXTENSION: &str = "producers";
 const MAGIC: u32 = 0x4857_5053;
@@ -77,6 +78,9 @@ impl Snapshots {
 
     /// Writes a snapshot, and keeps only it and the one before. Returns the path of the file, which has to be synced
     /// with its directory.
+    ///
+    /// An intact snapshot at the same offset stays as it is. It may be the only one that knows of deleted batches, and a
+    /// crash while it is overwritten would destroy it.
     pub(crate) fn write(
         &mut self,
         disk: &dyn Disk,
@@ -84,8 +88,13 @@ impl Snapshots {
         (offset, epoch_before): (Offset, LeaderEpoch),
         states: &ProducerStates,
     ) -> io::Result<PathBuf> {
-        let bytes = encode(epoch_before, states);
         let path = path(dir, offset);
+        if self.offsets.last() == Some(&offset)
+            && disk::read_small_file(disk, &path, BYTES_MAX)?.is_some_and(|found| decode(&found).is_some())
+        {
+            return Ok(path);
+        }
+        let bytes = encode(epoch_before, states);
         let file = disk.open(&path, OpenMode::Create)?;
         file.truncate(0)?;
         file.write_at(0, &[IoSlice::new(&bytes)])?;
@@ -96,6 +105,24 @@ impl Snapshots {
             self.remove(disk, dir, 0)?;
         }
         Ok(path)
+    }
+
+    /// Writes the snapshot for a log that is empty at `start`, or is about to be, durably and atomically. Blocks on
+    /// fsyncs. Call [`Self::keep_only`] once the log starts there.
+    ///
+    /// The snapshot names no leader epoch. So a log that still has the record before `start` does not use it.
+    pub(crate) fn write_for_start(
+        disk: &dyn Disk,
+        dir: &Path,
+        start: Offset,
+        states: &ProducerStates,
+    ) -> io::Result<()> {
+        let path = path(dir, start);
+        // `disk::replace_file` would use the temporary name of a segment that is being healed.
+        let temporary = path.with_extension("producers.tmp");
+        disk::write_file(disk, &temporary, &encode(LeaderEpoch::NONE, states))?.sync_blocking()?;
+        disk.rename(&temporary, &path)?;
+        disk.sync_dir_blocking(dir)
     }
 
     /// Removes the snapshots at or before `offset`, but never the newest one.
@@ -115,11 +142,10 @@ impl Snapshots {
         Ok(self.offsets.len() < before)
     }
 
-    pub(crate) fn remove_all(&mut self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        while !self.offsets.is_empty() {
-            self.remove(disk, dir, self.offsets.len() - 1)?;
-        }
-        Ok(())
+    /// Removes all snapshots but the one that [`Self::write_for_start`] has written for `start`.
+    pub(crate) fn keep_only(&mut self, disk: &dyn Disk, dir: &Path, start: Offset) -> io::Result<()> {
+        let others = std::mem::replace(&mut self.offsets, vec![start]).into_iter().filter(|offset| *offset != start);
+        remove_files(disk, &others.map(|offset| path(dir, offset)).collect::<Vec<_>>())
     }
 
     fn remove(&mut self, disk: &dyn Disk, dir: &Path, index: usize) -> io::Result<()> {

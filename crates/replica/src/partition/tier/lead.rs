@@ -129,8 +129,7 @@ impl Partition {
             );
             wakeups.report_unusable();
             wakeups.request_flush();
-            log.restart_at(end)?;
-            log.adopt_deleted_batches(producers);
+            log.restart_at(end, producers)?;
             if let Some(assignment) = state.tier.as_mut().and_then(|tier| tier.postponed.take()) {
                 state.assign(self, &assignment, wakeups);
             }

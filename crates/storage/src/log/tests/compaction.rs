@@ -607,7 +607,7 @@ fn an_empty_log_can_start_inside_a_batch_of_its_leader() {
     leader.append(put(&[("d", "4")]));
     let batches = leader.all();
     let mut f = fixture(10_000);
-    f.log.restart_at(offset(1)).unwrap();
+    f.log.restart_at(offset(1), &[]).unwrap();
     f.log.append_follower(&batches).unwrap();
     assert_eq!(kept(&f), pairs(&batches)[1..]);
     assert!(matches!(f.log.append_follower(&batches), Err(AppendError::OffsetGap { .. })));

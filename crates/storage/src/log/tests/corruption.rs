@@ -282,7 +282,7 @@ fn a_log_that_begins_inside_a_batch_is_healed_with_the_whole_batch() {
     leader.append(batch(10, 10, 0));
     leader.fill(2);
     let mut f = Fixture::new();
-    f.log.restart_at(offset(5)).unwrap();
+    f.log.restart_at(offset(5), &[]).unwrap();
     f.log.append_follower(&leader.all()).unwrap();
     f.commit();
     let all = f.all();

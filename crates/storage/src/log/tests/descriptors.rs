@@ -9,8 +9,8 @@ type Change = fn(&mut Log) -> Result<(), LogError>;
 const CHANGES: [(&str, Change); 9] = [
     ("truncate the active segment", |log| log.truncate_to(offset(20))),
     ("truncate a sealed segment", |log| log.truncate_to(offset(8))),
-    ("restart at the end", |log| log.restart_at(offset(22))),
-    ("restart behind the end", |log| log.restart_at(offset(1000))),
+    ("restart at the end", |log| log.restart_at(offset(22), &[])),
+    ("restart behind the end", |log| log.restart_at(offset(1000), &[])),
     ("delete all records", |log| log.advance_start(offset(22))),
     ("apply retention", |log| log.apply_retention(ms(i64::MAX), offset(22)).map(drop)),
     ("write a checkpoint", |log| log.checkpoint(offset(22))),

@@ -196,7 +196,7 @@ fn a_crash_at_any_call_of_a_restart_at_another_offset_leaves_no_doubt() {
             for calls in 0.. {
                 let mut f = committed_to(16);
                 f.hardware.end_run_after(calls);
-                let is_done = f.log.restart_at(offset(start)).is_ok();
+                let is_done = f.log.restart_at(offset(start), &[]).is_ok();
                 f.reopen(crash);
                 let case = format!("{crash:?}, start {start}, call {calls}");
                 assert_eq!((f.log.doubt(), f.log.corruption()), (None, None), "{case}");

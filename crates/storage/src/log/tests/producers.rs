@@ -151,7 +151,7 @@ fn a_new_replica_recognizes_retries_of_batches_that_the_leader_has_deleted() {
     let mut f = Fixture::small();
     f.log.adopt_deleted_batches(&deleted);
     assert!(f.log.producers().is_empty(), "the log has another start");
-    f.log.restart_at(Offset::new(2)).unwrap();
+    f.log.restart_at(Offset::new(2), &[]).unwrap();
     f.log.adopt_deleted_batches(&deleted);
     f.restart_in_order();
     let again = f.log.check_producer(numbered(1, 0, 0, 2, false).header());
@@ -167,14 +167,91 @@ fn a_new_replica_knows_an_open_transaction_whose_records_the_leader_has_deleted(
     leader.log.advance_start(offset(2)).unwrap();
 
     let mut f = Fixture::small();
-    f.log.restart_at(offset(2)).unwrap();
-    f.log.adopt_deleted_batches(&leader.log.deleted_batches());
-    f.sync();
+    f.log.restart_at(offset(2), &leader.log.deleted_batches()).unwrap();
     f.reopen(Crash::PowerLosingAll);
     assert_eq!(f.log.producers(), leader.log.producers());
     assert_eq!(f.log.first_unstable_offset(offset(2)), Some(offset(2)));
     f.log.append_marker(&end_of(1, 0, false), EPOCH, ms(0)).unwrap();
     assert_eq!(f.log.first_unstable_offset(offset(3)), None);
+}
+
+/// Returns what a leader remembers of its deleted batches before `start`. They are one batch of producer 9.
+fn deleted_before(start: i64) -> (Batch, Vec<u8>) {
+    let mut leader = Fixture::new();
+    let deleted = numbered(9, 0, 0, start as usize, false);
+    leader.append(deleted.clone());
+    leader.commit();
+    leader.log.advance_start(offset(start)).unwrap();
+    (deleted, leader.log.deleted_batches())
+}
+
+fn is_duplicate(f: &Fixture, batch: &Batch) -> bool {
+    matches!(f.log.check_producer(batch.header()), Ok(SequenceCheck::Duplicate(_)))
+}
+
+/// Returns a log with `batches` batches of two records, in an open transaction of producer 1.
+fn with_open_transaction(batches: i32, seed: u64) -> Fixture {
+    let mut f = Fixture::small();
+    f.hardware = hardware(seed);
+    (f.log, _) = open(&f.hardware, &f.config, false);
+    for n in 0..batches {
+        f.append(numbered(1, 0, n * 2, 2, true));
+    }
+    f.commit();
+    f
+}
+
+const CRASHES: [Crash; 3] = [Crash::Process, Crash::Power, Crash::PowerLosingAll];
+
+#[test]
+fn a_crash_at_any_call_of_a_restart_leaves_the_producer_states_that_belong_to_the_log() {
+    // The longer log has segments from the offsets 0, 10 and 20, and ends at 24.
+    for (batches, start) in [(0, 100), (12, 4), (12, 10), (12, 20), (12, 24), (12, 100)] {
+        let (deleted, states) = deleted_before(start);
+        for (crash, has_states) in CRASHES.into_iter().flat_map(|crash| [(crash, true), (crash, false)]) {
+            for calls in 0.. {
+                let mut f = with_open_transaction(batches, calls);
+                let before = f.log.producers();
+                f.hardware.end_run_after(calls);
+                let is_done = f.log.restart_at(offset(start), if has_states { &states } else { &[] }).is_ok();
+                f.reopen(crash);
+                let case = format!("{batches} batches, start {start}, states: {has_states}, {crash:?} at call {calls}");
+                if f.log.start_offset() == Offset::ZERO {
+                    assert_eq!((is_done, f.log.producers()), (false, before), "{case}");
+                    continue;
+                }
+                // A follower truncates the old records that the crash has left.
+                f.log.truncate_to(offset(start)).unwrap();
+                assert_eq!((is_duplicate(&f, &deleted), f.log.oldest_open_transaction()), (has_states, None), "{case}");
+                if is_done {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_crash_at_any_call_of_a_shutdown_keeps_the_only_snapshot_that_knows_deleted_batches() {
+    let (deleted, states) = deleted_before(2);
+    for crash in CRASHES {
+        for calls in 0.. {
+            let mut f = with_open_transaction(0, calls);
+            f.log.restart_at(offset(2), &states).unwrap();
+            f.fill(1);
+            f.log.roll().unwrap();
+            f.commit();
+            let first = f.path(2, "producers");
+            f.hardware.remove_files(|path| path == first);
+            f.hardware.end_run_after(calls);
+            let is_done = f.log.flush_and_close(offset(4)).is_ok() && !f.hardware.is_run_over();
+            f.reopen(crash);
+            assert!(is_duplicate(&f, &deleted), "{crash:?} at call {calls}");
+            if is_done {
+                break;
+            }
+        }
+    }
 }
 
 #[test]

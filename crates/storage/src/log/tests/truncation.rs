@@ -72,7 +72,7 @@ fn restarting_at_an_offset_moves_start_high_watermark_and_end_together() {
         let mut f = Fixture::small();
         f.fill(12);
         f.commit();
-        f.log.restart_at(offset(at)).unwrap();
+        f.log.restart_at(offset(at), &[]).unwrap();
         let log = &f.log;
         assert_eq!(
             [log.start_offset(), log.end_offset(), log.checkpointed_hw(), log.durable_offset()],
