@@ -68,7 +68,13 @@ impl Coordinators {
         for some in listed.chunks(32) {
             let reads: Vec<_> =
                 some.iter().map(|one| self.read_group(&one.group, one.kind == GroupKind::Share)).collect();
-            groups.extend(try_join_all(reads).await?.into_iter().filter(|group| !group.offsets.is_empty()));
+            groups.extend(
+                try_join_all(reads)
+                    .await?
+                    .into_iter()
+                    .map(|(group, _)| group)
+                    .filter(|group| !group.offsets.is_empty()),
+            );
         }
         Ok(groups)
     }
@@ -77,9 +83,9 @@ impl Coordinators {
     /// Returns whether there were any, and the group's earlier offsets. Fails if there are some, and the group has members.
     pub async fn import_group(&self, group: CatalogGroup) -> Result<(bool, CatalogGroup), RequestError> {
         let CatalogGroup { id, is_queue, mut offsets } = group;
-        let previous = self.read_group(&id, is_queue).await?;
+        let (previous, without_state) = self.read_group(&id, is_queue).await?;
         let current: BTreeSet<TopicPartition> = previous.offsets.iter().map(|(tp, ..)| *tp).collect();
-        offsets.retain(|(tp, ..)| !current.contains(tp));
+        offsets.retain(|(tp, ..)| !current.contains(tp) || without_state.contains(tp));
         if offsets.is_empty() {
             return Ok((false, previous));
         }
@@ -101,8 +107,14 @@ impl Coordinators {
         }
     }
 
-    /// Returns the offsets of a group, which need not exist.
-    async fn read_group(&self, id: &GroupId, is_queue: bool) -> Result<CatalogGroup, RequestError> {
+    /// Returns the offsets of a group, which need not exist. Also returns the partitions whose offset is not stored: a
+    /// queue begins at their start, because they were created after it had subscribed.
+    async fn read_group(
+        &self,
+        id: &GroupId,
+        is_queue: bool,
+    ) -> Result<(CatalogGroup, BTreeSet<TopicPartition>), RequestError> {
+        let mut not_stored = BTreeSet::new();
         let request = if is_queue {
             Request::Share(id.clone(), ShareRequest::Describe { is_ordered: false })
         } else {
@@ -113,13 +125,14 @@ impl Coordinators {
                 let committed = found.into_iter().filter_map(|(tp, found)| Some((tp, found.ok()??)));
                 committed.map(|(tp, committed)| (tp, committed.offset, committed.metadata)).collect()
             }
-            Ok(Response::Share(ShareResponse::Described { partitions, .. })) => {
+            Ok(Response::Share(ShareResponse::Described { partitions, without_state, .. })) => {
+                not_stored = without_state;
                 partitions.into_iter().map(|(tp, (_, status))| (tp, status.start_offset, String::new())).collect()
             }
             Ok(other) => return Err(unexpected_response(&other)),
             Err(error) if error.code == ErrorCode::GroupIdNotFound => Vec::new(),
             Err(error) => return Err(error),
         };
-        Ok(CatalogGroup { id: id.clone(), is_queue, offsets })
+        Ok((CatalogGroup { id: id.clone(), is_queue, offsets }, not_stored))
     }
 }

@@ -162,7 +162,7 @@ impl Coordinators {
     async fn stored_queue(&self, group: &GroupId) -> Result<StoredQueue, RequestError> {
         let is_ordered = self.link.image().share_config(group).ordering == ShareOrdering::Key;
         match self.ask_share(group, ShareRequest::Describe { is_ordered }).await? {
-            ShareResponse::Described { members, partitions } => {
+            ShareResponse::Described { members, partitions, .. } => {
                 let tokens = partitions.iter().map(|(tp, (token, _))| (*tp, *token)).collect();
                 let partitions = partitions.into_iter().map(|(tp, (_, status))| (tp, status)).collect();
                 Ok((QueueProgress { group: group.clone(), members, partitions }, tokens))

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use core::net::IpAddr;
 use highwater_security::{ClientIdentity, Principal};
 use highwater_types::{
-    GroupId, InstanceId, LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition,
+    GroupId, InstanceId, LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionId, TimestampMs, TopicId, TopicName,
+    TopicPartition,
 };
 use prost::Message;
 
@@ -115,6 +116,9 @@ struct MemberValue {
 struct ShareGroupValue {
     #[prost(uint32, tag = "1")]
     version: u32,
+    /// The names to which the group has subscribed. Versions up to 0.4.0 ignore them.
+    #[prost(string, repeated, tag = "2")]
+    topics: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -183,8 +187,8 @@ pub(super) enum Change {
     Classic(Option<classic::StoredClassicGroup>),
     /// The number of partitions that each topic had when the group began to read it.
     FirstPartitions(BTreeMap<TopicId, u32>),
-    /// Whether the group is a share group.
-    ShareGroup(bool),
+    /// The names to which a share group has subscribed. `None`: the group is not a share group.
+    ShareGroup(Option<BTreeSet<TopicName>>),
     /// A record of a share-partition, with its key number.
     ShareState(TopicPartition, u32, Option<ShareRecord>),
 }
@@ -295,8 +299,9 @@ pub(super) fn changes(id: &GroupId, old: &Group, new: &Group) -> Vec<Coordinator
         let gone = || record(&key(Kind::Group, id), None);
         records.push(if is_gone { gone() } else { group(id, new.epoch, new.empty_since) });
     }
-    if old.is_share != new.is_share {
-        let value = new.is_share.then(|| ShareGroupValue { version: VERSION }.encode_to_vec());
+    if old.is_share != new.is_share || old.topic_names != new.topic_names {
+        let topics = new.topic_names.iter().map(|name| name.as_str().to_owned()).collect();
+        let value = new.is_share.then(|| ShareGroupValue { version: VERSION, topics }.encode_to_vec());
         records.push(record(&key(Kind::ShareGroup, id), value));
     }
     if old.first_partitions != new.first_partitions {
@@ -377,7 +382,12 @@ pub(super) fn parse(
             Change::FirstPartitions(topics.into_iter().map(one).collect::<Result<_, String>>()?)
         }
         Kind::Classic => Change::Classic(found.value.as_deref().map(classic::parse_group).transpose()?),
-        Kind::ShareGroup => Change::ShareGroup(found.value.is_some()),
+        Kind::ShareGroup => {
+            let value =
+                found.value.as_deref().map(ShareGroupValue::decode).transpose().map_err(|error| text(&error))?;
+            let names = value.map(|value| value.topics.iter().map(TopicName::new).collect::<Result<_, _>>());
+            Change::ShareGroup(names.transpose().map_err(|error| text(&error))?)
+        }
         Kind::ShareState => {
             let tp = parse_partition(&key.partition.ok_or("the key of a queue's state has no partition")?)?;
             Change::ShareState(tp, key.number, found.value.as_deref().map(ShareRecord::decode).transpose()?)

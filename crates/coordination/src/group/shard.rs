@@ -103,7 +103,10 @@ impl GroupShard {
             }
             (Change::Classic(value), _) => entry.classic = value,
             (Change::FirstPartitions(value), _) => entry.group.first_partitions = value,
-            (Change::ShareGroup(is_share), _) => entry.group.is_share = is_share,
+            (Change::ShareGroup(names), _) => {
+                entry.group.is_share = names.is_some();
+                entry.group.topic_names = names.unwrap_or_default();
+            }
             (Change::ShareState(tp, number, value), _) => {
                 self.share_records -= entry.share_records(tp);
                 entry.apply_share_record(tp, number, value);
@@ -254,25 +257,28 @@ impl GroupShard {
         ClassicEffects { records, replies: out.replies }.into()
     }
 
-    /// Returns the records that follow from a change of topics: new target assignments, and tombstones for the offsets
-    /// of deleted topics. `before` are the topics before the change, if this coordinator knows them.
+    /// Returns the records that follow from a change of topics: new target assignments, new topics of share groups, and
+    /// tombstones for the offsets of deleted topics. `before` are the topics before the change, if this coordinator knows
+    /// them.
     fn topic_change_records(&self, before: Option<&Topics>) -> Vec<CoordinatorRecord> {
         let mut records = Vec::new();
         for (id, entry) in &self.groups {
             let is_outdated = |group: &Group| {
                 group.has_other_partitions(&self.topics) || group.has_better_target(before, &self.topics)
             };
-            if !entry.group.members.is_empty() && is_outdated(&entry.group) {
+            let needs_target = !entry.group.members.is_empty() && is_outdated(&entry.group);
+            if needs_target || entry.group.is_share {
                 let mut after = entry.group.clone();
-                after.assign_after_topic_change(before, &self.topics);
+                after.adopt_created_topics(&self.topics);
+                if needs_target {
+                    after.assign_after_topic_change(before, &self.topics);
+                }
+                after.remember_topic_names(&self.topics);
                 records.extend(record::changes(id, &entry.group, &after));
             }
-            // An empty list means that this broker has no metadata yet, not that all topics were deleted.
-            if self.topics.iter().next().is_some() {
-                let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());
-                records.extend(gone.map(|tp| record::offset(id, tp, None)));
-                records.extend(entry.share_tombstones(id, |topic| self.topics.get(topic).is_none()));
-            }
+            let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());
+            records.extend(gone.map(|tp| record::offset(id, tp, None)));
+            records.extend(entry.share_tombstones(id, |topic| self.topics.get(topic).is_none()));
         }
         records
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{
-    GroupId, InstanceId, MemberEpoch, MemberId, Offset, ProducerId, TimestampMs, TopicId, TopicPartition,
+    GroupId, InstanceId, MemberEpoch, MemberId, Offset, ProducerId, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 
 use super::classic;
@@ -84,6 +84,8 @@ pub(super) struct Group {
     /// Partitions 4 and 5 count as added later. If they have no committed offset, nobody in the group has read them
     /// yet.
     pub first_partitions: BTreeMap<TopicId, u32>,
+    /// The names to which a share group has subscribed. They outlast their topics and the group's members.
+    pub topic_names: BTreeSet<TopicName>,
 }
 
 /// A group with its committed offsets, as replayed from its records.
@@ -249,7 +251,6 @@ impl Group {
     pub(super) fn assign_after_topic_change(&mut self, before: Option<&Topics>, topics: &Topics) {
         let mut targeted: BTreeMap<TopicId, u32> = BTreeMap::new();
         self.targeted_partitions().iter().for_each(|tp| *targeted.entry(tp.topic).or_default() += 1);
-        let before = before.filter(|before| before.iter().next().is_some());
         self.assign_in_next_epoch(topics, |id| match before {
             Some(before) => before.get(id).map_or(0, TopicInfo::partitions),
             None if targeted.is_empty() => topics.get(id).map_or(0, TopicInfo::partitions),
@@ -265,10 +266,7 @@ impl Group {
         for tp in self.target.values().flat_map(|target| target.iter()) {
             self.first_partitions.entry(tp.topic).or_insert_with(|| partitions(tp.topic));
         }
-        // An empty list means that this broker has no metadata yet, not that all topics were deleted.
-        if topics.iter().next().is_some() {
-            self.first_partitions.retain(|id, _| topics.get(*id).is_some());
-        }
+        self.first_partitions.retain(|id, _| topics.get(*id).is_some());
     }
 
     /// Returns whether the partition was added after the group had begun to read its topic.

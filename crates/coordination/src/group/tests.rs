@@ -15,7 +15,7 @@ pub(super) struct World {
     pub shard: GroupShard,
     pub log: InMemoryLog,
     pub now: Now,
-    topics: Topics,
+    pub topics: Topics,
     requests_sent: u64,
 }
 

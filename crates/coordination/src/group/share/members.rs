@@ -52,6 +52,7 @@ impl GroupShard {
             after.members.insert(member.clone(), Arc::new(next.clone()));
             after.empty_since = None;
             after.assign_after_member_change(&self.topics);
+            after.remember_topic_names(&self.topics);
         }
         if known.is_none() {
             self.note_change(now, id, MemberChangeKind::Joined, (member, &next));

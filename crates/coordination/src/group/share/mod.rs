@@ -13,8 +13,9 @@ mod partitions;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod topic_names;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::share::{QueueStatus, ShareConfig};
 use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionId, TopicId, TopicPartition};
@@ -85,6 +86,8 @@ pub enum ShareResponse {
     Described {
         members: Vec<MemberId>,
         partitions: BTreeMap<TopicPartition, (Option<u64>, QueueStatus)>,
+        /// Those of `partitions` that have no stored state yet, and begin at their start because they were added later.
+        without_state: BTreeSet<TopicPartition>,
     },
 }
 
@@ -155,10 +158,11 @@ impl GroupShard {
             partitions
                 .extend(added.map(|index| (TopicPartition::new(*topic, PartitionId::new(index)), Default::default())));
         }
+        let without_state = partitions.keys().copied().filter(|tp| !shares.contains_key(tp)).collect();
         partitions.extend(
             shares.iter().map(|(tp, stored)| (*tp, (stored.token(), stored.window.status(is_ordered, now.wall)))),
         );
-        Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions })
+        Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions, without_state })
     }
 
     /// Returns the group as it is, and as a share group. They differ only if it does not exist yet.

@@ -76,6 +76,7 @@ impl GroupShard {
             }
             results.push((tp, checked));
         }
+        after.remember_topic_names(&self.topics);
         let mut records = record::changes(id, &before, &after);
         records.extend(starts.into_iter().map(|(tp, start)| {
             let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp));
@@ -91,6 +92,7 @@ impl GroupShard {
         }
         let mut after = entry.group.clone();
         after.first_partitions.retain(|topic, _| !topics.contains(topic));
+        after.topic_names.retain(|name| self.topics.id_of(name.as_str()).is_none_or(|topic| !topics.contains(&topic)));
         let mut records = record::changes(id, &entry.group, &after);
         records.extend(entry.share_tombstones(id, |topic| topics.contains(&topic)));
         Ok((ShareResponse::Deleted, records))

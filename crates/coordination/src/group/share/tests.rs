@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_types::share::ShareConfig;
-use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
+use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use proptest::prelude::*;
 
+use super::topic_names::TOPIC_NAMES_MAX;
 use super::{OpenSharePartition, ShareRequest, ShareResponse};
-use crate::Shard;
 use crate::group::tests::{World, beat, group, joining, topics, tp};
-use crate::group::{Error, GroupKind, Heartbeat, HeartbeatReply, Request, Response};
+use crate::group::{Error, GroupKind, Heartbeat, HeartbeatReply, Request, Response, Subscription};
 use crate::share::{KeyHash, Save, StoredRecord, StoredStatus, StoredWindow, WindowChange};
+use crate::{Shard, TopicInfo, Topics};
 
 impl World {
     fn share(&mut self, request: ShareRequest) -> Result<ShareResponse, ErrorCode> {
@@ -49,6 +50,18 @@ impl World {
 
     fn reset(&mut self, start: i64) -> Result<(), ErrorCode> {
         self.share(ShareRequest::ResetOffsets(vec![(tp(1, 0), Offset::new(start))])).map(|_| ())
+    }
+
+    /// Makes `topic-0` the only topic, with this id. `None`: there is no topic. With `is_missed`, the coordinator moves
+    /// instead of seeing the change.
+    fn set_only_topic(&mut self, id: Option<u128>, is_missed: bool) {
+        let info = TopicInfo { name: TopicName::new("topic-0").unwrap(), racks: vec![Vec::new(); 2] };
+        self.topics = Topics::new(id.map(|id| (TopicId::from_u128(id), info)));
+        if is_missed {
+            return self.load();
+        }
+        let effects = self.shard.on_topics(self.now, &self.topics);
+        self.append(effects.write);
     }
 
     fn window(&self) -> &StoredWindow {
@@ -120,6 +133,58 @@ fn the_start_offset_is_stored_at_once_and_later_partitions_begin_at_their_start(
         "the added partition counts for the lag"
     );
     assert_eq!(world.open(tp(1, 6), 1, 1).unwrap().end, Offset::new(5));
+}
+
+#[test]
+fn a_topic_that_is_created_after_the_subscription_is_read_from_its_beginning() {
+    // Each history has the id of the topic at the subscription, and then after each change.
+    for history in [&[Some(1), None, Some(9)][..], &[Some(1), Some(9)], &[None, Some(9)]] {
+        // The worker leaves before the change with this number, or stays.
+        for (leaves_at, is_missed) in (1..=history.len()).flat_map(|at| [(at, false), (at, true)]) {
+            let mut world = World::new();
+            world.set_only_topic(history[0], false);
+            world.share_beat(joining(0)).unwrap();
+            for (number, id) in history.iter().enumerate().skip(1) {
+                if number == leaves_at {
+                    world.share_beat(beat(0, -1)).unwrap();
+                }
+                world.set_only_topic(*id, is_missed);
+            }
+            world.share_beat(joining(1)).unwrap();
+            let start = world.open(tp(9, 0), 1, 1).unwrap().end;
+            assert_eq!(start, Offset::new(5), "{history:?}, leaves at {leaves_at}, missed: {is_missed}");
+        }
+    }
+}
+
+#[test]
+fn a_queue_without_workers_follows_the_name_of_its_topic_until_its_offsets_are_deleted() {
+    let listed = |world: &mut World| match world.share(ShareRequest::Describe { is_ordered: false }) {
+        Ok(ShareResponse::Described { partitions, without_state, .. }) => (partitions.len(), without_state.len()),
+        other => panic!("{other:?}"),
+    };
+    let mut world = World::new();
+    world.reset(0).unwrap();
+    assert_eq!(listed(&mut world), (1, 0));
+    world.set_only_topic(Some(8), false);
+    assert_eq!(listed(&mut world), (2, 2));
+    world.share(ShareRequest::DeleteOffsets(vec![TopicId::from_u128(8)])).unwrap();
+    world.set_only_topic(Some(9), false);
+    assert_eq!(listed(&mut world), (0, 0));
+    world.share_beat(joining(0)).unwrap();
+    assert_eq!(world.open(tp(9, 0), 1, 1).unwrap().end, Offset::new(100));
+}
+
+#[test]
+fn a_queue_remembers_a_limited_number_of_names() {
+    let mut world = World::new();
+    let topics = (0..=TOPIC_NAMES_MAX).map(|number| format!("missing-{number}")).collect();
+    let subscription = Subscription { topics, pattern: String::new() }.into();
+    world.share_beat(Heartbeat { subscription, ..joining(0) }).unwrap();
+    assert_eq!(world.shard.groups()[&group()].group.topic_names.len(), TOPIC_NAMES_MAX);
+    world.share_beat(beat(0, -1)).unwrap();
+    world.share_beat(joining(1)).unwrap();
+    assert_eq!(world.shard.groups()[&group()].group.topic_names.len(), 2, "the current names replace the earlier ones");
 }
 
 #[test]
