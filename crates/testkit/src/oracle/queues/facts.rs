@@ -232,21 +232,7 @@ impl<'a> Queue<'a> {
         let is_start_lost =
             self.rules.starts_at_latest && excuses.covers_group(self.group, Duration::ZERO..=Duration::MAX);
         let transaction = self.sent(place).and_then(|sent| sent.transaction).filter(|_| self.rules.reads_committed);
-        is_start_lost
-            || self.may_precede_start(place)
-            || transaction.is_some_and(|id| self.facts.may_be_broken(id, Duration::MAX))
-    }
-
-    /// With `share.auto.offset.reset=latest`, a partition that is created while the queue has no workers begins at its end, as
-    /// in Kafka. The first delivery tells where that was.
-    fn may_precede_start(&self, place: &Place<'a>) -> bool {
-        let is_new = self
-            .epochs
-            .get(place.partition)
-            .and_then(|epochs| epochs.first())
-            .is_some_and(|(since, _)| self.facts.faults.first().is_some_and(|fault| fault < since));
-        let is_earlier = |other: &Place<'a>| other.partition == place.partition && other.offset <= place.offset;
-        self.rules.starts_at_latest && is_new && !self.deliveries.keys().any(is_earlier)
+        is_start_lost || transaction.is_some_and(|id| self.facts.may_be_broken(id, Duration::MAX))
     }
 
     /// Returns whether faults may have destroyed what the queue knew at `from` about a record, until `to`. They may have

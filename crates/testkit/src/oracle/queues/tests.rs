@@ -149,15 +149,10 @@ fn q1_a_lost_start_offset_excuses_only_a_queue_that_starts_at_the_latest_offset(
 }
 
 #[test]
-fn q1_a_queue_that_starts_at_the_latest_offset_may_begin_a_new_partition_at_its_end() {
-    let skipped = |start: HistoryBuilder, starts_at_latest| {
-        let written = start.then(queue(QueueRules { starts_at_latest, ..unordered() }, &["a", "b"]));
-        written.given(1, 1, 1).decides(1, Accept).drained(0, 2).anomalies()
-    };
-    let start = HistoryBuilder::default;
-    assert_eq!(skipped(start().fault().created("t", 0), true), []);
-    assert_eq!(skipped(start().fault().created("t", 0), false), [Anomaly::NeverDelivered]);
-    assert_eq!(skipped(start().created("t", 0).fault(), true), [Anomaly::NeverDelivered]);
+fn q1_a_queue_that_starts_at_the_latest_offset_must_not_begin_a_new_partition_at_its_end() {
+    let recreated = HistoryBuilder::default().fault().created("t", 0);
+    let written = recreated.then(queue(QueueRules { starts_at_latest: true, ..unordered() }, &["a", "b"]));
+    assert_eq!(written.given(1, 1, 1).decides(1, Accept).drained(0, 2).anomalies(), [Anomaly::NeverDelivered]);
 }
 
 #[test]
