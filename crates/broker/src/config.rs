@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_settings::{
@@ -50,6 +51,8 @@ pub struct BrokerConfig {
     /// The settings of the whole process that differ from their defaults. The broker only reports them, for the
     /// consoles of all brokers.
     pub changed_settings: BTreeMap<String, String>,
+    /// The process sets this while a worker thread of the broker's runtime is blocked. The broker then sends no heartbeats.
+    pub is_worker_blocked: Arc<AtomicBool>,
 }
 
 /// A further address at which the broker listens.
@@ -102,6 +105,7 @@ impl Default for BrokerConfig {
             internal_segment_bytes: 16 << 20,
             partitions_max: None,
             changed_settings: BTreeMap::new(),
+            is_worker_blocked: Arc::default(),
         }
     }
 }

@@ -305,6 +305,7 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
         cluster_time: Arc::clone(parts.replicas.clock.cluster_time()),
         data_dir_lock: last_run.data_dir_lock,
         known_metadata: last_run.known_metadata,
+        is_worker_blocked: Arc::clone(&config.is_worker_blocked),
     }
 }
 

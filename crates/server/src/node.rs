@@ -254,6 +254,7 @@ fn broker_config(
         internal_segment_bytes: BrokerConfig::default().internal_segment_bytes,
         partitions_max: shares.partitions_max,
         changed_settings: config.changed_settings(),
+        is_worker_blocked: Arc::default(),
     }
 }
 

@@ -56,10 +56,7 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     let outcome = Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
         let mut end = EndSignal::new()?;
         let health = RuntimeHealth::default();
-        tokio::spawn(watch_runtimes(
-            controller.iter().chain([&runtime]).map(Runtime::metrics).collect(),
-            health.clone(),
-        ));
+        tokio::spawn(watch_runtimes(runtime.metrics(), controller.as_ref().map(Runtime::metrics), health.clone()));
         let controller = controller.as_ref().map(|runtime| runtime.handle().clone());
         let node = move |stop| serve(config, dev, log_level, shares, health, controller, stop);
         supervise(runtime, async || end.wait().await, node).await
@@ -176,7 +173,10 @@ async fn serve(
     };
     let console = BoundConsole::bind(&config, &env).await?;
     let console_port = console.as_ref().map(BoundConsole::port);
-    let setup = NodeSetup::new(&config, env, shares, tokens, bucket, console_port, controller_runtime);
+    let mut setup = NodeSetup::new(&config, env, shares, tokens, bucket, console_port, controller_runtime);
+    if let Some(broker) = &mut setup.broker {
+        broker.config.is_worker_blocked = runtime.is_broker_blocked.clone();
+    }
     let mut node = Node::start(setup).await?;
     if let Some(starting) = starting_bucket {
         tokio::spawn(starting.remember_use());

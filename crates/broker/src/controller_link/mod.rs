@@ -10,6 +10,9 @@
 //!   So it is unfenced only with its logs open, and after it has reported which partitions it can't serve.
 //! - A process has one broker epoch for its whole life. If another process registers with the same broker id, this one
 //!   has to end ([`LinkFatal`]).
+//! - No heartbeat is sent while a worker thread is blocked, as by a write to a frozen file system (T58). That thread may
+//!   hold the lock of a partition, which then neither serves nor can be reported as unusable. So the broker has to be
+//!   fenced. It still receives metadata, and can direct clients to the new leaders.
 //! - Losing the stream does not affect partitions. The broker finds the active controller again, and continues with
 //!   the same epoch and metadata version.
 //! - If the controllers were restored from an older copy, and lack the broker's metadata version, the broker has to
@@ -78,6 +81,8 @@ pub struct LinkConfig {
     pub data_dir_lock: Option<String>,
     /// The metadata that earlier runs have applied, as the data dirs remember it.
     pub known_metadata: Vec<MetadataHistory>,
+    /// No heartbeats are sent while this is set.
+    pub is_worker_blocked: Arc<AtomicBool>,
 }
 
 /// The numbers of partitions and replicas of topics that are created without stating them.
@@ -165,6 +170,10 @@ struct LinkContext {
 impl LinkContext {
     fn image(&self) -> Arc<ClusterImage> {
         self.image.borrow().clone()
+    }
+
+    fn is_worker_blocked(&self) -> bool {
+        self.config.is_worker_blocked.load(Ordering::Relaxed)
     }
 
     fn report<T>(&self, change: impl FnOnce(&mut HeartbeatReport) -> T) -> T {

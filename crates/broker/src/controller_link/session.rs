@@ -350,6 +350,10 @@ impl ControllerSession {
                     }
                 }
                 _ = heartbeats.tick() => {
+                    if shared.is_worker_blocked() {
+                        // The controller owes no response. A new registration would renew the session that is to expire.
+                        heard = Instant::now();
+                    }
                     if heard.elapsed() > self.silence_max {
                         return SessionEnd::Silent;
                     }
@@ -361,8 +365,12 @@ impl ControllerSession {
         }
     }
 
-    /// Sends a heartbeat. Skips it if the controller does not read. Returns false if the stream is closed.
+    /// Sends a heartbeat. Skips it if a worker thread is blocked, or if the controller does not read. Returns false if
+    /// the stream is closed.
     fn send_heartbeat(&mut self, shared: &LinkContext) -> bool {
+        if shared.is_worker_blocked() {
+            return true;
+        }
         let image = shared.image();
         let (mut heartbeat, disks, traffic) = shared.report(|report| {
             (report.heartbeat(&image, shared.config.broker), report.disks.clone(), report.traffic.clone())

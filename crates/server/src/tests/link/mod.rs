@@ -36,6 +36,7 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
         cluster_time: Arc::default(),
         data_dir_lock: None,
         known_metadata: Vec::new(),
+        is_worker_blocked: Arc::default(),
     }
 }
 

@@ -43,6 +43,24 @@ async fn a_broker_is_unfenced_only_once_it_has_applied_the_metadata() {
     assert!(link.watch().next().await.is_none());
 }
 
+#[tokio::test]
+async fn a_broker_with_a_blocked_worker_receives_metadata_and_sends_no_heartbeats() {
+    let fake = Fake::start(1).await;
+    let config = config(&fake.endpoints, 1);
+    let is_worker_blocked = Arc::clone(&config.is_worker_blocked);
+    is_worker_blocked.store(true, Ordering::Relaxed);
+    let link = start(config);
+    within(link.registered()).await.unwrap();
+    // Each version that the broker applies would cause a heartbeat.
+    for number in 2..10 {
+        fake.add_broker(number);
+        caught_up(&fake, &link).await;
+    }
+    assert_eq!(fake.state.lock().heartbeats.len(), 0);
+    is_worker_blocked.store(false, Ordering::Relaxed);
+    assert!(within(link.unfenced()).await);
+}
+
 /// After a restart of all brokers, each of them is in the metadata, and fenced.
 #[tokio::test]
 async fn clients_are_told_where_brokers_are_once_one_is_online() {
