@@ -306,6 +306,7 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
         data_dir_lock: last_run.data_dir_lock,
         data_dirs: parts.replicas.partitions.data_dir_paths(),
         known_metadata: last_run.known_metadata,
+        is_worker_blocked: Arc::clone(&config.is_worker_blocked),
     }
 }
 
