@@ -24,7 +24,7 @@ pub struct Excuses {
     is_proactive: bool,
     /// The operator has asked for such an election.
     is_election_forced: bool,
-    has_unmounted: bool,
+    has_hidden_mount_point: bool,
     is_metadata_restored: bool,
     /// The number of all events so far that can have taken records from a log.
     events: u32,
@@ -39,7 +39,7 @@ impl Excuses {
             is_unreported: vec![false; setup.brokers],
             is_proactive: setup.unclean_election == UncleanElection::Proactive,
             is_election_forced: false,
-            has_unmounted: false,
+            has_hidden_mount_point: false,
             is_metadata_restored: false,
             events: 0,
         }
@@ -62,8 +62,12 @@ impl Excuses {
 
     /// Notes that a broker has another disk for now, and that its records are still on the first one.
     pub fn hide_records(&mut self, broker: usize) {
-        self.has_unmounted = true;
         self.change_disk(broker);
+    }
+
+    /// Notes that a broker's own disk is mounted again, which hides the log on its mount point.
+    pub fn hide_mount_point(&mut self) {
+        self.has_hidden_mount_point = true;
     }
 
     fn change_disk(&mut self, broker: usize) {
@@ -102,7 +106,8 @@ impl Excuses {
     /// Returns whether the faults may have left no replica that certainly has all committed records. A forced
     /// election may have chosen a log on an empty mount point, which is hidden once the disk is mounted again.
     pub fn allow_operator(&self) -> bool {
-        self.taken_from.iter().flatten().count() >= self.copies || (self.is_election_forced && self.has_unmounted)
+        self.taken_from.iter().flatten().count() >= self.copies
+            || (self.is_election_forced && self.has_hidden_mount_point)
     }
 
     pub fn allow_unclean_election(&self) -> bool {

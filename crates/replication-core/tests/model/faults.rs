@@ -55,6 +55,7 @@ impl World {
         let Some(own) = self.brokers[at].unmounted.take() else { return };
         self.brokers[at].process = None;
         let hidden = self.replace_dir(at, own);
+        self.excuses.hide_mount_point();
         if hidden.log.is_some_and(|log| log.was_replicated()) {
             self.excuses.take_records(at, 0);
         } else {

@@ -137,3 +137,14 @@ fn a_record_of_a_later_epoch_outranks_a_committed_one_in_an_unclean_election() {
     steps.extend([Step::Calm { rounds: 3 }, Step::RestoreMetadata { back: 1, broker: 0 }, Step::Recover]);
     assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LossExcused, 1);
 }
+
+/// An operator elects the log on the empty mount point of broker 1, although the eligible broker 2 only shuts down. Mounting
+/// the disk of broker 1 then hides the only copy. That excuses an operator with either durability.
+#[test]
+fn a_disk_that_is_mounted_over_a_forcibly_elected_log_excuses_an_operator() {
+    let mut steps = vec![Step::Shutdown(1), Step::Disk { brokers: 0b01, fault: DiskFault::ToggleMount, restart: true }];
+    steps.extend([Step::ElectUncleanly, Step::Calm { rounds: 2 }, Step::Recover]);
+    for durability in [Durability::Sync, Durability::Replicated] {
+        assert_passes(&setup(2, 2, durability), &steps, State::OperatorNeeded, 1);
+    }
+}
