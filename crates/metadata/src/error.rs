@@ -91,7 +91,10 @@ pub enum CommandError {
     TopicExists { name: String },
     #[error("{message}")]
     InvalidTopicName { message: String },
-    #[error("topic {name:?} is internal: clients can read it, but can't create, change or delete it")]
+    #[error(
+        "topic {name:?} is internal: clients can read it and set its unclean.leader.election, but can't create, delete \
+         or otherwise change it"
+    )]
     InternalTopic { name: String },
     #[error("{message}")]
     InvalidConfig { message: String },

@@ -99,5 +99,8 @@ pub use replica_condition::{
 pub use shared_objects::BorrowedObjects;
 pub use snapshot::SnapshotError;
 pub use throttles::{MoveThrottle, MoveThrottles};
-pub use tier::{DeletedObjects, NewestObject, Purge, TierCommit, TierObject, TierScrub, TierState, Tiers, TopicTiers};
+pub use tier::{
+    DeletedObjects, NewestObject, Purge, TierCommit, TierObject, TierScrub, TierState, Tiers, TopicTiers,
+    UnreadableObjects,
+};
 pub use traffic::{BrokerTraffic, ClusterTraffic};

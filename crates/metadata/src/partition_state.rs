@@ -33,6 +33,10 @@ pub struct PartitionState {
     pub last_known_elr: Vec<BrokerId>,
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
+    /// No record of the partition has a lower leader epoch. Lower ones belong to a deleted topic with the same name.
+    /// Controllers up to 0.4.0 drop the field, which makes it [`LeaderEpoch::FIRST`].
+    #[serde(default = "lowest_epoch", skip_serializing_if = "is_lowest_epoch")]
+    pub first_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     /// The leader was chosen by an unclean election, and has not reported yet that it has recovered.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -61,6 +65,14 @@ pub struct PartitionState {
     pub moved_at: Option<TimestampMs>,
 }
 
+const fn lowest_epoch() -> LeaderEpoch {
+    LeaderEpoch::FIRST
+}
+
+fn is_lowest_epoch(epoch: &LeaderEpoch) -> bool {
+    *epoch == lowest_epoch()
+}
+
 /// Returns whether two lists without duplicates name the same brokers, in any order.
 pub(crate) fn has_same_brokers(one: &[BrokerId], other: &[BrokerId]) -> bool {
     one.len() == other.len() && one.iter().all(|broker| other.contains(broker))
@@ -79,6 +91,7 @@ impl PartitionState {
             elr: Vec::new(),
             last_known_elr: Vec::new(),
             leader_epoch: LeaderEpoch::FIRST,
+            first_epoch: LeaderEpoch::FIRST,
             partition_epoch: PartitionEpoch::FIRST,
             recovering: false,
             conditions: ReplicaConditions::default(),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use highwater_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
+use highwater_types::{
+    BrokerId, LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::decide::LEADER_EPOCHS_SKIPPED;
@@ -56,11 +58,23 @@ pub struct TierScrub {
     pub began_at: TimestampMs,
     /// The offsets that the latest pass has yet to verify. `None` once that pass has ended.
     pub remaining: Option<Range<Offset>>,
-    /// When the last pass ended. Before that, when the first pass began.
+    /// When the last pass ended, and no object was left `unreadable`. Before that, when the first pass began.
     pub verified_at: TimestampMs,
     /// The offsets from the first to the last object that was found missing or corrupt, and is not replaced. Objects in between
     /// may be intact. A replica whose log starts before the end suspends its local retention, because it may have the last copy.
     pub lost: Option<Range<Offset>>,
+    /// The objects that the scrubber has skipped, and has not verified since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreadable: Option<UnreadableObjects>,
+}
+
+/// Objects that can't be read although the store responds to other calls, for example because they are archived or denied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreadableObjects {
+    /// The offsets from the first to the last such object. Objects in between may be intact.
+    pub offsets: Range<Offset>,
+    /// The error of the first one.
+    pub error: String,
 }
 
 /// The progress in deleting a tier's expired objects. Leaders look for such objects only while they have not deleted all, so a
@@ -123,6 +137,10 @@ pub struct TierCommit {
     /// The new [`TierState::scrub`]. `None`: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<TierScrub>,
+    /// Followers whose logs have records of a lost object that the leader lacks. The first one that can lead is elected.
+    /// Controllers up to 0.4.0 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub successors: Vec<BrokerId>,
 }
 
 /// The change of a tier's newest object. `previous` is the key of the current one, for a compare-and-set.

@@ -96,6 +96,8 @@ pub(super) fn restore_topic(
     for (state, source) in topic.partitions.iter_mut().zip(&restore.partitions) {
         let after_source = LeaderEpoch::new(source.leader_epoch.get().saturating_add(LEADER_EPOCHS_SKIPPED));
         state.leader_epoch = state.leader_epoch.max(after_source);
+        // The restored records keep their leader epochs.
+        state.first_epoch = LeaderEpoch::FIRST;
     }
     let mut records = tiers::apply_configs(image, &topic)?;
     let is_tiered = topic.config().tier.is_enabled;

@@ -24,7 +24,8 @@ pub struct PreferredReturns {
 /// Returns the partitions that should return to their preferred leaders now: at most `per_broker_max` for each of these
 /// brokers. A broker that has just started has cold caches, and all clients of its partitions connect to it.
 ///
-/// Partitions for which `must_stay` is true are left out.
+/// Partitions for which `must_stay` is true are left out. So are those with a lost object, because their leader may be the only
+/// replica that can upload it again.
 ///
 /// **Example**: broker 1 restarts, and is the preferred leader of 70 partitions. With a maximum of 30, three calls
 /// return 30, 30 and 10 partitions, if the elections are held in between.
@@ -37,7 +38,8 @@ pub fn next_preferred_returns(
     let mut counts: BTreeMap<BrokerId, usize> = BTreeMap::new();
     for (partition, state) in image.partitions() {
         let Some(preferred) = available_preferred_leader(image, state) else { continue };
-        if state.leader == Some(preferred) || must_stay(partition) {
+        let has_lost_object = || image.tier(partition).and_then(|tier| tier.scrub.as_ref()?.lost.as_ref()).is_some();
+        if state.leader == Some(preferred) || must_stay(partition) || has_lost_object() {
             continue;
         }
         let count = counts.entry(preferred).or_default();
@@ -53,9 +55,18 @@ pub fn next_preferred_returns(
 
 /// Returns the first replica, if it can lead now.
 fn available_preferred_leader(image: &ClusterImage, state: &PartitionState) -> Option<BrokerId> {
-    let can_lead =
-        |id: &BrokerId| state.isr.contains(id) && image.takes_load(*id) && !state.is_unusable(*id) && !state.recovering;
-    state.replicas.first().copied().filter(can_lead)
+    state.replicas.first().copied().filter(|first| can_take_over(image, state, *first))
+}
+
+fn can_take_over(image: &ClusterImage, state: &PartitionState, broker: BrokerId) -> bool {
+    state.isr.contains(&broker) && image.takes_load(broker) && !state.is_unusable(broker) && !state.recovering
+}
+
+/// Elects the first of the followers `successors` that can lead now. The ISR stays. Returns `None` if none can lead.
+pub(super) fn hand_over(image: &ClusterImage, old: &PartitionState, successors: &[BrokerId]) -> Option<PartitionState> {
+    let leader = successors.iter().copied().find(|broker| can_take_over(image, old, *broker))?;
+    let next = PartitionState { leader: Some(leader), leader_epoch: old.leader_epoch.next(), ..old.clone() };
+    election::with_new_partition_epoch(old, next)
 }
 
 /// Elects leaders for `partitions`, or for all partitions if the set is empty. An unclean election for all partitions
@@ -92,13 +103,10 @@ fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (Electi
     if preferred == old.leader && preferred.is_some() {
         return (ElectionOutcome::NotNeeded, None);
     }
-    let Some(preferred) = available_preferred_leader(image, old) else {
-        return (ElectionOutcome::PreferredNotAvailable, None);
-    };
-    let mut next = old.clone();
-    next.leader = Some(preferred);
-    next.leader_epoch = old.leader_epoch.next();
-    (ElectionOutcome::Elected, election::with_new_partition_epoch(old, next))
+    match hand_over(image, old, preferred.as_slice()) {
+        Some(next) => (ElectionOutcome::Elected, Some(next)),
+        None => (ElectionOutcome::PreferredNotAvailable, None),
+    }
 }
 
 /// Returns whether replicas are being moved, nobody leads, and a replica with every committed record is only on a

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, TierConfig, TimestampMs, TopicId};
 
+use super::leaders::hand_over;
 use super::topics::invalid_config;
 use super::{Decision, LEADER_EPOCHS_SKIPPED, check_broker_epoch};
 use crate::{
@@ -85,7 +86,8 @@ fn tier_config(image: &ClusterImage, topic: TopicId) -> TierConfig {
 /// history may have had the partition, with objects. So its tier must be in doubt, and its objects must be the later ones.
 pub(super) fn skip_lost_epochs(image: &ClusterImage, state: &mut PartitionState) {
     let restorations = i32::try_from(image.restorations).unwrap_or(i32::MAX);
-    state.leader_epoch = LeaderEpoch::new(LEADER_EPOCHS_SKIPPED.saturating_mul(restorations));
+    let skipped = LEADER_EPOCHS_SKIPPED.saturating_mul(restorations);
+    state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get().saturating_add(skipped));
 }
 
 /// Returns the record that schedules the deletion of the objects of a topic that is being deleted, if it has any.
@@ -130,19 +132,23 @@ pub(super) fn commit_tiers(
 ) -> Result<Decision, CommandError> {
     check_broker_epoch(image, broker, broker_epoch)?;
     let mut changed = BTreeMap::new();
+    let mut handed_over = BTreeMap::new();
     let mut apply = |commit: &TierCommit| {
         let tp = commit.partition;
-        image
+        let state = image
             .partition(tp)
             .filter(|state| (state.leader, state.leader_epoch) == (Some(broker), commit.leader_epoch))?;
         image.tiers.topics.get(&tp.topic).filter(|tiers| tiers.since == commit.since)?;
         let next = next_state(changed.get(&tp).or(image.tier(tp))?, commit)?;
         changed.insert(tp, next);
+        handed_over.extend(hand_over(image, state, &commit.successors).map(|state| (tp, state)));
         Some(())
     };
     let accepted: Vec<bool> = commits.iter().map(|commit| apply(commit).is_some()).collect();
     reach::mark_if(accepted.contains(&false), Mark::TierCommitRejected);
-    let records = changed.into_iter().map(|(partition, state)| Record::TierChanged { partition, state }).collect();
+    let tiers = changed.into_iter().map(|(partition, state)| Record::TierChanged { partition, state });
+    let leaders = handed_over.into_iter().map(|(partition, state)| Record::PartitionChanged { partition, state });
+    let records = tiers.chain(leaders).collect();
     Ok(Decision::new(records, CommandResponse::TiersCommitted { accepted }))
 }
 

@@ -53,10 +53,14 @@ pub(super) struct ConfigChanges<'a> {
 }
 
 impl ConfigChanges<'_> {
-    /// Returns whether all changes are of configs that have no effect. There may be none.
-    fn are_notes(&self) -> bool {
+    /// Returns whether an internal topic may have all these changes. There may be none.
+    ///
+    /// Tools note on a topic which of its replicas they move, and they also move those of internal topics. The policy for
+    /// unclean elections is the only way to give up corrupt records, without which a coordinator can't load.
+    fn suit_internal_topics(&self) -> bool {
         let lists = self.lists.iter().map(|change| &change.key);
-        self.set.keys().chain(self.unset).chain(lists).all(|key| topic_config_is_noted(key))
+        let mut keys = self.set.keys().chain(self.unset).chain(lists);
+        keys.all(|key| topic_config_is_noted(key) || key == "unclean.leader.election")
     }
 
     /// Applies the changes to the topic's own configs. `defaults` are those of the cluster.
@@ -171,8 +175,7 @@ pub(super) fn alter_topic(
     seed: u64,
 ) -> Result<Decision, CommandError> {
     let old = find_topic(image, name)?;
-    // Tools note on a topic which of its replicas they move. They also move the replicas of internal topics.
-    if !changes.are_notes() || !growth.is_none() {
+    if !changes.suit_internal_topics() || !growth.is_none() {
         check_not_internal(name)?;
     }
     let mut new = old.clone();
@@ -318,7 +321,7 @@ fn new_partitions(
     let create = |replicas: Vec<BrokerId>| {
         let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
         let leader = isr.iter().copied().min_by_key(|b| (disks.reject_writes(*b), !image.takes_load(*b)));
-        PartitionState { leader, leader_epoch, ..PartitionState::new(replicas, isr) }
+        PartitionState { leader, leader_epoch, first_epoch: leader_epoch, ..PartitionState::new(replicas, isr) }
     };
     replicas.into_iter().map(create).collect()
 }

@@ -240,3 +240,21 @@ fn a_restored_topic_does_not_get_the_shorter_default_retention_of_its_new_cluste
     cluster.run(&restore("copy", SOURCE, TIERED, false)).unwrap();
     assert_eq!(cluster.image.topic_by_name("copy").unwrap().config().retention_ms, Some(604_800_000));
 }
+
+#[test]
+fn the_first_epoch_of_a_partition_is_above_those_of_a_deleted_topic_unless_it_has_restored_records() {
+    let epochs = |cluster: &Cluster, index| {
+        let image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+        let state = image.partition(partition(cluster, "t", index)).unwrap();
+        (state.first_epoch.get(), state.leader_epoch.get())
+    };
+    let mut cluster = Cluster::with_topic(1, &[]);
+    assert_eq!(epochs(&cluster, 0), (0, 0));
+    delete(&mut cluster, "t");
+    cluster.place("t", 1, 1).unwrap();
+    cluster.alter(TIERED, 2).unwrap();
+    assert_eq!([epochs(&cluster, 0), epochs(&cluster, 1)], [(1, 1); 2]);
+    delete(&mut cluster, "t");
+    cluster.run(&restore("t", SOURCE, TIERED, false)).unwrap();
+    assert_eq!(epochs(&cluster, 0).0, 0);
+}

@@ -495,7 +495,7 @@ fn a_leader_stays_if_no_other_side_of_a_cut_is_better() {
 }
 
 #[test]
-fn no_command_deletes_or_changes_an_internal_topic() {
+fn no_command_deletes_an_internal_topic_or_changes_what_it_keeps() {
     let mut cluster = Cluster::with_topic(1, &[]);
     let create = AdminCommand::CreateTopic {
         name: GROUPS_TOPIC.to_owned(),

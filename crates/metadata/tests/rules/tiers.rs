@@ -33,6 +33,7 @@ impl Cluster {
             newest,
             deleted: None,
             scrub: None,
+            successors: Vec::new(),
         }
     }
 
@@ -74,13 +75,37 @@ fn the_progress_of_the_scrubber_stays_until_the_tier_has_no_object() {
     let mut cluster = Cluster::with_topic(3, &[ON]);
     let at = TimestampMs::new(5);
     let lost = Some(Offset::new(3)..Offset::new(10));
-    let scrub = Some(TierScrub { began_at: at, remaining: None, verified_at: at, lost });
+    let scrub = Some(TierScrub { began_at: at, remaining: None, verified_at: at, lost, unreadable: None });
     let first = TierCommit { scrub: scrub.clone(), ..cluster.tier_commit(0, uploaded(None, 10)) };
     assert_eq!(cluster.commit_as(1, vec![first]), [true]);
     for (start, expected) in [(9, scrub), (10, None)] {
         assert!(cluster.commit_tier(start, NewestObject::Unchanged));
         assert_eq!(cluster.image.tier(cluster.topic_partition()).unwrap().scrub, expected);
     }
+}
+
+#[test]
+fn an_in_sync_follower_with_the_records_of_a_lost_object_leads_until_the_object_is_replaced() {
+    let mut cluster = Cluster::with_topic(3, &[ON]);
+    assert!(cluster.commit_tier(0, uploaded(None, 10)));
+    cluster.fence(2);
+    let at = TimestampMs::new(5);
+    let commit = |cluster: &Cluster, lost, successors: &[u32]| TierCommit {
+        scrub: Some(TierScrub { began_at: at, remaining: None, verified_at: at, lost, unreadable: None }),
+        successors: successors.iter().copied().map(b).collect(),
+        ..cluster.tier_commit(0, NewestObject::Unchanged)
+    };
+    let lost = || Some(Offset::ZERO..Offset::new(10));
+    assert_eq!((cluster.commit_as(1, vec![commit(&cluster, lost(), &[2])]), cluster.leader()), (vec![true], Some(1)));
+    let handover = commit(&cluster, lost(), &[2, 3]);
+    assert_eq!((cluster.commit_as(3, vec![handover.clone()]), cluster.leader()), (vec![false], Some(1)));
+    assert_eq!((cluster.commit_as(1, vec![handover.clone()]), cluster.leader()), (vec![true], Some(3)));
+    assert_eq!((cluster.commit_as(1, vec![handover]), &cluster.partition().isr), (vec![false], &vec![b(1), b(3)]));
+
+    let returns = |cluster: &Cluster| next_preferred_returns(&cluster.image, |_| false, 10).partitions.len();
+    assert_eq!(returns(&cluster), 0);
+    assert_eq!(cluster.commit_as(3, vec![commit(&cluster, None, &[])]), [true]);
+    assert_eq!(returns(&cluster), 1);
 }
 
 #[test]

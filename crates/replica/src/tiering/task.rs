@@ -2,6 +2,7 @@
 //! wait for each other, except that uploads wait for the replacement of a lost object.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub(super) struct TierTask {
     pub has_replaced: AtomicBool,
     /// A replacement may continue objects that an earlier one has replaced, so the tier may have the earlier loss again.
     pub needs_recheck: AtomicBool,
+    /// The offsets at which a consumer or an upload has last found a lost object. The scrubber checks them next.
+    pub suspected: parking_lot::Mutex<Option<Range<Offset>>>,
     /// `broker.scrub_bytes_per_second_max`.
     pub scrub_bytes_per_second_max: u64,
 }
@@ -99,6 +102,7 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_p
                     writing: Mutex::new(()),
                     has_replaced: AtomicBool::new(false),
                     needs_recheck: AtomicBool::new(false),
+                    suspected: parking_lot::Mutex::new(None),
                     scrub_bytes_per_second_max,
                 };
                 let end = CancellationToken::new();
@@ -202,6 +206,7 @@ impl TierTask {
                 let result = self.load_block(offset).await;
                 if let Err(error) = &result {
                     self.log_failure(Activity::Read, &error.clone().into());
+                    self.suspect(offset, error);
                     tokio::time::sleep(READ_ERROR_DELAY).await;
                 }
                 let footer = result.clone().ok().flatten().inspect(|footer| self.partition.offer_footer(footer));

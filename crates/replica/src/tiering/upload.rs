@@ -39,7 +39,11 @@ impl TierTask {
                 if lost.object() != newest.as_ref() {
                     return Err(StepError::Outdated);
                 }
-                self.replace_lost_object(&lost).await.map(|()| true)
+                let result = self.replace_lost_object(&lost).await;
+                if let (Err(StepError::Tier(error)), Some(newest)) = (&result, newest) {
+                    self.suspect(newest.end.plus(-1), error);
+                }
+                result.map(|()| true)
             }
             result => result,
         }

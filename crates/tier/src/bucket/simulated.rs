@@ -1,6 +1,6 @@
 //! A bucket in memory, with faults. Its behaviour follows from a seed and from tokio's clock alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,7 @@ pub struct SimulatedBucket {
 
 struct State {
     objects: BTreeMap<String, Bytes>,
+    denied: BTreeSet<String>,
     open_uploads: usize,
     calls: BTreeMap<Operation, u64>,
     faults: BucketFaults,
@@ -42,6 +43,7 @@ impl SimulatedBucket {
     pub fn new(seed: u64) -> Self {
         let state = State {
             objects: BTreeMap::new(),
+            denied: BTreeSet::new(),
             open_uploads: 0,
             calls: BTreeMap::new(),
             faults: BucketFaults::default(),
@@ -52,6 +54,11 @@ impl SimulatedBucket {
 
     pub fn set_faults(&self, faults: BucketFaults) {
         self.state.lock().faults = faults;
+    }
+
+    /// Denies the reads of the objects with these keys, and of no others.
+    pub fn deny_reads(&self, keys: impl IntoIterator<Item = String>) {
+        self.state.lock().denied = keys.into_iter().collect();
     }
 
     /// Reads or changes the objects behind the back of the bucket's users.
@@ -120,6 +127,7 @@ impl Bucket for SimulatedBucket {
     async fn get(&self, key: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         let get = |state: &mut State| match state.objects.get(key) {
             None => Err(BucketErrorKind::NotFound),
+            Some(_) if state.denied.contains(key) => Err(BucketErrorKind::Denied),
             Some(object) if (object.len() as u64) < range.end => Err(BucketErrorKind::TooShort),
             Some(object) => Ok(object.slice(range.start as usize..range.end as usize)),
         };

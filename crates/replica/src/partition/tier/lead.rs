@@ -37,7 +37,8 @@ pub(crate) enum Preparation {
 impl TierTerm {
     pub fn commit(self, start: Offset, bytes: Option<u64>, newest: NewestObject) -> TierCommit {
         let Self { partition, leader_epoch, since } = self;
-        TierCommit { partition, leader_epoch, since, start, bytes, newest, deleted: None, scrub: None }
+        let successors = Vec::new();
+        TierCommit { partition, leader_epoch, since, start, bytes, newest, deleted: None, scrub: None, successors }
     }
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use highwater_storage::CorruptRange;
-use highwater_types::Offset;
+use highwater_types::{BrokerId, Offset};
 
 use super::{TierTerm, TierView};
 use crate::partition::Partition;
@@ -24,6 +24,17 @@ impl Partition {
         let start = log.start_offset();
         let end = if has_local_retention { log.segment_end_after(start, log.size_bytes() / 4) } else { start };
         (!view.is_in_doubt && view.state.end() <= stable).then(|| (view.clone(), start..end))
+    }
+
+    /// Returns the in-sync followers whose logs have `offset`, and start before this leader's. The longest log comes first.
+    pub(crate) fn followers_with_older_records(&self, offset: Offset) -> Vec<BrokerId> {
+        let state = self.lock();
+        let (Some(leader), Some(log)) = (state.role.leader(), state.log.open()) else { return Vec::new() };
+        let mut replicas = leader.progress();
+        replicas.retain(|replica| replica.broker != self.context.me && replica.in_isr && replica.log_end.is_some());
+        replicas.retain(|replica| replica.log_start <= offset && replica.log_start < log.start_offset());
+        replicas.sort_by_key(|replica| replica.log_start);
+        replicas.iter().map(|replica| replica.broker).collect()
     }
 
     /// Returns the first known corrupt range of the log that overlaps `offsets`.

@@ -1,5 +1,5 @@
 //! The scrubber of a tier downloads and verifies its objects in the background. It replaces a lost object while the leader's
-//! log has the records, and reports it otherwise. `docs/internals/tier.md` has the design.
+//! log has the records, hands the leadership to a follower that has them, and reports the loss otherwise. `docs/internals/tier.md` has the design.
 
 mod schedule;
 
@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_metadata::{NewestObject, TierCommit, TierScrub};
-use highwater_tier::{Footer, TierError};
+use highwater_metadata::{NewestObject, TierCommit, TierScrub, UnreadableObjects};
+use highwater_tier::{Footer, TierError, list_directory};
 use highwater_types::{Offset, TierProblemKind};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -25,6 +25,10 @@ const FOOTER_BYTES: u64 = 64 << 10;
 const SAVE_INTERVAL: Duration = Duration::from_secs(900);
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
+/// An object is skipped after so many failed reads without progress, if the store responds to other calls.
+const READ_ATTEMPTS: u32 = 3;
+/// The metadata stores so many characters of an error.
+const ERROR_CHARS_MAX: usize = 500;
 
 /// A scrubber that has found objects in its tier.
 struct Scrubber {
@@ -72,6 +76,13 @@ impl TierTask {
         if self.needs_recheck.swap(false, Ordering::Relaxed) {
             scrubber.schedule.suspect(leaving.start..tier.end);
         }
+        let is_known = |offsets: &Range<Offset>| {
+            scrubber.schedule.progress.lost.as_ref().is_some_and(|lost| lost.contains(&offsets.start))
+        };
+        let suspected = self.suspected.lock().take().filter(|offsets| !is_known(offsets));
+        if let Some(offsets) = suspected {
+            scrubber.schedule.suspect(offsets);
+        }
         let check = scrubber.schedule.next(&tier, leaving, now());
         let first_lost = scrubber.schedule.first_lost();
         if first_lost.is_none() {
@@ -84,9 +95,13 @@ impl TierTask {
             self.save_scrub(scrubber, progress).await.ok()?;
         }
         let check = check?;
-        let (checked, error) = self.check_object(scrubber, check).await;
+        let (checked, error) = match self.check_object(scrubber, check).await {
+            Ok(result) => result,
+            Err(unreadable) => return Some(scrubber.schedule.note_unreadable(check, unreadable, &tier, now())),
+        };
         let pause = scrubber.schedule.note(check, checked, &tier, now());
-        if let Some(error) = error {
+        if let (Some(lost), Some(error)) = (checked.lost, error) {
+            self.hand_over(lost, &error).await;
             if checked.lost != first_lost {
                 self.tiering.metrics.unrepaired_objects.inc();
                 tracing::error!(
@@ -102,6 +117,30 @@ impl TierTask {
         Some(pause)
     }
 
+    /// Has the scrubber check the objects from `offset` up to the one that `error` names, if that is a loss.
+    pub(super) fn suspect(&self, offset: Offset, error: &TierError) {
+        if error.is_loss() {
+            *self.suspected.lock() = Some(offset..end_of(error).max(offset.next()));
+        }
+    }
+
+    /// Asks for the election of a follower whose log has the offset `lost`, if there is one. That ends this task.
+    ///
+    /// Each successor's log starts before that of its predecessor, so the leadership does not go in a circle.
+    async fn hand_over(&self, lost: Offset, error: &TierError) {
+        let successors = self.partition.followers_with_older_records(lost);
+        if successors.is_empty() || self.tiering.settings.read_only {
+            return;
+        }
+        tracing::warn!(
+            topic = %self.topic, partition = %self.term.partition, %error, ?successors,
+            "an object is lost, and only followers have its records; asking that one of them leads and uploads them"
+        );
+        // The next check of the object asks again.
+        let commit = TierCommit { successors, ..self.term.commit(Offset::ZERO, None, NewestObject::Unchanged) };
+        _ = self.commit(commit).await;
+    }
+
     async fn save_scrub(&self, scrubber: &mut Scrubber, progress: TierScrub) -> Result<(), StepError> {
         let scrub = Some(progress);
         self.commit(TierCommit {
@@ -114,33 +153,62 @@ impl TierTask {
     }
 
     /// Checks the object that has `offset`, until it is intact, replaced, expired, or known to be lost for good. Returns the
-    /// error of an object that is lost for good.
+    /// error of an object that is lost for good. Fails if the object is to be skipped.
     async fn check_object(
         &self,
         scrubber: &mut Scrubber,
         (purpose, mut offset): (Purpose, Offset),
-    ) -> (Checked, Option<TierError>) {
+    ) -> Result<(Checked, Option<TierError>), UnreadableObjects> {
+        let mut failed_reads = 0;
         let mut backoff = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
         let result = loop {
+            let from = offset;
             match self.verify_object(purpose, &mut offset).await {
-                Ok(()) => break (Checked { end: offset, lost: None }, None),
+                Ok(()) => break Ok((Checked { end: offset, lost: None }, None)),
                 Err(error) if error.is_loss() => {
                     let problem = match self.repair(scrubber, purpose, offset..end_of(&error)).await {
                         Ok(()) => None,
                         Err(StepError::Tier(error)) if error.is_loss() => {
-                            break (Checked { end: end_of(&error), lost: Some(offset) }, Some(error));
+                            break Ok((Checked { end: end_of(&error), lost: Some(offset) }, Some(error)));
                         }
                         Err(error) => self.log_failure(Activity::Repair, &error).map(|kind| (kind, error.to_string())),
                     };
                     self.partition.set_tier_problem(Activity::Repair, problem);
                 }
-                // An outage of the store only delays the pass. Uploads and reads report it.
-                Err(error) => _ = self.log_failure(Activity::Scrub, &error.into()),
+                Err(error) => {
+                    self.log_failure(Activity::Scrub, &error.clone().into());
+                    failed_reads = if offset > from { 1 } else { failed_reads + 1 };
+                    let end = match purpose {
+                        Purpose::Skipped => Some(offset.next()),
+                        _ if failed_reads >= READ_ATTEMPTS => self.end_of_unreadable(offset).await,
+                        _ => None,
+                    };
+                    if let Some(end) = end {
+                        let error = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
+                        break Err(UnreadableObjects { offsets: offset..end, error });
+                    }
+                }
             }
             sleep(backoff.next(&*self.tiering.entropy)).await;
         };
         self.partition.set_tier_problem(Activity::Repair, None);
         result
+    }
+
+    /// Returns the end of the object that has `offset`. Returns `None` if the store fails for other calls too: an outage only
+    /// delays the pass, and uploads and reads report it.
+    async fn end_of_unreadable(&self, offset: Offset) -> Option<Offset> {
+        let tier = self.partition.tier()?.0.objects()?;
+        let bucket = &*self.tiering.bucket;
+        let _turn = self.tiering.calls.acquire().await;
+        if let Ok(object) = self.tiering.reader.object_at(&tier, offset).await
+            && Footer::read(bucket, &tier.newest).await.is_ok()
+        {
+            return Some(object.key.end);
+        }
+        // The unreadable footer is the newest one, or leads to the object.
+        let listed = list_directory(bucket, &self.directory).await.ok()?.objects;
+        Some(listed.iter().map(|object| object.key.end).filter(|end| offset < *end).min().unwrap_or(tier.end()))
     }
 
     /// Replaces the object with the offsets `suspect`, if it is lost indeed. Fails with that loss if this leader can't replace it.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use highwater_metadata::TierScrub;
+use highwater_metadata::{TierScrub, UnreadableObjects};
 use highwater_types::{Offset, TimestampMs};
 
 /// The interval at which an idle scrubber looks for work.
@@ -18,6 +18,8 @@ pub(super) enum Purpose {
     LastLocalCopy,
     /// The object is the first of [`TierScrub::lost`]. An operator may have brought it back, or the object before it.
     Recheck,
+    /// The object is the first of [`TierScrub::unreadable`].
+    Skipped,
     Pass,
 }
 
@@ -38,6 +40,8 @@ pub(super) struct Schedule {
     present_below: Offset,
     /// When this leader has last found the first object of [`TierScrub::lost`] to be lost. `None`: it has yet to check that one.
     lost_at: Option<TimestampMs>,
+    /// When this leader has last failed to read an object of [`TierScrub::unreadable`]. `None`: the first one is due.
+    unreadable_at: Option<TimestampMs>,
     /// The length and the beginning of the pass's last pause, if that lasts longer than a period.
     long_pause: Option<(Duration, TimestampMs)>,
 }
@@ -61,20 +65,23 @@ pub(super) fn with_loss(progress: &TierScrub, offsets: Range<Offset>) -> TierScr
 /// Returns whether the change from `saved` to `progress` must be committed immediately. Other changes only save the next leader work.
 pub(super) fn is_milestone(saved: &TierScrub, progress: &TierScrub) -> bool {
     let lost_start = |scrub: &TierScrub| scrub.lost.as_ref().map(|lost| lost.start);
-    let state =
-        |scrub: &TierScrub| (scrub.began_at, scrub.remaining.is_some(), scrub.lost.as_ref().map(|lost| lost.end));
+    let state = |scrub: &TierScrub| {
+        let lost_end = scrub.lost.as_ref().map(|lost| lost.end);
+        (scrub.began_at, scrub.remaining.is_some(), lost_end, scrub.unreadable.is_some())
+    };
     state(saved) != state(progress) || lost_start(progress) < lost_start(saved)
 }
 
 impl Schedule {
     /// Continues with the `committed` progress, or begins the first pass over `tier`.
     pub fn new(interval: Duration, committed: Option<TierScrub>, tier: Range<Offset>, now: TimestampMs) -> Self {
-        let first = TierScrub { began_at: now, remaining: Some(tier), verified_at: now, lost: None };
+        let first = TierScrub { began_at: now, remaining: Some(tier), verified_at: now, lost: None, unreadable: None };
         Self {
             progress: committed.unwrap_or(first),
             interval,
             present_below: Offset::ZERO,
             lost_at: None,
+            unreadable_at: None,
             long_pause: None,
         }
     }
@@ -104,7 +111,9 @@ impl Schedule {
         if lost != progress.lost {
             (progress.lost, self.lost_at) = (lost, None);
         }
-        if progress.remaining.take_if(|remaining| first_in_tier(remaining).is_none()).is_some() {
+        let has_ended = progress.remaining.take_if(|remaining| first_in_tier(remaining).is_none()).is_some();
+        let has_caught_up = progress.unreadable.take_if(|skipped| first_in_tier(&skipped.offsets).is_none()).is_some();
+        if (has_ended || has_caught_up) && progress.remaining.is_none() && progress.unreadable.is_none() {
             progress.verified_at = now;
         }
         if progress.remaining.is_none() && has_passed(self.interval, progress.began_at, now) {
@@ -113,9 +122,12 @@ impl Schedule {
         let recheck_interval = RECHECK_PERIODS * period(self.interval);
         let is_recheck_due = self.lost_at.is_none_or(|at| has_passed(recheck_interval, at, now));
         let is_pass_due = self.long_pause.is_none_or(|(pause, since)| has_passed(pause, since, now));
+        let is_retry_due = self.unreadable_at.is_none_or(|at| has_passed(period(self.interval), at, now));
+        let skipped = progress.unreadable.as_ref().and_then(|skipped| first_in_tier(&skipped.offsets));
         let due = [
             (Purpose::LastLocalCopy, first_in_tier(&(leaving.start.max(self.present_below)..leaving.end))),
             (Purpose::Recheck, progress.lost.as_ref().map(|lost| lost.start).filter(|_| is_recheck_due)),
+            (Purpose::Skipped, skipped.filter(|_| is_retry_due)),
             (Purpose::Pass, progress.remaining.as_ref().and_then(first_in_tier).filter(|_| is_pass_due)),
         ];
         due.into_iter().find_map(|(purpose, offset)| Some((purpose, offset?)))
@@ -138,6 +150,11 @@ impl Schedule {
                     (lost.start, self.lost_at) = (checked.lost.unwrap_or(checked.end), None);
                 }
             }
+            Purpose::Skipped => {
+                if let Some(skipped) = &mut self.progress.unreadable {
+                    (skipped.offsets.start, self.unreadable_at) = (checked.end, None);
+                }
+            }
             Purpose::Pass => {
                 if let Some(remaining) = &mut self.progress.remaining {
                     remaining.start = checked.end;
@@ -154,6 +171,32 @@ impl Schedule {
             self.progress = with_loss(&self.progress, lost..checked.end);
         }
         pause.min(period(self.interval))
+    }
+
+    /// Does the same as [`note`](Self::note) for a check that could not read the object `found`. The pass goes on after it, and
+    /// does not count until that object is verified or has expired.
+    pub fn note_unreadable(
+        &mut self,
+        (purpose, from): (Purpose, Offset),
+        found: UnreadableObjects,
+        tier: &Range<Offset>,
+        now: TimestampMs,
+    ) -> Duration {
+        let checked = Checked { end: found.offsets.end, lost: None };
+        let known = self.progress.unreadable.take().unwrap_or_else(|| found.clone());
+        let end = known.offsets.end.max(checked.end);
+        let mut first =
+            if purpose != Purpose::Skipped && known.offsets.start < found.offsets.start { known } else { found };
+        first.offsets.end = end;
+        (self.progress.unreadable, self.unreadable_at) = (Some(first), Some(now));
+        match purpose {
+            Purpose::LastLocalCopy | Purpose::Pass => self.note((purpose, from), checked, tier, now),
+            Purpose::Recheck => {
+                self.lost_at = Some(now);
+                Duration::ZERO
+            }
+            Purpose::Skipped => Duration::ZERO,
+        }
     }
 }
 

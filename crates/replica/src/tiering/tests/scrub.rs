@@ -8,6 +8,8 @@ use highwater_tier::{Footer, Operation, list_directory};
 use super::*;
 use crate::TierMetrics;
 
+mod obstacles;
+
 const INTERVAL: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy)]
