@@ -127,6 +127,28 @@ def test_a_consumer_reads_a_topic_that_was_created_again_from_its_start(cluster,
     reader.consumer.close()
 
 
+def test_a_late_commit_for_a_deleted_topic_is_rejected(cluster, new_topic):
+    topic = new_topic()
+    write(cluster, topic, values(20))
+    with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": topic})) as consumer:
+        consumer.assign([confluent_kafka.TopicPartition(topic, 0, 0)])
+        epoch = take(20, lambda: consumer.consume(20, 0.1))[-1].leader_epoch()
+        consumer.unassign()
+        create_again(cluster, topic)
+        write(cluster, topic, values(40))
+        late = [confluent_kafka.TopicPartition(topic, 0, 20, leader_epoch=epoch)]
+        with pytest.raises(confluent_kafka.KafkaException, match="INVALID_COMMIT_OFFSET_SIZE"):
+            consumer.commit(offsets=late, asynchronous=False)
+
+        producer = ConfluentTransactions(cluster.kafka, topic).producer
+        producer.begin_transaction()
+        with pytest.raises(confluent_kafka.KafkaException, match="ILLEGAL_GENERATION") as rejected:
+            producer.send_offsets_to_transaction(late, consumer.consumer_group_metadata(), SOON_S)
+        assert rejected.value.args[0].txn_requires_abort()
+        producer.abort_transaction(SOON_S)
+        assert consumer.committed([confluent_kafka.TopicPartition(topic, 0)], SOON_S)[0].offset < 0
+
+
 class Pipelined:
     """An idempotent producer that sends each record in a request of its own."""
 

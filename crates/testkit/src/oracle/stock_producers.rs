@@ -11,9 +11,13 @@ use super::p1_durable::decisive_read;
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal};
 
-/// Kafka also responds with these errors once a topic is deleted or access is denied.
-const CAUSED_BY_ADMINISTRATORS: [ResponseError; 2] =
-    [ResponseError::UnknownTopicOrPartition, ResponseError::TopicAuthorizationFailed];
+/// The correct responses once a topic is deleted or access is denied. The last one rejects a commit for a deleted topic whose
+/// name another topic has now.
+const CAUSED_BY_ADMINISTRATORS: [ResponseError; 3] = [
+    ResponseError::UnknownTopicOrPartition,
+    ResponseError::TopicAuthorizationFailed,
+    ResponseError::InvalidCommitOffsetSize,
+];
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for (id, outcome) in &facts.outcomes {

@@ -3,6 +3,7 @@
 pub(super) mod classic;
 pub(super) mod consumer;
 pub(super) mod describe;
+mod late_commits;
 pub(super) mod offsets;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,6 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::topics::{partition, resolve};
 use super::super::{Call, CloseConnection, Handler};
+use super::late_commits::is_in_deleted_topic;
 use super::{str_bytes, string_or_empty};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, text as string};
@@ -82,8 +83,9 @@ impl RequestedOffset<'_> {
 }
 
 /// The offsets of a commit request.
-#[derive(Default)]
 pub(crate) struct OffsetsToCommit {
+    /// The error for a position in a deleted topic whose name another topic has now.
+    late_error: ResponseError,
     /// The offsets that the coordinator is asked to commit: those of topics that exist.
     pub offsets: Vec<group::OffsetCommit>,
     /// All partitions of the request, for the response. `Err`: the topic does not exist, or is forbidden.
@@ -91,6 +93,11 @@ pub(crate) struct OffsetsToCommit {
 }
 
 impl OffsetsToCommit {
+    /// Clients must neither retry `late_error`, because it is permanent, nor take it for a fatal one.
+    pub(crate) const fn new(late_error: ResponseError) -> Self {
+        Self { late_error, offsets: Vec::new(), partitions: Vec::new() }
+    }
+
     /// Adds the partitions of a topic.
     pub(crate) fn add<'a>(
         &mut self,
@@ -99,11 +106,17 @@ impl OffsetsToCommit {
         topic: &TopicName,
         partitions: impl Iterator<Item = RequestedOffset<'a>>,
     ) {
+        let software = call.client.software.get().map(|(name, _)| &**name);
         let add = |it: RequestedOffset<'_>| {
-            let partition = find_partition(call, image, Operation::Read, topic, it.index);
-            if let Ok(tp) = partition {
-                self.offsets.push(it.to_commit(tp));
-            }
+            let partition = find_partition(call, image, Operation::Read, topic, it.index).and_then(|tp| {
+                let commit = it.to_commit(tp);
+                let first_epoch = image.partition(tp).map_or(LeaderEpoch::FIRST, |state| state.first_epoch);
+                if is_in_deleted_topic((commit.offset, commit.leader_epoch), first_epoch, software) {
+                    return Err(self.late_error);
+                }
+                self.offsets.push(commit);
+                Ok(tp)
+            });
             (it.index, partition)
         };
         self.partitions.push((topic.clone(), partitions.map(add).collect()));
@@ -151,7 +164,8 @@ impl Handler for OffsetCommit {
 
     async fn handle(call: &Call, request: OffsetCommitRequest) -> Result<OffsetCommitResponse, CloseConnection> {
         let image = call.listener.api.image();
-        let mut to_commit = OffsetsToCommit::default();
+        // Clients pass this error to the application. They would retry UNKNOWN_TOPIC_OR_PARTITION, some without end.
+        let mut to_commit = OffsetsToCommit::new(ResponseError::InvalidCommitOffsetSize);
         for topic in &request.topics {
             let requested = topic.partitions.iter().map(|partition| RequestedOffset {
                 index: partition.partition_index,
