@@ -12,10 +12,10 @@ use tonic::{Response, Status};
 use v1::coordinator_client::CoordinatorClient;
 use v1::queues_client::QueuesClient;
 
-use crate::AdminError;
 use crate::client::ClientInner;
 use crate::connector::BrokerChannel;
 use crate::deadline::from_now;
+use crate::{AdminError, ClusterMetadata};
 
 /// The timeout of one attempt at one broker. The rest of the deadline is for attempts at other brokers.
 pub(crate) const ATTEMPT_WAIT: Duration = Duration::from_secs(10);
@@ -122,6 +122,35 @@ where
     let responses = futures::future::try_join_all(callable_brokers(client).into_iter().map(one)).await;
     let responses = responses.map_err(AdminError::without_effect)?;
     Ok(responses.into_iter().flatten().collect())
+}
+
+/// Does the same as [`call_all_brokers`] for the coordinators that the internal `topic` has. Fails if one of its partitions stays
+/// without a leader, because the responses would be incomplete. A client that may not see the topic can't tell.
+pub(crate) async fn call_all_coordinators<T, F, Fut>(
+    client: &ClientInner,
+    what: &str,
+    topic: &str,
+    send: F,
+) -> Result<Vec<(BrokerId, T)>, AdminError>
+where
+    F: Fn(BrokerChannel) -> Fut,
+    Fut: Future<Output = Result<Response<T>, Status>>,
+{
+    let deadline = from_now(client.request_timeout);
+    let leaders = |image: &ClusterMetadata| -> Vec<Option<BrokerId>> {
+        image.topic(topic).iter().flat_map(|topic| &topic.partitions).map(|partition| partition.leader).collect()
+    };
+    while Instant::now() < deadline {
+        let have_leaders = client.image_when(|image| !leaders(image).contains(&None));
+        let Ok(before) = timeout_at(deadline, have_leaders).await else { break };
+        let responses = call_all_brokers(client, what, &send).await?;
+        // A new coordinator may have responded before it took over.
+        if leaders(&before) == leaders(&client.image()) {
+            return Ok(responses);
+        }
+    }
+    let why = format!("a partition of {topic} has no stable leader, so the list would be incomplete");
+    Err(AdminError::new(what, ErrorCode::CoordinatorNotAvailable, why).without_effect())
 }
 
 /// Calls the leader of a partition, and the next leader if leadership moves. Only for requests that can be repeated

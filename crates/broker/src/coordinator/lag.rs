@@ -118,9 +118,9 @@ impl Coordinators {
         groups
     }
 
-    /// Returns whether groups were left out at the last look.
+    /// Returns whether groups were left out at the last look, or would be now because their coordinator is not loaded.
     pub(crate) fn lacks_groups(&self) -> bool {
-        self.backlogs.lock().lacks_groups
+        !self.groups.is_fully_loaded() || self.backlogs.lock().lacks_groups
     }
 
     /// Returns the same as [`all_lags`](Self::all_lags), with what is known of the unread records.

@@ -13,6 +13,7 @@ use highwater_replica::partition::{TransactionEnd, TransactionGuard};
 use highwater_replica::{Clock, Partitions};
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TopicPartition, is_internal_topic};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -22,6 +23,9 @@ use crate::access::AccessControl;
 
 /// The number of calls that can wait in one shard's queue. With more, callers wait for room in the queue.
 const QUEUE_LENGTH: usize = 1024;
+/// The time for which a request to all shards waits for those that are not loaded. Some clients do not retry such a request.
+const LOAD_WAIT: Duration = Duration::from_secs(2);
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The configuration of a [`CoordinatorRuntime`].
 pub struct RuntimeConfig {
@@ -206,6 +210,44 @@ where
         let Some(topic) = image.topic_by_name(self.topic) else { return (Vec::new(), 0) };
         let led = topic.iter().filter(|(_, state)| state.leader == Some(me)).map(|(tp, _)| tp.partition);
         (led.collect(), u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX))
+    }
+
+    /// Returns whether the shards of all partitions that this broker leads are loaded.
+    pub fn is_fully_loaded(&self) -> bool {
+        let loaded = self.loaded_partitions();
+        self.led_partitions().0.iter().all(|partition| loaded.contains(partition))
+    }
+
+    /// Sends a request that changes nothing to the shard of each partition that this broker leads, and returns their responses.
+    ///
+    /// Fails if a shard is not loaded within a short time, because the responses would be incomplete. Leaves out partitions that
+    /// another broker leads by now.
+    pub async fn call_all(
+        &self,
+        request: impl Fn() -> S::Request,
+    ) -> Result<Vec<(PartitionId, S::Response)>, CallError<S::Error>> {
+        let deadline = Instant::now() + LOAD_WAIT;
+        let mut responses = Vec::new();
+        let (led, _) = self.led_partitions();
+        for partition in led {
+            while self.led_partitions().0.contains(&partition) {
+                let error = match self.call(partition, request()).await {
+                    Ok(response) => {
+                        responses.push((partition, response));
+                        break;
+                    }
+                    // The shard was discarded. This broker loads it again, unless another one leads.
+                    Err(CallError::NotCoordinator { .. } | CallError::Lost { .. }) => CallError::Loading { partition },
+                    Err(error @ (CallError::Loading { .. } | CallError::Unavailable { .. })) => error,
+                    Err(error) => return Err(error),
+                };
+                if Instant::now() >= deadline {
+                    return Err(error);
+                }
+                tokio::time::sleep(LOAD_CHECK_INTERVAL).await;
+            }
+        }
+        Ok(responses)
     }
 
     /// Sends a request to the shard of a group id or a transactional id, as [`Self::call`] does.

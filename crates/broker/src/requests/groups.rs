@@ -385,15 +385,15 @@ impl CoordinatorRequests {
     }
 
     /// Lists the groups that this broker coordinates, as far as the caller may see them.
+    ///
+    /// Fails while one of its coordinators is loading or unavailable, as Kafka does.
     pub async fn list_groups(&self, caller: &Caller) -> Result<Vec<ListedGroup>, RequestError> {
+        let responses = self.coordinators.groups.call_all(|| Request::ListGroups).await;
         let mut groups = Vec::new();
-        for partition in self.coordinators.groups.loaded_partitions() {
-            match self.coordinators.groups.call(partition, Request::ListGroups).await {
-                Ok(Response::Groups(found)) => groups.extend(found),
-                Ok(other) => return Err(unexpected_response(&other)),
-                // Another broker coordinates these groups by now, and lists them.
-                Err(CallError::NotCoordinator { .. } | CallError::Lost { .. }) => {}
-                Err(error) => return Err(self.group_error(error)),
+        for (_, response) in responses.map_err(|error| self.group_error(error))? {
+            match response {
+                Response::Groups(found) => groups.extend(found),
+                other => return Err(unexpected_response(&other)),
             }
         }
         groups.retain(|listed: &ListedGroup| self.may_see_group(caller, listed.group.as_str()));

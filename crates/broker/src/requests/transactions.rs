@@ -11,7 +11,6 @@ use highwater_types::{ErrorCode, GroupId, PartitionId, ProducerEpoch, RequestErr
 
 use super::{Caller, CoordinatorRequests, unexpected_response};
 use crate::audit::{AdminChange, partition_name};
-use crate::coordinator::CallError;
 
 /// The transactional ids that one broker coordinates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,18 +167,16 @@ impl CoordinatorRequests {
     /// Fails while one of its coordinators is loading or unavailable, as Kafka does (KIP-664). Otherwise a tool would take
     /// the transactions of that coordinator for hanging ones.
     pub async fn list_transactions(&self, caller: &Caller) -> Result<ListedTransactions, RequestError> {
-        let (led, partition_count) = self.coordinators.transactions.led_partitions();
+        let responses = self.coordinators.transactions.call_all(|| Request::ListTransactions).await;
+        let (_, partition_count) = self.coordinators.transactions.led_partitions();
         let mut listed = ListedTransactions { transactions: Vec::new(), partitions: Vec::new(), partition_count };
-        for partition in led {
-            match self.coordinators.transactions.call(partition, Request::ListTransactions).await {
-                Ok(Response::Transactions(found)) => {
+        for (partition, response) in responses.map_err(|error| self.transaction_error(error))? {
+            match response {
+                Response::Transactions(found) => {
                     listed.transactions.extend(found);
                     listed.partitions.push(partition);
                 }
-                Ok(other) => return Err(unexpected_response(&other)),
-                // Another broker coordinates these transactions by now, and lists them.
-                Err(CallError::NotCoordinator { .. } | CallError::Lost { .. }) => {}
-                Err(error) => return Err(self.transaction_error(error)),
+                other => return Err(unexpected_response(&other)),
             }
         }
         listed.transactions.retain(|found| {

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_proto::{topic_id_bytes, v1};
-use highwater_types::{BrokerId, ErrorCode, Offset, PartitionId, TopicId, TopicName, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 use v1::coordinator_client::CoordinatorClient;
 
 use crate::admin::{Admin, unknown_topic};
-use crate::call::{call_all_brokers, coordinator_client};
+use crate::call::{call_all_coordinators, coordinator_client};
 use crate::consumer::group::offsets::{self, CommitIdentity};
 use crate::consumer::{CommittedOffset, OffsetToCommit};
 use crate::coordinator::Coordinator;
@@ -109,10 +109,10 @@ pub struct MemberDescription {
 }
 
 impl Admin {
-    /// Returns all groups, by id. Asks every broker.
+    /// Returns all groups, by id. Asks every broker. Fails if a coordinator is unavailable until the request timeout.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, AdminError> {
         let send = |channel| async move { coordinator_client(channel).list_groups(v1::ListGroupsRequest {}).await };
-        let responses = call_all_brokers(&self.client, "list groups", send).await?;
+        let responses = call_all_coordinators(&self.client, "list groups", GROUPS_TOPIC, send).await?;
         // A group that moved to another coordinator meanwhile may be listed twice.
         let all = responses
             .into_iter()

@@ -14,7 +14,7 @@ use v1::coordinator_client::CoordinatorClient;
 use crate::AdminError;
 use crate::admin::groups::{partition_ids, partitions_by_name};
 use crate::admin::{Admin, unknown_topic};
-use crate::call::{call_all_brokers, call_leader, coordinator_client};
+use crate::call::{call_all_coordinators, call_leader, coordinator_client};
 use crate::coordinator::Coordinator;
 
 /// The state of a transactional id. It serializes to the JSON of `highwater transaction describe`.
@@ -82,7 +82,7 @@ pub struct HangingTransaction {
 }
 
 impl Admin {
-    /// Returns all transactional ids, except those whose coordinator has no leader now. Asks every broker.
+    /// Returns all transactional ids. Asks every broker. Fails if a coordinator is unavailable until the request timeout.
     pub async fn list_transactions(&self) -> Result<Vec<TransactionDescription>, AdminError> {
         let responses = self.ask_coordinators().await?;
         let each = responses.into_iter().flat_map(|(broker, response)| {
@@ -213,7 +213,7 @@ impl Admin {
         let send = |channel| async move {
             coordinator_client(channel).list_transactions(v1::ListTransactionsRequest {}).await
         };
-        call_all_brokers(&self.client, "list transactions", send).await
+        call_all_coordinators(&self.client, "list transactions", TRANSACTIONS_TOPIC, send).await
     }
 
     fn description_from_wire(&self, info: v1::TransactionInfo, coordinator: u32) -> TransactionDescription {

@@ -152,3 +152,15 @@ async fn a_transaction_that_no_coordinator_knows_of_is_found_and_ended() {
     );
     assert_eq!(state.coordination.calls.last(), Some(&("abort_hanging_transaction", 2)));
 }
+
+#[tokio::test]
+async fn groups_and_transactions_are_not_listed_while_a_coordinator_has_no_leader() {
+    let fake = cluster().await;
+    for topic in [highwater_types::GROUPS_TOPIC, highwater_types::TRANSACTIONS_TOPIC] {
+        fake.create_topic(topic, &[1, 2]);
+        fake.change_leader(topic, 1, None);
+    }
+    let admin = fake.builder().request_timeout(Duration::from_secs(1)).build().await.unwrap().admin();
+    let (groups, transactions) = soon(async { tokio::join!(admin.list_groups(), admin.list_transactions()) }).await;
+    assert_eq!([groups.unwrap_err().code, transactions.unwrap_err().code], [ErrorCode::CoordinatorNotAvailable; 2]);
+}

@@ -380,6 +380,24 @@ async fn calls_that_get_into_the_queue_after_a_discard_get_responses_if_the_shar
     test.end().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_request_to_all_shards_waits_for_one_that_loads_and_never_leaves_it_out() {
+    let mut test = TestCoordinator::start().await;
+    test.wait_until_loaded().await;
+    let runtime = Arc::clone(&test.runtime);
+    let list = || runtime.call_all(|| Request::Get("a".into()));
+    let _uncommitted = test.set("a", "1");
+    test.wait_for_log_end(1).await;
+    test.change_leader(2).await;
+    assert_eq!((soon(list()).await, runtime.is_fully_loaded()), (Ok(Vec::new()), true));
+
+    test.change_leader(1).await;
+    assert_eq!((soon(list()).await, runtime.is_fully_loaded()), (Err(CallError::Loading { partition: P }), false));
+    let (listed, ()) = tokio::join!(biased; soon(list()), async { test.commit() });
+    assert_eq!(listed, Ok(vec![(P, Some("1".into()))]));
+    test.end().await;
+}
+
 #[tokio::test]
 async fn a_deleted_topic_unloads_its_coordinators() {
     let mut test = TestCoordinator::start().await;
