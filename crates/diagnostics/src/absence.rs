@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_metadata::BrokerStatus;
-use highwater_types::BrokerId;
+use highwater_types::{BrokerId, Durability};
 
 use crate::scan::{PartitionOfTopic, Scan};
 use crate::words::{brokers, by_number, list};
@@ -27,12 +27,16 @@ pub(crate) enum Absence {
     Lost,
     /// The copy may lack records since a crash.
     InDoubt,
+    /// The broker has restarted without a clean shutdown, and the topic's records need not have been on its disk.
+    Unsynced,
     /// The metadata lists the broker as unfenced, but it does not respond.
     Unresponsive,
     FallingBehind,
     CatchingUp,
     Starting,
     ShuttingDown,
+    /// No replica can be in sync while the partition has no leader.
+    Leaderless,
     Unknown,
 }
 
@@ -47,11 +51,16 @@ impl Absence {
             Self::Unusable => ("can't use its replica", "can't use their replicas"),
             Self::Lost => ("has lost its replica", "have lost their replicas"),
             Self::InDoubt => ("may have lost records in a crash", "may have lost records in a crash"),
+            Self::Unsynced => (
+                "may have lost records in a reboot or a crash (`durability=replicated`)",
+                "may have lost records in a reboot or a crash (`durability=replicated`)",
+            ),
             Self::Unresponsive => ("does not respond", "do not respond"),
             Self::FallingBehind => ("copies more slowly than producers write", "copy more slowly than producers write"),
             Self::CatchingUp => ("still copies what it has missed", "still copy what they have missed"),
             Self::Starting => ("is starting", "are starting"),
             Self::ShuttingDown => ("is shutting down", "are shutting down"),
+            Self::Leaderless => ("has no leader to follow", "have no leader to follow"),
             Self::Unknown => ("is not in sync for an unknown reason", "are not in sync for an unknown reason"),
         }
     }
@@ -83,10 +92,29 @@ impl Scan<'_> {
                 Absence::Unusable
             };
         }
+        if partition.state.leader.is_none() {
+            return why_not_elected(partition, broker);
+        }
         let Some(lagging) = self.lagging.get(&(partition.id_with_topic(), broker)) else { return Absence::Unknown };
         let is_closing = lagging.catch_up_rate.is_none_or(|records| records > 0.0);
         let had_time = lagging.behind_for.is_some_and(|time| time >= CLOSING_TIME_MAX);
         if had_time && !is_closing { Absence::FallingBehind } else { Absence::CatchingUp }
+    }
+}
+
+/// Returns why the usable replica on `broker` does not lead a partition that has no leader.
+fn why_not_elected(partition: &PartitionOfTopic<'_>, broker: BrokerId) -> Absence {
+    let state = partition.state;
+    let condition = state.condition(broker);
+    let may_be_unsynced = condition.unsynced || partition.topic.config().durability == Durability::Replicated;
+    if condition.lost.is_some() {
+        Absence::Lost
+    } else if condition.doubtful {
+        Absence::InDoubt
+    } else if may_be_unsynced && state.last_known_elr.contains(&broker) && state.log_search.is_none() {
+        Absence::Unsynced
+    } else {
+        Absence::Leaderless
     }
 }
 
@@ -140,7 +168,12 @@ impl Causes {
             Absence::Unresponsive => format!("See whether {who} still runs, and look at its log."),
             Absence::CatchingUp | Absence::Starting | Absence::ShuttingDown => format!("Wait for {who}."),
             Absence::FallingBehind => format!("Look for what slows {who} down."),
-            Absence::Unusable | Absence::Lost | Absence::InDoubt | Absence::Unknown => {
+            Absence::Unusable
+            | Absence::Lost
+            | Absence::InDoubt
+            | Absence::Unsynced
+            | Absence::Leaderless
+            | Absence::Unknown => {
                 format!("Look at the log of {who}.")
             }
         }

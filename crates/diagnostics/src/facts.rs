@@ -19,10 +19,12 @@ use crate::words::{by_number, count, list, sentence, since};
 
 /// The number of groups that are described as readers of a topic.
 const READERS_MAX: usize = 5;
+/// Follows a statement about groups if [`ClusterReport::lacks_groups`].
+const GROUPS_MISSING: &str = "Some consumer groups may be missing here, because a coordinator does not respond.";
 
 /// Describes a subject in a few sentences.
 pub fn facts(report: &ClusterReport, subject: &Subject) -> Vec<String> {
-    let facts = match subject {
+    let mut facts = match subject {
         Subject::Cluster => cluster_facts(report),
         Subject::Controller(id) => vec![controller_fact(report, *id)],
         Subject::Broker(id) => broker_facts(report, *id),
@@ -33,6 +35,9 @@ pub fn facts(report: &ClusterReport, subject: &Subject) -> Vec<String> {
             None => group_facts(report, id),
         },
     };
+    if matches!(subject, Subject::Cluster | Subject::Topic(_)) && report.lacks_groups() {
+        facts.push(GROUPS_MISSING.to_owned());
+    }
     facts.iter().map(|fact| printable(fact)).collect()
 }
 
@@ -149,7 +154,7 @@ fn reader_facts(report: &ClusterReport, topic: TopicId) -> Vec<String> {
         .filter(|group| group.partitions.iter().any(|partition| partition.partition.topic == topic))
         .map(|group| (lag_in_topic(group), group))
         .collect();
-    if readers.is_empty() {
+    if readers.is_empty() && !report.lacks_groups() {
         return vec!["No consumer group reads it.".to_owned()];
     }
     readers.sort_by(|(lag, one), (other_lag, other)| other_lag.cmp(lag).then_with(|| one.group.cmp(&other.group)));

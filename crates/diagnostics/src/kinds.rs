@@ -72,8 +72,9 @@ finding_kinds! {
          `unclean.leader.election` to `balanced`, or to `proactive` for a partition with one replica.";
     TIER_OBJECT_MISSING = Outage, "tier_object_missing",
         "Old records can't be read, because an object in the bucket is missing or corrupt. Consumers stop there.",
-        "Bring the object back from the bucket's versioning. Or give up all records up to its end, with `highwater \
-         topic delete-records`.";
+        "Start all brokers with replicas of the partition, and wait ten minutes: an in-sync replica that has the records \
+         takes over, and uploads them again. Otherwise bring the object back from the bucket's versioning. As a last \
+         resort, give up all records up to its end, with `highwater topic delete-records`.";
     TIER_BLOCKS_PARTITION = Outage, "tier_blocks_partition",
         "A partition can be neither written nor read. After an unclean election or a restore, its leader has to read \
          from the bucket first, and that fails.",
@@ -136,6 +137,9 @@ finding_kinds! {
     TIER_UNREACHABLE = Risk, "tier_unreachable",
         "Calls to the bucket fail. Uploads, retention and reads of old records wait, so tiered topics grow on the disks.",
         "Repair the store, the network or the credentials. `highwater config check` on a broker tries each call.";
+    TIER_OBJECT_UNREADABLE = Risk, "tier_object_unreadable",
+        "The scrubber can't read an object, although the store responds. Consumers may not get its records either.",
+        "Check the permissions, the storage class and the encryption key of the object. The scrubber tries again every minute.";
     TIER_BEHIND = Risk, "tier_behind",
         "Records have waited for their upload for twice `tier.upload_interval_ms`, or fill four objects. They stay on \
          the disks, and a restore would lose them.",

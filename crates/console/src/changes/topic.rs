@@ -202,6 +202,7 @@ impl Change for Delete {
         )
         .body(facts(used))
         .destructive("All of its records are deleted. This can't be undone.")
+        .warn_if(overview.report.lacks_groups(), "A coordinator does not respond, so other groups may read it too.")
         .pin("id", topic.id.to_string())
         .command(format!("highwater topic delete {name}")))
     }

@@ -19,7 +19,7 @@ use crate::overview::{ClusterOverview, GroupSummary};
 use crate::page::{HtmlPage, Tab};
 use crate::params::{Params, link, parse_offsets};
 use crate::problem::Problem;
-use crate::views::groups::{self, GroupPartitionRow, GroupView, ResetView};
+use crate::views::groups::{self, GroupPartitionRow, GroupView, ResetView, noting_missing_groups};
 
 pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
     let overview = context.overview().await?;
@@ -27,6 +27,7 @@ pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
     let mut visible: Vec<&GroupSummary> = visible.collect();
     visible.sort_by_key(|group| Reverse(group.lag));
     let main = groups::list(&visible, &queues::visible(&overview, &context), &context.params);
+    let main = noting_missing_groups(&overview.report, main);
     Ok(HtmlPage::new(Some(Tab::Groups), "Groups", main).live())
 }
 

@@ -13,12 +13,14 @@ use crate::overview::ClusterOverview;
 use crate::page::{HtmlPage, Tab};
 use crate::problem::Problem;
 use crate::records::dead_letters::{self, DeadLetters};
+use crate::views::groups::noting_missing_groups;
 use crate::views::queue::{QueueRow, QueueView, Worker};
 use crate::views::queues;
 
 pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
     let overview = context.overview().await?;
-    Ok(HtmlPage::new(Some(Tab::Queues), "Queues", queues::list(&visible(&overview, &context), &context.params)).live())
+    let list = queues::list(&visible(&overview, &context), &context.params);
+    Ok(HtmlPage::new(Some(Tab::Queues), "Queues", noting_missing_groups(&overview.report, list)).live())
 }
 
 /// Returns the queues that the viewer may see in a list, those with the largest lag first.

@@ -49,6 +49,16 @@ pub struct ResetView<'a> {
     pub command: String,
 }
 
+/// Adds a note to a list of groups or queues if `report` may lack some.
+pub fn noting_missing_groups(report: &highwater_diagnostics::ClusterReport, list: Markup) -> Markup {
+    html! {
+        (list)
+        @if report.lacks_groups() {
+            p.empty { "This list may be incomplete, because a coordinator does not respond." }
+        }
+    }
+}
+
 /// The page with all groups that the viewer may see, those with the largest lag first. Share groups follow as queues.
 pub fn list(groups: &[&GroupSummary], queues: &[&QueueReport], params: &Params) -> Markup {
     let paging = Paging::new(groups.len(), params.get("page"));

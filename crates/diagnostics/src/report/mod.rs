@@ -63,6 +63,14 @@ impl ClusterReport {
         self.queues.iter().find(|queue| queue.group.as_str() == id)
     }
 
+    /// Returns whether groups may be missing in this report, because a coordinator has no leader, does not respond or is not
+    /// loaded.
+    pub fn lacks_groups(&self) -> bool {
+        let Some(topic) = self.image.topic_by_name(highwater_types::GROUPS_TOPIC) else { return false };
+        let mut coordinators = topic.partitions.iter().map(|state| self.brokers.get(&state.leader?));
+        coordinators.any(|report| report.is_none_or(|report| report.lacks_groups))
+    }
+
     /// Returns the size and the traffic of a topic on all brokers together.
     pub fn topic_activity(&self, topic: TopicId) -> TopicActivity {
         let mut total = TopicActivity::default();
@@ -137,7 +145,7 @@ pub struct BrokerReport {
     /// The broker's clock minus the cluster's time, in milliseconds.
     #[serde(default)]
     pub clock_offset_ms: i64,
-    /// Some or all of this broker's groups were not described in time.
+    /// Some or all of this broker's groups were not described in time, or their coordinator is not loaded.
     #[serde(default)]
     pub lacks_groups: bool,
     #[serde(default)]

@@ -34,6 +34,7 @@ use highwater_types::words::printable;
 use highwater_types::{BrokerId, TimestampMs};
 
 use crate::finding::{Finding, Severity, Subject};
+use crate::kinds::{GROUPS_NOT_CHECKED, GROUPS_UNAVAILABLE};
 use crate::report::ClusterReport;
 use crate::scan::Scan;
 use crate::words::{by_number, count};
@@ -71,7 +72,10 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     found.extend(access::find(report));
     found.extend(addresses::find(report));
     found.extend(moves::find(&scan));
-    found.extend(limits::find(report));
+    // A coordinator that can't load its partition describes no groups either.
+    let are_groups_unavailable = found.iter().any(|finding| finding.code == GROUPS_UNAVAILABLE.code);
+    let is_news = |finding: &Finding| !are_groups_unavailable || finding.code != GROUPS_NOT_CHECKED.code;
+    found.extend(limits::find(report).into_iter().filter(is_news));
     found.extend(rejections::find(report, has_cluster_fault));
     found.extend(clients::find(report));
     for finding in &mut found {

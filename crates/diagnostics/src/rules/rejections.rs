@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use highwater_metadata::{EventKind, TopicState};
 use highwater_types::units::format_bytes;
 use highwater_types::words::find_similar;
-use highwater_types::{ErrorCode, GroupId, TopicName, utc};
+use highwater_types::{ErrorCode, GroupId, TopicName, is_internal_topic, utc};
 
 use super::ago;
 use crate::clients::{ClientSummary, clients};
@@ -145,6 +145,9 @@ fn describe(report: &ClusterReport, client: &ClientName, rejection: &Rejection) 
 fn remedy(report: &ClusterReport, rejection: &Rejection, topic: Option<&TopicState>) -> (String, Option<String>) {
     use ErrorCode as E;
     let advice = match (rejection.code, topic) {
+        (E::UnknownTopic, _) if is_internal_topic(&rejection.resource) => {
+            "Brokers create this internal topic for the first group or transaction. Until then, no client can read it."
+        }
         (E::UnknownTopic, _) => {
             let known = report.image.topics.values().map(|topic| topic.name.as_str());
             let similar = find_similar(&rejection.resource, known).map(|name| format!(" It may mean `{name}`."));

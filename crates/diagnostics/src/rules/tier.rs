@@ -12,7 +12,8 @@ use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
     BACKUP_FAILING, RESTORE_STALLED, TIER_BEHIND, TIER_BLOCKS_PARTITION, TIER_BUCKET_MISSING, TIER_BUCKETS_DIFFER,
-    TIER_CLUSTER_CLONED, TIER_OBJECT_MISSING, TIER_READ_ONLY, TIER_SCRUB_OVERDUE, TIER_TAKEN_OVER, TIER_UNREACHABLE,
+    TIER_CLUSTER_CLONED, TIER_OBJECT_MISSING, TIER_OBJECT_UNREADABLE, TIER_READ_ONLY, TIER_SCRUB_OVERDUE,
+    TIER_TAKEN_OVER, TIER_UNREACHABLE,
 };
 use crate::report::{BackupFailure, BackupTransfer, ClusterReport};
 use crate::words::{brokers, by_number, sentence};
@@ -73,8 +74,32 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let late: Vec<Finding> = partitions.iter().filter_map(behind).collect();
     found.extend(keep_first(&late, "partition"));
     found.extend(keep_first(&backups, "backup"));
-    found.extend(unverified(report));
+    let skipped = unreadable_objects(report);
+    found.extend(keep_first(&skipped, "partition"));
+    found.extend(unverified(report).filter(|_| skipped.is_empty()));
     found
+}
+
+fn unreadable_objects(report: &ClusterReport) -> Vec<Finding> {
+    let image = &report.image;
+    let topics = image.tiers.topics.keys().filter_map(|id| image.topic(*id));
+    let partitions = topics.flat_map(|topic| topic.iter().map(move |(tp, _)| (&topic.name, tp)));
+    let findings = partitions.filter_map(|(topic, tp)| {
+        let skipped = image.tier(tp)?.scrub.as_ref()?.unreadable.as_ref()?;
+        Some(Finding {
+            subjects: vec![Subject::Partition(topic.clone(), tp.partition)],
+            what: format!("`{topic}`: the scrubber can't read an object of partition {}.", tp.partition),
+            why: format!(
+                "{} The records from offset {} on are not verified, and consumers may stop there.",
+                sentence(&skipped.error),
+                skipped.offsets.start
+            ),
+            advice: TIER_OBJECT_UNREADABLE.advice.to_owned(),
+            commands: vec![commands::tier_status(topic)],
+            ..TIER_OBJECT_UNREADABLE.finding()
+        })
+    });
+    findings.collect()
 }
 
 fn unverified(report: &ClusterReport) -> Option<Finding> {

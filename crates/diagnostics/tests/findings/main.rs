@@ -8,6 +8,7 @@ mod controllers;
 mod disks;
 mod fixture;
 mod groups;
+mod internal_topics;
 mod partitions;
 mod queues;
 mod rebalances;

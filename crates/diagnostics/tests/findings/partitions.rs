@@ -67,6 +67,19 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
 }
 
 #[test]
+fn replicas_that_a_reboot_has_disqualified_are_explained_by_the_durability() {
+    let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2, 3]])]);
+    let topic = fixture.topic("logs");
+    topic.configs.insert("durability".to_owned(), "replicated".to_owned());
+    let partition = &mut topic.partitions[0];
+    (partition.leader, partition.isr, partition.last_known_elr) = (None, Vec::new(), vec![b(1), b(3)]);
+    let cause = "brokers 1 and 3 may have lost records in a reboot or a crash (`durability=replicated`)";
+    fixture.assert_says(cause);
+    let facts = facts(&fixture.report, &Subject::Topic(name("logs"))).join(" ");
+    assert!(facts.contains(&format!("{cause} and broker 2 has no leader to follow")), "{facts}");
+}
+
+#[test]
 fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     let mut fixture = Fixture::new(2, &[("logs", &[&[2]])]);
     let topic = fixture.topic("logs");

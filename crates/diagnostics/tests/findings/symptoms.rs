@@ -39,6 +39,12 @@ fn every_error_that_lasts_is_a_finding_and_none_gets_all_is_well() {
 }
 
 #[test]
+fn nobody_is_advised_to_create_an_internal_topic() {
+    let texts = with_errors(ErrorCode::UnknownTopic, highwater_types::GROUPS_TOPIC, 9, 15, 1).texts();
+    assert!(matches!(&texts[..], [text] if !text.contains("topic create")), "{texts:#?}");
+}
+
+#[test]
 fn errors_that_end_by_themselves_are_no_finding() {
     assert_eq!(with_errors(ErrorCode::NotLeader, "payments", 5000, 8, 1).texts(), NOTHING, "a failover");
     assert_eq!(with_errors(ErrorCode::NotLeader, "payments", 5000, 60, 9).texts(), NOTHING, "they have ended");

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use highwater_diagnostics::{BackupFailure, BackupTransfer, is_upload_behind};
-use highwater_types::{Offset, TierProblem, TierProblemKind, TierStatus};
+use highwater_metadata::{Record, TierScrub, TierState, UnreadableObjects};
+use highwater_types::{FeatureLevel, LeaderEpoch, Offset, TierProblem, TierProblemKind, TierStatus};
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, NOW};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -63,6 +64,34 @@ fn an_unreachable_store_is_one_finding_for_all_its_effects() {
 fn a_lost_object_names_its_partition() {
     fixture(&[status(Some(TierProblemKind::ObjectLost))])
         .assert_says("tier_object_missing: `payments`: old records of partition 0 can't be read");
+}
+
+#[test]
+fn the_advice_for_a_lost_object_gives_up_records_last() {
+    let text = fixture(&[status(Some(TierProblemKind::ObjectLost))]).texts().remove(0);
+    let steps = ["replica that has the records", "versioning", "delete-records"].map(|step| text.find(step).unwrap());
+    assert!(steps.is_sorted(), "{text}");
+}
+
+#[test]
+fn an_object_that_the_scrubber_has_skipped_is_named_instead_of_the_overdue_pass() {
+    let mut fixture = fixture(&[]);
+    let tier = &mut fixture.broker(1).tier;
+    (tier.scrub_interval, tier.scrub_age) = (300 * MINUTE, 900 * MINUTE);
+    let partition = fixture.partition_id("payments", 3);
+    let offsets = Offset::new(10)..Offset::new(20);
+    let unreadable = Some(UnreadableObjects { offsets, error: "access is denied".to_owned() });
+    let scrub = Some(TierScrub { began_at: NOW, remaining: None, verified_at: NOW, lost: None, unreadable });
+    let records = [
+        Record::FeatureRaised { level: FeatureLevel::TIERS },
+        Record::TieringEnabled { topic: partition.topic, inherited: Vec::new() },
+        Record::TierChanged { partition, state: TierState { scrub, ..TierState::empty_in(LeaderEpoch::FIRST) } },
+    ];
+    fixture.image().replay_all(&records).unwrap();
+    fixture.assert_says(
+        "tier_object_unreadable: `payments`: the scrubber can't read an object of partition 3. Access is denied. The \
+         records from offset 10 on",
+    );
 }
 
 #[test]
