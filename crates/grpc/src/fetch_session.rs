@@ -49,6 +49,8 @@ const READS_MAX: usize = 4;
 struct ReceivedRequest {
     request_id: u64,
     received_at: Instant,
+    /// A broker fetches records that are corrupt on its disk. That does not count as traffic of consumers.
+    is_repair: bool,
 }
 
 /// A request that waits for records.
@@ -191,7 +193,11 @@ impl FetchSession {
 
     /// Handles a new request. Returns its response if it need not wait.
     fn on_request(&mut self, request: v1::FetchRequest) -> Option<VectoredMessage> {
-        let received = ReceivedRequest { request_id: request.request_id, received_at: Instant::now() };
+        let received = ReceivedRequest {
+            request_id: request.request_id,
+            received_at: Instant::now(),
+            is_repair: request.to_log_end,
+        };
         let token = self.next_token;
         self.next_token += 1;
         let (request, partitions) = match decode(token, &self.caller, request, &self.data, self.spread) {
@@ -290,7 +296,7 @@ impl FetchSession {
             };
             match result {
                 Ok(fetched) => {
-                    if !fetched.records.is_empty() {
+                    if !fetched.records.is_empty() && !received.is_repair {
                         match self.last_set.as_ref().and_then(|set| set.replica(partition)) {
                             Some(replica) => replica.count_sent(&fetched.records),
                             None => self.data.partitions.count_sent(partition, &fetched.records),

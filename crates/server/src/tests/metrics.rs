@@ -2,10 +2,11 @@
 
 use highwater_metrics::exposition::Exposition;
 use highwater_metrics::{Page, families};
+use highwater_proto::v1;
 use highwater_storage::sim::SimDisk;
 use highwater_types::ErrorCode;
 
-use super::harness::{batch, error_code, eventually, partition_of, soon};
+use super::harness::{batch, error_code, eventually, fetch_request, partition_of, soon};
 use super::whole::{Node, start};
 use crate::tests::link::fake::Fake;
 
@@ -27,6 +28,21 @@ async fn scrape_until(node: &Node, name: &str, value: f64) -> Exposition {
         }
     })
     .await
+}
+
+#[tokio::test]
+async fn a_fetch_for_a_repair_does_not_count_as_a_consumer() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let tp = fake.create_topic("t", &[1], &[]);
+    eventually(|| node.leads(tp)).await;
+    assert_eq!(node.produce(tp, "a").await.error, None);
+    let request = v1::FetchRequest { to_log_end: true, ..fetch_request(1, std::time::Duration::ZERO, &[(tp, 0)]) };
+    let mut client = v1::data_client::DataClient::new(node.channel_of_node());
+    let mut responses = soon(client.fetch(tokio_stream::once(request))).await.unwrap().into_inner();
+    assert!(!soon(responses.message()).await.unwrap().unwrap().partitions[0].records.is_empty());
+    let scraped = scrape(&node).await;
+    assert_eq!(scraped.value("highwater_topic_bytes_out_total", &[("topic", "t")]), Some(0.0));
 }
 
 #[tokio::test]
