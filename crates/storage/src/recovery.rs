@@ -31,7 +31,6 @@ mod segment_scan;
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,7 +48,7 @@ use crate::index;
 use crate::journal::JournaledRun;
 use crate::log::{LogOpenOptions, RecoveredLog, remove_files};
 use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_base_offsets};
-use crate::scan::{Fault, Scanner, for_each_header};
+use crate::scan::{Fault, Scanned, Scanner};
 use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
 use crate::time_index;
 use missing_checkpoint::open_checkpoint;
@@ -180,7 +179,7 @@ impl Recovery<'_> {
                 continue;
             }
             let len = self.disk.open(&segment.log_path(), OpenMode::Read)?.len()?;
-            let newest = time_index::TimeIndex::load(self.disk, &segment.path(time_index::EXTENSION))?.last();
+            let newest = time_index::TimeIndex::load_verified(self.disk, &segment, len)?.last();
             let Some(newest) = newest.filter(|entry| u64::from(entry.relative) == end.distance_from(*base)) else {
                 return Ok(None);
             };
@@ -198,21 +197,18 @@ impl Recovery<'_> {
         let mut index = Indexer::load(self.disk, &segment, len)?;
         let (offset, position) = index.offsets.floor(*last, Offset::MAX);
         let mut scanner = Scanner::new(&*file, position, offset, len).headers_only();
-        self.index_remaining(&segment, &mut index, &mut scanner)?;
+        while let Scanned::Batch { mut header, position } = scanner.next()? {
+            // Retention must not go by the timestamp of a corrupt batch. The last write to the file counts instead.
+            if !scanner.has_valid_crc(position, &header)? {
+                header.max_timestamp = file.modified()?.unwrap_or(header.max_timestamp);
+            }
+            index.add(segment.base, &header, position, self.config.index_interval_bytes);
+        }
         if scanner.expected_offset() != closed_at || scanner.position() != len {
             return Ok(None);
         }
         self.report.clean = true;
         Ok(Some((sealed, ActiveSegment::resume(segment, file, closed_at, len, index))))
-    }
-
-    fn index_remaining(&self, segment: &Segment, index: &mut Indexer, scanner: &mut Scanner<'_>) -> io::Result<()> {
-        let interval = self.config.index_interval_bytes;
-        for_each_header(scanner, |header, position| {
-            index.add(segment.base, header, position, interval);
-            ControlFlow::<()>::Continue(())
-        })?;
-        Ok(())
     }
 
     /// Scans the log, and flushes what it has in the journal of the previous run. The log is in doubt afterwards if that

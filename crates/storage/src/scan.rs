@@ -192,6 +192,11 @@ impl<'a> Scanner<'a> {
         self.read_bytes(position, header.total_len())
     }
 
+    /// Checks the CRC of the batch at `position`, where a scanner of [headers only](Self::headers_only) has found it.
+    pub(crate) fn has_valid_crc(&mut self, position: u64, header: &BatchHeader) -> io::Result<bool> {
+        Ok(Batch::from_bytes(self.batch_bytes(position, header)?).is_ok())
+    }
+
     /// Finds the next good batch after a fault, and returns its position and its base offset. That offset lies between
     /// the expected one and `high`. A CRC does not cover the base offset, so the batch that follows must confirm it.
     /// The scanner stays where it is.

@@ -140,10 +140,16 @@ impl Indexer {
     /// Loads the indexes from their files. Entries of the offset index that go beyond the time index are dropped.
     pub(crate) fn load(disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<Self> {
         let mut offsets = OffsetIndex::load(disk, &segment.path(index::EXTENSION), len)?;
-        let times = TimeIndex::load(disk, &segment.path(time_index::EXTENSION))?;
+        let times = TimeIndex::load_verified(disk, segment, len)?;
         offsets.truncate_after(times.last().map_or(0, |entry| entry.relative));
         let max_timestamp = times.last().map(|entry| entry.max_timestamp);
         Ok(Self { offsets, times, max_timestamp, bytes_since_entry: 0 })
+    }
+
+    /// Loads the indexes of a segment that is to be appended to again. Its newest time is known even without them.
+    pub(crate) fn load_sealed(disk: &dyn Disk, sealed: &SealedSegment) -> io::Result<Self> {
+        let index = Self::load(disk, &sealed.segment, sealed.len)?;
+        Ok(Self { max_timestamp: Some(sealed.max_timestamp), ..index })
     }
 
     /// Adds the batch at `position`, which follows the one that was added last. `interval` is the number of bytes

@@ -1,5 +1,12 @@
 //! The time index of a segment: how new the records before a batch can be. It has one entry beside each of the offset
 //! index. A sealed segment has one more at its end, for all of its records. The index can be rebuilt.
+//!
+//! Retention deletes records by this index, and searches skip records by it. So its file ends with a CRC, and counts as
+//! missing if that is wrong. Versions up to 0.4.0 ignore the CRC, because it is shorter than an entry, and remove it when
+//! they write to the file.
+//!
+//! One corrupt entry in a file without a CRC does no harm either. Its last entry is [checked against the
+//! batches](TimeIndex::load_verified), and a [search](TimeIndex::search_start) relies on no single entry.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -7,9 +14,13 @@ use std::path::Path;
 use highwater_types::{Offset, TimestampMs};
 
 use crate::disk::{Disk, OpenMode};
+use crate::index::{self, OffsetIndex};
+use crate::scan::{Scanned, Scanner};
+use crate::segment::{Segment, locate_batch};
 
 pub(crate) const EXTENSION: &str = "timeindex";
 const ENTRY_LEN: usize = 12;
+const CRC_LEN: usize = 4;
 
 /// Each record of the segment that lies before its base offset plus `relative` has the timestamp `max_timestamp` or an
 /// earlier one.
@@ -19,22 +30,52 @@ pub struct TimeEntry {
     pub relative: u32,
 }
 
+impl TimeEntry {
+    fn encode(self) -> [u8; ENTRY_LEN] {
+        let mut bytes = [0; ENTRY_LEN];
+        bytes[..8].copy_from_slice(&self.max_timestamp.get().to_be_bytes());
+        bytes[8..].copy_from_slice(&self.relative.to_be_bytes());
+        bytes
+    }
+}
+
 /// The entries of one segment, in order. Offsets grow strictly, and timestamps never decrease.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TimeIndex {
     entries: Vec<TimeEntry>,
+    /// The CRC of all encoded entries.
+    crc: u32,
 }
 
 impl TimeIndex {
-    /// Reads the entries up to the first one that can't be right.
+    /// Reads the entries up to the first one that can't be right. The index is empty if the file's CRC is wrong.
     pub(crate) fn load(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        Self::read(disk, path).map(|(index, _)| index)
+    }
+
+    /// Loads the index of a segment of `len` bytes, so that its last entry can be trusted. If the file has no CRC, this
+    /// reads the batches between the last two entries, and returns an empty index if they contradict the last one.
+    pub(crate) fn load_verified(disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<Self> {
+        let (index, has_crc) = Self::read(disk, &segment.path(EXTENSION))?;
+        Ok(if has_crc || !index.is_contradicted(disk, segment, len)? { index } else { Self::default() })
+    }
+
+    /// Also returns whether the file has a CRC.
+    fn read(disk: &dyn Disk, path: &Path) -> io::Result<(Self, bool)> {
         let bytes = match disk.open(path, OpenMode::Read) {
             Ok(file) => file.read_at(0, file.len()? as usize)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error),
         };
         let mut index = Self::default();
-        for bytes in bytes.as_chunks::<ENTRY_LEN>().0 {
+        let (entries, rest) = bytes.as_chunks::<ENTRY_LEN>();
+        let has_crc = rest.len() == CRC_LEN;
+        let crc = crc32c::crc32c(entries.as_flattened());
+        if has_crc && rest != crc.to_be_bytes() {
+            tracing::warn!(path = %path.display(), "a time index is corrupt or torn; it is ignored, and a start rebuilds it");
+            return Ok((index, has_crc));
+        }
+        for bytes in entries {
             let [a, b, c, d, e, f, g, h, i, j, k, l] = *bytes;
             let max_timestamp = TimestampMs::new(i64::from_be_bytes([a, b, c, d, e, f, g, h]));
             let entry = TimeEntry { max_timestamp, relative: u32::from_be_bytes([i, j, k, l]) };
@@ -47,12 +88,42 @@ impl TimeIndex {
             }
             index.entries.push(entry);
         }
-        Ok(index)
+        index.crc = if index.len() == entries.len() { crc } else { crc32c::crc32c(&index.encode_from(0)) };
+        Ok((index, has_crc))
+    }
+
+    /// Returns whether the last entry does not follow from the one before it and the batches in between. Corrupt batches
+    /// contradict nothing.
+    fn is_contradicted(&self, disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<bool> {
+        let Some((last, earlier)) = self.entries.split_last() else { return Ok(false) };
+        let base = segment.base;
+        let from = earlier.last().map_or(base, |entry| base.plus(entry.relative.into()));
+        let to = base.plus(last.relative.into());
+        let candidate = OffsetIndex::load(disk, &segment.path(index::EXTENSION), len)?.floor(base, from);
+        let file = disk.open(&segment.log_path(), OpenMode::Read)?;
+        let start = locate_batch(&*file, (base, Offset::MAX), len, &[candidate], from)?.unwrap_or_else(|stop| stop);
+        let mut scanner = Scanner::new(&*file, start.1, start.0, len).headers_only();
+        let mut newest = earlier.last().map(|entry| entry.max_timestamp);
+        while scanner.expected_offset() < to {
+            match scanner.next()? {
+                Scanned::Batch { header, position } if scanner.has_valid_crc(position, &header)? => {
+                    newest = newest.max(Some(header.max_timestamp));
+                }
+                Scanned::Batch { .. } | Scanned::Bad(_) => return Ok(false),
+                Scanned::End => break,
+            }
+        }
+        Ok((scanner.expected_offset(), newest) != (to, Some(last.max_timestamp)))
+    }
+
+    fn encode_from(&self, from: usize) -> Vec<u8> {
+        self.entries[from..].iter().flat_map(|entry| entry.encode()).collect()
     }
 
     pub(crate) fn push(&mut self, entry: TimeEntry) {
         if self.entries.last().is_none_or(|last| last.relative < entry.relative) {
             self.entries.push(entry);
+            self.crc = crc32c::crc32c_append(self.crc, &entry.encode());
         }
     }
 
@@ -75,25 +146,29 @@ impl TimeIndex {
     }
 
     /// Returns an offset before which every record is older than `timestamp`. A search for that time can begin there.
+    ///
+    /// This is the offset of the last but one entry that is older. So it holds even if one entry is corrupt.
     pub(crate) fn search_start(&self, base: Offset, timestamp: TimestampMs) -> Offset {
         let after = self.entries.partition_point(|entry| entry.max_timestamp < timestamp);
-        after.checked_sub(1).map_or(base, |index| base.plus(self.entries[index].relative.into()))
+        after.checked_sub(2).map_or(base, |index| base.plus(self.entries[index].relative.into()))
     }
 
     /// Removes the entries that cover records at the segment's base offset plus `relative`, or later. The others also
     /// hold for a segment that was truncated there.
     pub(crate) fn truncate(&mut self, relative: u64) {
         let keep = self.entries.partition_point(|entry| u64::from(entry.relative) <= relative);
-        self.entries.truncate(keep);
+        if keep < self.entries.len() {
+            self.entries.truncate(keep);
+            self.crc = crc32c::crc32c(&self.encode_from(0));
+        }
     }
 
-    /// Writes the entries from number `from` on to their places in the file.
+    /// Writes the entries from number `from` on to their places in the file, and the CRC behind them.
     pub(crate) fn save(&self, disk: &dyn Disk, path: &Path, from: usize) -> io::Result<()> {
         let file = disk.open(path, OpenMode::Create)?;
-        let mut bytes = Vec::with_capacity((self.entries.len() - from) * ENTRY_LEN);
-        for entry in &self.entries[from..] {
-            bytes.extend_from_slice(&entry.max_timestamp.get().to_be_bytes());
-            bytes.extend_from_slice(&entry.relative.to_be_bytes());
+        let mut bytes = self.encode_from(from);
+        if !self.entries.is_empty() {
+            bytes.extend_from_slice(&self.crc.to_be_bytes());
         }
         file.truncate((from * ENTRY_LEN) as u64)?;
         file.write_at((from * ENTRY_LEN) as u64, &[IoSlice::new(&bytes)])

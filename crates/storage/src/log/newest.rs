@@ -13,7 +13,7 @@ use crate::disk::{self, Disk};
 use crate::error::{CorruptRange, ReadError};
 use crate::index::{self, OffsetIndex};
 use crate::scan::Scanner;
-use crate::segment::{BatchPosition, SealedSegment};
+use crate::segment::{BatchPosition, SealedSegment, locate_batch};
 use crate::time_index::{self, TimeIndex};
 
 /// The newest record in the part of a segment that the reader can see, as the time index has it: a record before `end`
@@ -125,7 +125,7 @@ fn newest_in_segment(
     Ok(newer_of(found, newest_by_scan(disk, sealed, scan_from, first, below)?))
 }
 
-/// Finds the newest record from the batch at `from` on, by looking at every batch.
+/// Finds the newest record from the batch at `from` on, by looking at every batch. `from` may be a wrong index entry.
 fn newest_by_scan(
     disk: &dyn Disk,
     sealed: &SealedSegment,
@@ -134,6 +134,8 @@ fn newest_by_scan(
     below: Offset,
 ) -> Result<Option<TimestampFound>, SearchError> {
     let file = sealed.segment.file(disk)?;
+    let from =
+        locate_batch(&*file, (sealed.base(), sealed.end), sealed.len, &[from], from.0)?.unwrap_or_else(|stop| stop);
     let mut scanner = Scanner::new(&*file, from.1, from.0, sealed.len).with_end_offset(Some(sealed.end));
     let mut best: Option<TimestampFound> = None;
     while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below)? {

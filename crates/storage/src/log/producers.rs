@@ -337,7 +337,8 @@ fn missing_markers(
     let mut missing = Vec::new();
     for (producer, offset) in markers {
         let (indexed, position) = index.floor(sealed.base(), *offset);
-        if position > scanner.position() {
+        let at_entry = || Scanner::new(&*file, position, indexed, sealed.len).headers_only().peek();
+        if position > scanner.position() && matches!(at_entry()?, Scanned::Batch { .. }) {
             scanner.seek(position, indexed);
         }
         loop {

@@ -5,6 +5,7 @@ mod compaction;
 mod corruption;
 mod descriptors;
 mod doubt;
+mod flipped_bits;
 mod giving_up;
 mod producers;
 mod reading;

@@ -54,7 +54,7 @@ impl Log {
             let loaded = if target.base() == log.active.base() {
                 Ok(None)
             } else {
-                Indexer::load(&*log.disk, &target.segment, target.len).map(Some)
+                Indexer::load_sealed(&*log.disk, &target).map(Some)
             };
             let mut loaded = log.check_io(loaded)?;
             let offsets = loaded.as_ref().map_or(&log.active.index.offsets, |index| &index.offsets);

@@ -28,6 +28,9 @@ impl Recovery<'_> {
         let journaled = self.journaled.extract_if(.., |run| run.header.segment == segment.base);
         let mut replays: Vec<_> = journaled.map(|run| Replay::new(run, &self.checkpoint)).collect();
         let mut index = Indexer::load(self.disk, &segment, len)?;
+        // The entry with which the segment was sealed. Unlike the headers that the scan reads, it has been verified.
+        let sealed_with =
+            index.times.last().filter(|last| later.first() == Some(&segment.base.plus(last.relative.into())));
         let (offset, position) = self.scan_start(&*file, &segment, &mut index, len)?;
         // A segment below the recovery point ends at the base offset of the next one, whatever its file says.
         let synced_end = later.first().copied().filter(|next| *next <= recovery_point);
@@ -36,7 +39,7 @@ impl Recovery<'_> {
         let boundary = Some(recovery_point).filter(|point| *point > self.checkpoint.start_offset);
         let mut scanner =
             Scanner::new(&*file, position, offset, len).with_end_offset(synced_end).with_boundary(boundary);
-        if let Some(synced_end) = synced_end {
+        if let Some(synced_end) = synced_end.filter(|_| sealed_with.is_some()) {
             // Checking the headers is enough, unless they don't add up to the whole segment.
             let mut headers =
                 Scanner::new(&*file, position, offset, len).with_end_offset(Some(synced_end)).headers_only();
@@ -104,6 +107,7 @@ impl Recovery<'_> {
                 }
             }
         }
+        index.max_timestamp = index.max_timestamp.max(sealed_with.map(|entry| entry.max_timestamp));
         replays.into_iter().try_for_each(|replay| replay.flush(&*file))?;
         Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position(), has_corrupt_tail })
     }
@@ -142,8 +146,8 @@ impl Recovery<'_> {
         Ok(false)
     }
 
-    /// Returns where the scan starts: at the last index entry at or below the recovery point that is right. Removes
-    /// later entries.
+    /// Returns where the scan starts: at the last index entry at or below the recovery point that is right, and
+    /// that both indexes have. Removes later entries.
     fn scan_start(
         &self,
         file: &dyn DiskFile,
@@ -154,8 +158,10 @@ impl Recovery<'_> {
         loop {
             let (offset, position) = index.offsets.floor(segment.base, self.checkpoint.recovery_point);
             let holds = position == 0 || {
+                let time = index.times.last_before(segment.base, offset);
                 let mut scanner = Scanner::new(file, position, offset, len).headers_only();
-                matches!(scanner.peek()?, Scanned::Batch { .. })
+                time.is_some_and(|entry| segment.base.plus(entry.relative.into()) == offset)
+                    && matches!(scanner.peek()?, Scanned::Batch { .. })
             };
             if holds {
                 index.truncate(segment.base, offset, position + 1);
