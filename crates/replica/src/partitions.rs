@@ -159,6 +159,8 @@ impl Partitions {
         let found = this.open_found(found, second_directories).await;
         if found.may_have_lost_writes {
             last_run.kept_page_cache = None;
+        } else if last_run.kept_page_cache.is_some() {
+            this.note_unchecked_logs();
         }
         this.local.lock().found_at_start = Some(found);
         for dir in this.data_dirs() {

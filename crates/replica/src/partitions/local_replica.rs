@@ -70,6 +70,8 @@ pub(super) struct LocalReplica {
     pub(super) presence: LogPresence,
     /// The log may lack records that it has acknowledged, and the controllers may still count it as a full copy.
     pub(super) is_doubtful: bool,
+    /// The broker has told the controllers that its page cache was kept, and has not been able to open this log yet.
+    pub(super) is_unchecked: bool,
     /// A move between data dirs has failed half way, so either may have the log that counts. No log may be opened. The
     /// next start of the broker keeps the one that was moved, and would delete a newer one.
     pub(super) is_undecided: bool,
