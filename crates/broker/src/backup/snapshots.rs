@@ -175,7 +175,7 @@ impl BackupContext {
     async fn upload(&self, tp: TopicPartition, directory: Directory, previous: Option<&ObjectRef>) -> Attempt<Footer> {
         let topic = self.link.image().topic(tp.topic).ok_or("the topic is deleted")?.name.clone();
         let partition = self.partitions.find(tp)?;
-        let mut reader = partition.begin_snapshot().await?;
+        let mut reader = partition.begin_snapshot()?;
         let (Range { start: tier_start, end }, leader_epoch) = (reader.offsets.clone(), reader.leader_epoch);
         let uploaded_at = self.clock.cluster_timestamp();
         let number = previous.map_or(0, |previous| previous.key.number.saturating_add(1));

@@ -29,16 +29,25 @@ impl Partition {
         state.log.get_mut().ok()?.begin_compaction(limits)
     }
 
-    /// Returns `None` if a running pass is in the way of the log's deletion or repair.
+    /// Returns `None` if a running pass is in the way of the log's deletion or repair, or of anybody who waits for its files.
     pub(crate) fn log_start_for_compaction(&self) -> Option<Offset> {
         let state = self.lock();
         let log = state.log.open().filter(|log| !log.is_failed() && log.corruption().is_none())?;
-        state.role.view().map(|_| log.start_offset())
+        state.role.view().filter(|_| !self.files.is_awaited()).map(|_| log.start_offset())
     }
 
-    /// See [`highwater_storage::Log::swap_compacted`].
+    /// Returns whether a snapshot reads the log, so that no segment can be replaced.
+    pub(crate) fn is_compaction_paused(&self) -> bool {
+        self.lock().snapshot.pauses_compaction()
+    }
+
+    /// See [`highwater_storage::Log::swap_compacted`]. The segment is also rejected while compaction is paused.
     pub(crate) fn swap_compacted(&self, rewritten: Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError> {
-        match self.lock().log.open_mut() {
+        let mut state = self.lock();
+        if state.snapshot.pauses_compaction() {
+            return Ok(Err(rewritten));
+        }
+        match state.log.open_mut() {
             Some(log) => log.swap_compacted(rewritten),
             _ => Err(LogError::Closed),
         }

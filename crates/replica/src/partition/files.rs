@@ -1,10 +1,12 @@
-//! Notices log files that somebody removed while the broker runs, and hands out the log so that they are restored
-//! ([`highwater_storage::Log::restore_files`]).
+//! The lock on a log's files. Also notices log files that somebody removed while the broker runs, and hands out the log so
+//! that they are restored ([`highwater_storage::Log::restore_files`]).
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use highwater_storage::Log;
 use highwater_types::mutation::{self, Mutation};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::{FilesToCheck, Partition};
 
@@ -12,7 +14,45 @@ use super::{FilesToCheck, Partition};
 /// until the file is restored. Without a pause the reader would keep a CPU and the disk busy.
 pub const MISSING_FILE_PAUSE: Duration = Duration::from_millis(50);
 
+/// Held by work that changes a log's files outside the partition's lock.
+///
+/// **Invariant**: nobody has to wait for a throttle to get this lock. Compaction is the only work that is throttled while
+/// it holds the lock, and a pass ends as soon as the lock [is awaited](Self::is_awaited).
+#[derive(Default)]
+pub(super) struct FilesLock {
+    mutex: Mutex<()>,
+    waiters: AtomicUsize,
+}
+
+impl FilesLock {
+    pub(super) fn is_awaited(&self) -> bool {
+        self.waiters.load(Ordering::Relaxed) > 0
+    }
+}
+
+/// Counts as a waiter until it is dropped.
+struct Waiter<'a>(&'a AtomicUsize);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Partition {
+    /// Waits until no compaction, repair, restore or move works on the log's files, and keeps others from beginning. A
+    /// running compaction ends early for this.
+    pub async fn lock_files(&self) -> MutexGuard<'_, ()> {
+        self.files.waiters.fetch_add(1, Ordering::Relaxed);
+        let _waiter = Waiter(&self.files.waiters);
+        self.files.mutex.lock().await
+    }
+
+    /// Does the same as [`lock_files`](Self::lock_files), but returns `None` instead of waiting.
+    pub(crate) fn try_lock_files(&self) -> Option<MutexGuard<'_, ()>> {
+        self.files.mutex.try_lock().ok()
+    }
+
     /// Returns the files whose presence is to be checked now. All of them, if it is this partition's turn.
     pub(crate) fn files_to_check(&self, is_its_turn: bool) -> Option<FilesToCheck> {
         if mutation::is_on(Mutation::RemovedFilesUnnoticed) {
@@ -32,15 +72,23 @@ impl Partition {
         tokio::time::sleep(MISSING_FILE_PAUSE).await;
     }
 
-    /// Takes the log out of the partition if files are missing, so that they can be restored. Until the log is given
+    /// Returns whether files of the log are missing. It then takes no writes until they are restored, and a running
+    /// compaction or move ends. Blocks, so run it with [`highwater_storage::run_on`].
+    pub(crate) fn confirm_lost_files(&self) -> bool {
+        self.with_state(|state, wakeups| {
+            let has_lost_files = state.log.open_mut().is_some_and(Log::has_lost_files);
+            if has_lost_files {
+                wakeups.report_unusable();
+            }
+            has_lost_files
+        })
+    }
+
+    /// Takes the log out of the partition if files are known to be missing, so that they can be restored. Until the log is given
     /// back, nothing is served or acknowledged. `None`: all files are there, or a sync is still running.
     pub(crate) fn take_log_to_restore(&self) -> Option<Box<Log>> {
-        self.with_state(|state, wakeups| {
-            let log = state.log.open_mut()?;
-            if !log.has_lost_files() {
-                return None;
-            }
-            wakeups.report_unusable();
+        self.with_state(|state, _| {
+            let log = state.log.open()?;
             let why = log.lost_files().filter(|_| !log.is_syncing()).cloned()?;
             state.log.take(why)
         })

@@ -127,7 +127,7 @@ impl Partition {
 
     /// Closes the files of a failed log, so that it can be opened again. Returns false while a job still uses them.
     pub(crate) fn drop_failed_log(&self) -> bool {
-        let Ok(_files) = self.files.try_lock() else { return false };
+        let Some(_files) = self.try_lock_files() else { return false };
         let mut state = self.lock();
         let why = state.log.open().filter(|log| !log.is_syncing()).and_then(Log::failure);
         why.and_then(|why| state.log.take(why)).is_some()

@@ -151,7 +151,7 @@ pub struct Partition {
     /// Bytes that clients have written to this replica and read from it.
     client_bytes: Counter,
     /// Held by work that changes the log's files without holding `state`.
-    files: tokio::sync::Mutex<()>,
+    files: files::FilesLock,
     state: Mutex<LockedState>,
 }
 
@@ -219,7 +219,7 @@ impl Partition {
             is_idle: AtomicBool::new(false),
             counters,
             client_bytes: Counter::new(),
-            files: tokio::sync::Mutex::default(),
+            files: files::FilesLock::default(),
             state: Mutex::new(LockedState {
                 role: RoleState::default(),
                 waiting: WaitingRequests::default(),
@@ -274,11 +274,6 @@ impl Partition {
         let result = work(&mut self.lock(), &mut wakeups);
         wakeups.run(self);
         result
-    }
-
-    /// Waits until no compaction, repair, restore or move works on the log's files, and keeps others from beginning.
-    pub async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.files.lock().await
     }
 
     /// Returns the latest leader epoch in the log. `None` if the log is empty, or could not be opened.

@@ -152,12 +152,10 @@ impl Partition {
         self.lock().snapshot_offsets()
     }
 
-    /// Waits for a running compaction, and begins to read a snapshot.
-    pub async fn begin_snapshot(&self) -> Result<SnapshotReader<'_>, PartitionError> {
+    /// Begins to read a snapshot. A running compaction replaces no segment until the reader is dropped.
+    pub fn begin_snapshot(&self) -> Result<SnapshotReader<'_>, PartitionError> {
         self.lock().snapshot.readers += 1;
         let pause = CompactionPause(self);
-        // The lock is not kept. One task compacts all partitions, and would wait for it as long as the bucket takes.
-        drop(self.lock_files().await);
         let state = self.lock();
         let (leader_epoch, offsets) = state.snapshot_offsets().ok_or(PartitionError::OffsetNotAvailable)?;
         let epochs = EpochHistory::clone(state.log.get()?.epochs());
@@ -259,7 +257,7 @@ mod tests {
         let tp = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
         let partition = test.partition(tp);
         let now = test.clock.timestamp();
-        let reader = partition.begin_snapshot().await.unwrap();
+        let reader = partition.begin_snapshot().unwrap();
         for _ in 0..4 {
             let mut builder = BatchBuilder::new(Compression::None, None);
             builder.append(now, Some(b"key"), Some(&vec![0; 600_000]), &[]).unwrap();

@@ -27,9 +27,10 @@ impl Partitions {
         to_check.collect()
     }
 
-    /// Restores the missing files of a partition's log.
+    /// Restores the files of a log that are known to be missing. Does nothing while other work uses the files, and the
+    /// next check finds the log again.
     pub(crate) async fn restore_files(&self, partition: Arc<Partition>) {
-        let _files = partition.lock_files().await;
+        let Some(_files) = partition.try_lock_files() else { return };
         let Some(mut log) = partition.take_log_to_restore() else { return };
         let tp = partition.tp();
         let dir = partition.dir();

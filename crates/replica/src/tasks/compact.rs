@@ -15,7 +15,7 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use crate::throttles::Throttles;
 
-/// Interval at which a throttled pass looks whether a repair or a deletion waits for the log's files.
+/// Interval at which a throttled or paused pass looks whether it is in the way of other work on the log's files.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(
@@ -61,11 +61,18 @@ async fn compact(
     metrics: &ReplicaMetrics,
     throttles: &Throttles,
 ) -> bool {
-    let _files = partition.lock_files().await;
+    let Some(_files) = partition.try_lock_files() else { return false };
     let Some(job) = partition.begin_compaction(clock.expiry_time(), keys_max) else {
         return false;
     };
     let pace = |bytes| async move {
+        let may_go_on = async {
+            throttles.compaction.begin(bytes as usize).await;
+            // If a snapshot ended the pass, a log with frequent snapshots would never be compacted.
+            while partition.is_compaction_paused() {
+                tokio::time::sleep(LOOK_PERIOD).await;
+            }
+        };
         let is_in_the_way = async {
             while partition.log_start_for_compaction().is_some() {
                 tokio::time::sleep(LOOK_PERIOD).await;
@@ -73,7 +80,7 @@ async fn compact(
         };
         tokio::select! {
             biased;
-            () = throttles.compaction.begin(bytes as usize) => {}
+            () = may_go_on => {}
             () = is_in_the_way => {}
         }
         partition.log_start_for_compaction()
@@ -110,24 +117,54 @@ mod tests {
     use highwater_storage::CorruptRange;
     use highwater_storage::sim::SimDisk;
     use highwater_types::Offset;
+    use tokio::time::sleep;
 
     use super::*;
     use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, partition_of, settings, soon, three_brokers};
+    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings, soon, three_brokers};
 
-    #[tokio::test(start_paused = true)]
-    async fn a_throttled_pass_waits_for_its_rate_but_does_not_hold_up_a_repair() {
+    /// Returns a partition in the middle of a pass that takes most of an hour.
+    async fn begin_throttled_pass() -> (TestReplicas, Arc<Partition>) {
         let settings = BrokerSettings { compaction_bytes_per_second_max: 100, ..settings(ME) };
         let mut test = TestReplicas::start_with(SimDisk::new(1), three_brokers(), &settings).await;
-        let configs = [("cleanup.policy", "compact"), ("segment.bytes", "20000")];
+        let configs = [("cleanup.policy", "compact"), ("segment.bytes", "20000"), ("backup.enable", "true")];
         let tp = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
         for _ in 0..10 {
             test.append(tp, Acks::All, None, batch(&[&"v".repeat(15_000)])).await.unwrap();
         }
-        tokio::time::sleep(Duration::from_secs(120)).await;
+        sleep(Duration::from_secs(120)).await;
         let partition = test.partition(tp);
-        assert!(futures::poll!(std::pin::pin!(partition.lock_files())).is_pending(), "the pass is running");
+        assert!(is_running(&partition));
+        (test, partition)
+    }
+
+    fn is_running(partition: &Partition) -> bool {
+        partition.try_lock_files().is_none()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_pass_ends_when_its_log_needs_a_repair() {
+        let (_test, partition) = begin_throttled_pass().await;
         partition.note_corruption(CorruptRange { start: Offset::new(5), end: Offset::new(6) });
+        eventually(|| !is_running(&partition)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_pass_yields_to_whoever_waits_for_the_files() {
+        let (_test, partition) = begin_throttled_pass().await;
         drop(soon(partition.lock_files()).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_does_not_wait_for_a_pass_which_continues_afterwards() {
+        let (test, partition) = begin_throttled_pass().await;
+        let size = || partition.replica_size().unwrap().bytes;
+        let reader = partition.begin_snapshot().unwrap();
+        let before = size();
+        test.throttles.compaction.set_bound("broker.compaction_bytes_per_second_max", None);
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!((size(), is_running(&partition)), (before, true));
+        drop(reader);
+        eventually(|| size() < before).await;
     }
 }

@@ -86,12 +86,9 @@ async fn copy_log<'p>(
     to: &Arc<DataDir>,
     copy: &mut LogCopy,
 ) -> io::Result<Option<TakenLog<'p>>> {
-    if !copy_in_use(mover, partition, to, copy).await? {
-        return Ok(None);
-    }
-    // This waits for a running compaction, which may change much of the log. So there may be more to copy.
-    let files = partition.lock_files().await;
     while copy_in_use(mover, partition, to, copy).await? {
+        // The lock is held for the last step only, because nobody may have to wait for the throttle.
+        let files = partition.lock_files().await;
         match partition.take_log_to_move(copy).await {
             TakeOutcome::Taken(log, high_watermark) => return Ok(Some(TakenLog { log, high_watermark, files })),
             TakeOutcome::CopyIsBehind => {}
@@ -150,4 +147,38 @@ fn log_failure(partition: &Partition, to: &DataDir, error: &io::Error) {
         partition = %partition.tp(), to = %to.path().display(), %error,
         "a log could not be copied to another data dir, and stays where it is"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use highwater_settings::BrokerSettings;
+    use highwater_storage::sim::SimDisk;
+
+    use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings, soon, three_brokers};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_move_does_not_keep_the_files_locked() {
+        let settings = BrokerSettings { data_dirs: vec!["/a".into(), "/b".into()], ..settings(ME) };
+        let mut test = TestReplicas::start_with(SimDisk::new(1), three_brokers(), &settings).await;
+        let tp = partition_of(test.create_topic(1, &[ME], &[("segment.bytes", "1024")]).await, 0);
+        let partition = test.partition(tp);
+        let to = if partition.dir().path() == Path::new("/a") { "/b" } else { "/a" };
+        // The copy is complete, and falls behind while the move waits for the lock.
+        let files = partition.lock_files().await;
+        test.partitions.request_log_move(tp, to).unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        test.throttles.log_moves.set_rate(Some(1));
+        for _ in 0..12 {
+            test.append(tp, Acks::All, None, batch(&[&"v".repeat(600)])).await.unwrap();
+        }
+        drop(files);
+        drop(soon(partition.lock_files()).await);
+        assert_ne!(partition.dir().path(), Path::new(to));
+        test.throttles.log_moves.set_rate(None);
+        eventually(|| partition.dir().path() == Path::new(to)).await;
+    }
 }

@@ -1,5 +1,7 @@
 //! Watches the data dirs: free space (T46), I/O errors that took a data dir offline (T44), and log files that somebody
 //! removed.
+//!
+//! **Invariant**: the checks never wait for the work on one log. Files are restored concurrently with them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::{self, FuturesUnordered};
+use futures::stream::FuturesUnordered;
 use highwater_storage::{DataDir, run_on};
 use tokio::time::Instant;
 
 use super::every;
-use crate::partition::FilesToCheck;
+use crate::partition::{FilesToCheck, Partition};
 use crate::partitions::Partitions;
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
@@ -29,7 +31,14 @@ pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_
         partitions.data_dirs().map(|dir| wait_until_offline(Arc::clone(dir))).collect();
     let mut checks = 0;
     let mut shortages = Shortages::default();
+    let mut to_restore = BTreeMap::new();
+    let mut restores = FuturesUnordered::new();
     loop {
+        while restores.len() < RESTORED_AT_ONCE_MAX
+            && let Some((_, partition)) = to_restore.pop_first()
+        {
+            restores.push(partitions.restore_files(partition));
+        }
         tokio::select! {
             biased;
             Some(dir) = offline.next(), if !offline.is_empty() => {
@@ -45,10 +54,12 @@ pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_
                 let disk = Arc::clone(dir.disk());
                 let _ = run_on(&*disk, move || dir.distrust_page_cache_if_offline()).await;
             }
+            Some(()) = restores.next(), if !restores.is_empty() => {}
             _ = interval.tick() => {
                 checks += 1;
                 for dir in partitions.data_dirs() {
-                    check_data_dir(&partitions, dir, journal_bytes, checks).await;
+                    let incomplete = check_data_dir(&partitions, dir, journal_bytes, checks).await;
+                    to_restore.extend(incomplete.into_iter().map(|partition| (partition.tp(), partition)));
                     let is_short = shortages.update(dir.path(), dir.status().is_full(), Instant::now());
                     if dir.status().set_short_of_space(is_short) {
                         partitions.unusable_changed().notify_one();
@@ -85,8 +96,13 @@ async fn wait_until_offline(dir: Arc<DataDir>) -> Arc<DataDir> {
     dir
 }
 
-/// Updates the free space of a data dir, maintains its journal, and restores log files that are missing there.
-async fn check_data_dir(partitions: &Arc<Partitions>, dir: &Arc<DataDir>, journal_bytes: u64, number: usize) {
+/// Updates the free space of a data dir, maintains its journal, and returns the partitions whose files are missing.
+async fn check_data_dir(
+    partitions: &Arc<Partitions>,
+    dir: &Arc<DataDir>,
+    journal_bytes: u64,
+    number: usize,
+) -> Vec<Arc<Partition>> {
     let was_full = dir.status().is_full();
     let target = Arc::clone(dir);
     let all = Arc::clone(partitions);
@@ -99,21 +115,20 @@ async fn check_data_dir(partitions: &Arc<Partitions>, dir: &Arc<DataDir>, journa
             new_logs.for_each(|partition| drop(partition.flush_new_log()));
         }
         target.maintain_journal(journal_bytes);
-        let is_incomplete = |files: &FilesToCheck| match files {
+        refreshed?;
+        let is_incomplete = |(partition, files): &(Arc<Partition>, FilesToCheck)| match files {
+            _ if target.status().offline_reason().is_some() => false,
             FilesToCheck::Lost => true,
-            FilesToCheck::Look(files) => files.are_in_place().is_ok_and(|are_in_place| !are_in_place),
+            FilesToCheck::Look(files) => {
+                files.are_in_place().is_ok_and(|are_in_place| !are_in_place) && partition.confirm_lost_files()
+            }
         };
-        let incomplete: Vec<_> = files.into_iter().filter(|(_, files)| is_incomplete(files)).collect();
-        refreshed.map(|()| incomplete)
+        Ok(files.into_iter().filter(is_incomplete).map(|(partition, _)| partition).collect())
     });
-    match looked.await.and_then(|looked| looked) {
-        Ok(incomplete) if dir.status().offline_reason().is_none() => {
-            let restores = incomplete.into_iter().map(|(partition, _)| partitions.restore_files(partition));
-            stream::iter(restores).buffer_unordered(RESTORED_AT_ONCE_MAX).collect::<()>().await;
-        }
-        Ok(_) => {}
-        Err(error) => tracing::warn!(path = %dir.path().display(), %error, "the data dir could not be checked"),
-    }
+    let incomplete = looked.await.flatten().unwrap_or_else(|error| {
+        tracing::warn!(path = %dir.path().display(), %error, "the data dir could not be checked");
+        Vec::new()
+    });
     match (was_full, dir.status().is_full()) {
         (false, true) => {
             tracing::error!(
@@ -127,11 +142,36 @@ async fn check_data_dir(partitions: &Arc<Partitions>, dir: &Arc<DataDir>, journa
         }
         _ => {}
     }
+    incomplete
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_log_whose_files_are_locked_stops_taking_writes_and_holds_up_no_other_one() {
+        let mut test = TestReplicas::start().await;
+        let topic = test.create_topic(2, &[ME], &[]).await;
+        let [locked, other] = [0, 1].map(|index| test.partition(partition_of(topic, index)));
+        for partition in [&locked, &other] {
+            test.append(partition.tp(), Acks::All, None, batch(&["a"])).await.unwrap();
+        }
+        let disk = test.disk.mount();
+        let [of_locked, of_other] =
+            [&locked, &other].map(|one| one.dir().partition_path(one.tp()).join("00000000000000000000.log"));
+        let files = locked.lock_files().await;
+        disk.remove_file(&of_locked).unwrap();
+        eventually(|| locked.unusable_because().is_some()).await;
+        test.append(locked.tp(), Acks::All, None, batch(&["b"])).await.unwrap_err();
+        disk.remove_file(&of_other).unwrap();
+        eventually(|| disk.exists(&of_other)).await;
+        assert!(!disk.exists(&of_locked));
+        drop(files);
+        eventually(|| disk.exists(&of_locked)).await;
+    }
 
     #[test]
     fn a_disk_counts_as_short_of_space_until_it_has_had_space_for_a_while() {
