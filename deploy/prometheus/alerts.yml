@@ -61,6 +61,10 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }}: {{ $labels.dir }} will be full within 4 hours"}
+      - alert: HighwaterDiskCorruptsRecords
+        expr: increase(highwater_scrub_corruptions_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }}: the scrubber has found corrupt records; its log names the directory; check that disk"}
       - alert: HighwaterSegmentUnreadable
         expr: increase(highwater_scrub_read_errors_total[1h]) > 0
         labels: {severity: ticket}
