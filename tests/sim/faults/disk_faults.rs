@@ -305,9 +305,17 @@ const NOT_THE_LAST_TWO: SegmentsToCorrupt = |segments| segments.saturating_sub(2
 /// For logs that have been written to for a long time.
 const FIRST_HALF: SegmentsToCorrupt = |segments| segments / 2;
 
+/// Flips a bit in a segment. In half of the cases, a bit flips in one of its indexes too.
 fn flip_bit(disk: &SimDisk, file: &Path) {
     // An empty file has no bit to flip.
-    let _ = disk.flip_random_bit(file);
+    let Ok(Some(byte)) = disk.flip_random_bit(file) else { return };
+    let Some(extension) = ["index", "timeindex"].get(byte as usize % 4) else { return };
+    let index = file.with_extension(extension);
+    let files = disk.files_in(file.parent().expect("a segment is in a directory"), View::Cached);
+    let len = files.iter().find(|(name, _)| index.ends_with(name)).map_or(0, |(_, content)| content.len() as u64);
+    if len > 0 {
+        let _ = disk.flip_bit(&index, byte / 32 % len, (byte / 4 % 8) as u8);
+    }
 }
 
 /// Flips a bit in every batch of a segment.
