@@ -84,8 +84,8 @@ impl Partition {
         })
     }
 
-    /// Takes the log out of the partition if files are known to be missing, so that they can be restored. Until the log is given
-    /// back, nothing is served or acknowledged. `None`: all files are there, or a sync is still running.
+    /// Takes the log out of the partition if files are known to be missing, so that they can be restored. Until the
+    /// log is given back, nothing is served or acknowledged. `None`: all files are there, or a sync is still running.
     pub(crate) fn take_log_to_restore(&self) -> Option<Box<Log>> {
         self.with_state(|state, _| {
             let log = state.log.open()?;
