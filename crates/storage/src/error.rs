@@ -179,6 +179,19 @@ pub enum HealError {
         "can't heal with the batch at offset {offset}: its leader epoch is {found}, but this log knows epoch {known}"
     )]
     OtherEpoch { offset: Offset, found: LeaderEpoch, known: LeaderEpoch },
+    /// Other records before the range are corrupt. Note them, and heal them first.
+    #[error("can't heal {range} before {earlier}, which are corrupt too")]
+    EarlierCorruption { range: CorruptRange, earlier: CorruptRange },
+    #[error("can't compare the compacted logs: {0} are corrupt on the peer")]
+    PeerCorrupt(CorruptRange),
+    #[error("can't compare the compacted logs: {0}")]
+    Peer(String),
+    #[error("can't compare the compacted logs: {0}")]
+    Batch(#[from] highwater_record::BatchError),
+    #[error("can't heal {0}: records of either log were truncated or deleted meanwhile")]
+    Changed(CorruptRange),
+    #[error(transparent)]
+    Log(#[from] LogError),
     #[error("can't heal the segment {path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
 }

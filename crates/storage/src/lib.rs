@@ -54,7 +54,7 @@ mod time_index;
 
 pub use cache::CacheBudget;
 pub use compaction::{
-    Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Rewritten, Settlement,
+    Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Pruned, Rewritten, Settlement,
 };
 pub use config::{CompactionConfig, LogConfig};
 pub use created_logs::{CreatedLogs, CreatedLogsFile};
@@ -70,8 +70,8 @@ pub use flusher::{FlushHandle, Flushable, Flusher};
 pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, GiveUpJob, HealJob, Healed,
-    Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, Replacement, RestoredFiles, SyncJob,
-    TimestampFound, TimestampSearch, find_in_batch,
+    Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, PeerLog, PeerRead, ReadPlan, Replacement,
+    RestoredFiles, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

@@ -96,6 +96,9 @@ pub enum PartitionError {
     Unusable(Arc<str>),
     #[error("{0} are corrupt on this replica, and are fetched again from its peers")]
     Corrupt(CorruptRange),
+    /// A replica that repairs its own log has asked for corrupt records. It can go on behind them.
+    #[error("{range} are corrupt on this replica too")]
+    CorruptForRepair { range: CorruptRange, log_end: Offset },
     #[error("these records are only in the bucket, and can't be read: {0}")]
     Tier(Box<TierError>),
     #[error("these records are only in the bucket, which has not responded yet; ask again")]
@@ -175,7 +178,7 @@ impl PartitionError {
             Self::Fetch(error) => error.code(),
             Self::Tier(error) if !matches!(**error, TierError::Bucket(_)) => ErrorCode::CorruptData,
             Self::Tier(_) | Self::TierTimeout | Self::NoBucket(_) | Self::Unusable(_) => ErrorCode::StorageOffline,
-            Self::Corrupt(_) => ErrorCode::CorruptData,
+            Self::Corrupt(_) | Self::CorruptForRepair { .. } => ErrorCode::CorruptData,
             Self::ShuttingDown => ErrorCode::BrokerShuttingDown,
         }
     }
@@ -209,6 +212,7 @@ impl PartitionError {
             Self::Log(LogError::OffsetOutOfRange { start, end, .. })
             | Self::Fetch(FetchError::OffsetOutOfRange { start, end, .. })
             | Self::Read(ReadError::OffsetOutOfRange { start, end, .. }) => Some((start, end)),
+            Self::CorruptForRepair { range, log_end } => Some((range.end, log_end)),
             _ => None,
         }
     }

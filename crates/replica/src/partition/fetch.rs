@@ -44,7 +44,8 @@ pub struct ReadBounds<'a> {
     pub at_least_one: bool,
     /// The brokers near the reader. `None`: only the leader serves the read.
     pub nearby: Option<&'a NearbyBrokers>,
-    /// The response includes records above the high watermark. Only for a follower that repairs its log.
+    /// The response includes records above the high watermark. Only for a replica that repairs its log, which every
+    /// other replica in the same leader epoch serves.
     pub to_log_end: bool,
 }
 
@@ -188,7 +189,7 @@ impl LockedState {
         from: &FetchFrom,
         bounds: ReadBounds<'_>,
     ) -> Result<PartitionRead, PartitionError> {
-        let readable = self.readable(partition.context.me, from, bounds.nearby)?;
+        let readable = self.readable(partition.context.me, from, bounds)?;
         let Readable { leader_epoch, high_watermark, preferred, may_redirect, comparable_below, may_be_committed } =
             readable;
         if self.snapshot.is_partial_at(high_watermark) && !bounds.to_log_end {
@@ -247,6 +248,9 @@ impl LockedState {
         }
         let plan = match log.read(asked, readable.min(end), bounds.max_bytes, bounds.at_least_one) {
             Ok(plan) => plan,
+            Err(ReadError::Corrupt(range)) if bounds.to_log_end => {
+                return Err(PartitionError::CorruptForRepair { range, log_end: end });
+            }
             Err(ReadError::Corrupt(range)) => return Err(PartitionError::Corrupt(range)),
             Err(error) => return Err(error.into()),
         };
@@ -264,13 +268,13 @@ impl LockedState {
         &mut self,
         me: BrokerId,
         from: &FetchFrom,
-        nearby: Option<&NearbyBrokers>,
+        ReadBounds { nearby, to_log_end, .. }: ReadBounds<'_>,
     ) -> Result<Readable, PartitionError> {
-        if nearby.is_some() && self.role.follower().is_some() {
-            if let Some(log) = self.log.open_mut() {
+        if (nearby.is_some() || to_log_end) && self.role.follower().is_some() {
+            if let Some(log) = self.log.open_mut().filter(|_| !to_log_end) {
                 log.set_page_cache_use(PageCacheUse::Keep);
             }
-            return self.readable_as_follower(me, from);
+            return self.readable_as_follower(me, from, to_log_end);
         }
         let (leader, _) = self.as_leader(me, from.leader_epoch)?;
         let elsewhere = nearby.filter(|nearby| {
@@ -289,7 +293,12 @@ impl LockedState {
         })
     }
 
-    fn readable_as_follower(&self, me: BrokerId, from: &FetchFrom) -> Result<Readable, PartitionError> {
+    fn readable_as_follower(
+        &self,
+        me: BrokerId,
+        from: &FetchFrom,
+        is_repair: bool,
+    ) -> Result<Readable, PartitionError> {
         let asked = from.leader_epoch;
         self.log.get()?;
         let Some(follower) = self.role.follower() else {
@@ -299,7 +308,7 @@ impl LockedState {
         if asked != LeaderEpoch::NONE && asked < current {
             return Err(PartitionError::FencedLeaderEpoch { asked, current, leader: follower.leader() });
         }
-        let high_watermark = match follower.readable_below() {
+        let high_watermark = match follower.readable_below().or(is_repair.then(|| follower.high_watermark())) {
             Some(high_watermark) if asked == LeaderEpoch::NONE || asked == current => high_watermark,
             _ => return Err(self.not_leader_error(me, asked)),
         };

@@ -1,21 +1,36 @@
-//! Repairs corrupt parts of the log with records from the leader, and reports replicas that should not lead.
+//! Repairs corrupt parts of the log with records from other replicas, and reports replicas that should not lead.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_storage::{CorruptRange, FileRead, GiveUpError, GiveUpJob, HealJob, Healed, Log};
+use highwater_storage::{CorruptRange, FileRead, GiveUpError, GiveUpJob, HealJob, Healed, Log, LogError, Pruned};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, UncleanElection};
 
 use super::{Partition, PartitionError};
 
+/// A corrupt range, and the replicas from which to fetch it.
+pub(crate) struct HealPlan {
+    pub(crate) range: CorruptRange,
+    /// The replicas in the order in which to ask them.
+    pub(crate) peers: Vec<BrokerId>,
+    pub(crate) leader_epoch: LeaderEpoch,
+    /// The leader is unusable itself, so no intact replica can take over. Only then are followers asked, because the
+    /// leader alone is known to have all committed records.
+    pub(crate) is_last_resort: bool,
+}
+
 impl Partition {
-    /// Returns the first corrupt range, with the leader to fetch it from and its leader epoch. `None` if nothing is
-    /// corrupt, or if this replica follows nobody.
-    pub(crate) fn next_corruption_to_heal(&self) -> Option<(CorruptRange, BrokerId, LeaderEpoch)> {
+    /// Returns the first corrupt range that ends after `after`. `None` if there is none, or if the partition has no leader.
+    pub(crate) fn next_corruption_to_heal(&self, after: Offset) -> Option<HealPlan> {
         let state = self.lock();
-        let follower = state.role.follower()?;
-        Some((state.log.open()?.corruption()?, follower.leader()?, follower.view().leader_epoch))
+        let range = *state.log.open()?.corrupt_ranges().iter().find(|range| range.end > after)?;
+        let view = state.role.view()?;
+        let leader = view.leader?;
+        let is_last_resort = view.unusable.contains(&leader);
+        let followers = view.replicas.iter().copied().filter(|broker| is_last_resort && *broker != leader);
+        let peers = std::iter::once(leader).chain(followers).filter(|broker| *broker != self.context.me).collect();
+        Some(HealPlan { range, peers, leader_epoch: view.leader_epoch, is_last_resort })
     }
 
     /// Returns the first corrupt range of a leader's log, with the leader epoch and the current time. `None` if the
@@ -27,7 +42,7 @@ impl Partition {
     }
 
     /// Returns whether no replica can repair a corrupt range: this broker leads in `epoch`, and every other replica has
-    /// shown after the time `noted` that its log ends before the range.
+    /// shown after the time `noted` that its log ends before the range, or is among those `lacking` its first records.
     ///
     /// Example: broker 1 leads, and offsets 10 to 19 of its log are corrupt.
     /// 1. Followers 2 and 3 have the offsets below 10. Both ask for offset 10, and get an error: the partition is
@@ -40,11 +55,17 @@ impl Partition {
     /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
     /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
     /// A single replica needs `proactive` too, because a former replica may still have its log.
-    pub fn has_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> bool {
+    pub fn has_only_copy(
+        &self,
+        range: CorruptRange,
+        epoch: LeaderEpoch,
+        noted: Duration,
+        lacking: &[BrokerId],
+    ) -> bool {
         let state = self.lock();
         let waits_for_disks = state.config.unclean_election != UncleanElection::Proactive;
         let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch);
-        leader.is_some_and(|leader| leader.is_only_copy_from(range.start, noted, waits_for_disks))
+        leader.is_some_and(|leader| leader.is_only_copy_from(range.start, noted, lacking, waits_for_disks))
     }
 
     /// See [`highwater_storage::Log::begin_give_up`]. Returns `None` if the log is not open.
@@ -77,6 +98,11 @@ impl Partition {
     /// See [`highwater_storage::Log::begin_heal`].
     pub(crate) fn begin_heal(&self, range: CorruptRange) -> Result<HealJob, PartitionError> {
         self.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
+    }
+
+    /// See [`highwater_storage::Log::swap_pruned`].
+    pub(crate) fn swap_pruned(&self, pruned: Pruned) -> Result<bool, LogError> {
+        self.lock().log.open_mut().ok_or(LogError::Closed)?.swap_pruned(pruned)
     }
 
     /// Takes the result of a repair. Returns false if the range was truncated meanwhile.

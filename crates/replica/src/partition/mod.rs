@@ -75,6 +75,7 @@ pub use fetch::{CaughtUp, FetchFrom, NearbyBrokers, PartitionRead};
 pub use fetch_waiters::{FetchWaiter, FetchWatch};
 pub use files::MISSING_FILE_PAUSE;
 pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
+pub(crate) use heal::HealPlan;
 pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
 pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};

@@ -1,14 +1,14 @@
-//! Repairs corrupt records on this broker's disks (T43). Followers fetch them from the leader, one range after the
-//! other.
+//! Repairs corrupt records on this broker's disks (T43). It fetches them from another replica, one range after the other.
 //!
 //! The corrupt records were synced once. They are fetched again, and written to their old place. If this broker leads a
-//! partition that is corrupt here, the controllers have been told, and choose another leader.
+//! partition that is corrupt here, the controllers have been told, and choose another leader. If they can't, all
+//! replicas heal each other, and a range that none of them has does not hold up the later ones.
 //!
 //! The fetch does not stop at the leader's high watermark. A leader that has restarted may know an old one, and can't
 //! advance it until a follower is repaired and has joined the ISR. This is safe because a batch is written only if it
 //! has the leader epoch that this log knows for its offset, and then it is the batch that was there (KIP-101).
 //!
-//! A leader may have the only copy of records, and that copy may be corrupt. Its followers can't get past them. If the
+//! A leader's corrupt records may be missing or corrupt on all other replicas too. Nobody can read past them. If the
 //! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
 //! batches, and logs it ([`Partition::has_only_copy`]).
 
@@ -16,21 +16,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_proto::v1::data_client::DataClient;
-use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
-use highwater_record::{Batch, split_prefix};
-use highwater_storage::{CorruptRange, GiveUpError, HealError};
+use highwater_record::split_prefix;
+use highwater_storage::{CorruptRange, GiveUpError, HealError, HealJob, Healed, PeerLog, PeerRead};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::FollowerContext;
-use crate::partition::Partition;
+use super::peer_read::read_peer;
+use crate::partition::{HealPlan, Partition};
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const BYTES_AT_ONCE: u32 = 4 << 20;
 /// After a failed attempt to give up a range, the next one waits this many times as long as the attempt took.
 const RETRY_PAUSE_FACTOR: u32 = 10;
 
@@ -61,17 +58,9 @@ async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver
         noted.retain(|tp, _| unusable.contains(tp));
         for &tp in &unusable {
             let Ok(partition) = context.partitions.find(tp) else { continue };
-            while let Some((range, leader, leader_epoch)) = partition.next_corruption_to_heal() {
-                if let Err(why) = heal_from_leader(context, &partition, range, leader, leader_epoch).await {
-                    tracing::warn!(
-                        partition = %tp, %range, %leader, why,
-                        "corrupt records could not be repaired yet; trying again"
-                    );
-                    break;
-                }
-            }
+            let unhealed = heal_from_peers(context, &partition).await;
             if !heal_from_tier(context, &partition).await {
-                give_up_lost_range(&partition, &mut noted).await;
+                give_up_lost_range(&partition, unhealed, &mut noted).await;
             }
         }
     }
@@ -85,7 +74,8 @@ async fn heal_from_tier(context: &FollowerContext, partition: &Arc<Partition>) -
         let heal = async {
             let read = tokio::time::timeout(LOOK_PERIOD, tiering.reader.read(&tier, range.start, usize::MAX)).await;
             let read = read.map_err(|_| "the bucket has not responded yet")?.map_err(|error| error.to_string())?;
-            write_range(partition, range, split_prefix(read.batches).map_err(|error| error.to_string())?).await
+            let batches = split_prefix(read.batches).map_err(|error| error.to_string())?;
+            write_range(partition, range, |job| job.run(batches)).await
         };
         let tp = partition.tp();
         match heal.await {
@@ -111,7 +101,11 @@ struct NotedCorruption {
 }
 
 /// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no copy.
-async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut BTreeMap<TopicPartition, NotedCorruption>) {
+async fn give_up_lost_range(
+    partition: &Arc<Partition>,
+    unhealed: Option<Unhealed>,
+    noted: &mut BTreeMap<TopicPartition, NotedCorruption>,
+) {
     let tp = partition.tp();
     let Some((range, epoch, now)) = partition.corruption_to_give_up() else {
         noted.remove(&tp);
@@ -135,11 +129,13 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut BTreeMap<Top
         return;
     }
     let since = known.since;
+    let unhealed = unhealed.filter(|unhealed| (unhealed.range, unhealed.leader_epoch) == (range, epoch));
+    let (lacking, end) = unhealed.map_or((Vec::new(), range.end), |unhealed| (unhealed.lacking, unhealed.lacking_to));
     let may_give_up = || {
         let is_allowed = partition.corruption_to_give_up().is_some_and(|(first, ..)| first == range);
-        is_allowed && partition.has_only_copy(range, epoch, since)
+        is_allowed && partition.has_only_copy(range, epoch, since, &lacking)
     };
-    if let Err(why) = replace_lost_range(partition, range, may_give_up).await {
+    if let Err(why) = replace_lost_range(partition, range, end, may_give_up).await {
         known.retry_at = Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR;
         tracing::warn!(
             partition = %tp, %range, why,
@@ -148,11 +144,12 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut BTreeMap<Top
     }
 }
 
-/// Writes empty batches and transaction markers in the place of a corrupt range. Does nothing unless `may_give_up`, both
-/// before and after the log is searched for the markers, which can take minutes.
+/// Writes empty batches and transaction markers in the place of a corrupt range, up to `end`. Does nothing unless
+/// `may_give_up`, both before and after the log is searched for the markers, which can take minutes.
 async fn replace_lost_range(
     partition: &Arc<Partition>,
     range: CorruptRange,
+    end: Offset,
     may_give_up: impl Fn() -> bool,
 ) -> Result<(), String> {
     let Some(job) = may_give_up().then(|| partition.begin_give_up(range)).flatten() else { return Ok(()) };
@@ -169,7 +166,8 @@ async fn replace_lost_range(
     }
     let replacement = result.map_err(|error| error.to_string())?;
     reach::mark(Mark::CorruptRecordsGivenUp);
-    let range = write_range(partition, range, replacement.batches).await?;
+    let batches = replacement.batches_before(end);
+    let range = write_range(partition, range, |job| job.run(batches)).await?;
     tracing::error!(
         partition = %partition.tp(), %range,
         "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty batches"
@@ -190,29 +188,97 @@ async fn replace_lost_range(
     Ok(())
 }
 
-/// Repairs a corrupt range, or the first part of it, with records from the leader.
-async fn heal_from_leader(
-    context: &FollowerContext,
-    partition: &Arc<Partition>,
+/// A corrupt range that no peer could repair.
+struct Unhealed {
     range: CorruptRange,
-    leader: BrokerId,
     leader_epoch: LeaderEpoch,
-) -> Result<(), String> {
-    let batches = fetch_range(context, partition, range, leader, leader_epoch).await?;
-    let range = write_range(partition, range, batches).await?;
-    tracing::info!(partition = %partition.tp(), %range, %leader, "fetched corrupt records again from the leader");
-    Ok(())
+    /// The peers that have responded that the offsets from the range's start to `lacking_to` are corrupt or deleted.
+    lacking: Vec<BrokerId>,
+    lacking_to: Offset,
+    /// The reason for each peer.
+    reasons: Vec<String>,
 }
 
-/// Writes `batches` in the place of a corrupt range. Returns the part of the range that they have replaced.
-async fn write_range(
+/// Repairs all corrupt ranges that other replicas have. Returns the first one that is left.
+async fn heal_from_peers(context: &FollowerContext, partition: &Arc<Partition>) -> Option<Unhealed> {
+    let mut first = None;
+    let mut after = Offset::ZERO;
+    let mut failed = BTreeSet::new();
+    while let Some(plan) = partition.next_corruption_to_heal(after) {
+        let Err(unhealed) = heal_range(context, partition, &plan, &mut failed).await else { continue };
+        after = plan.range.end;
+        first.get_or_insert(unhealed);
+        if !plan.is_last_resort {
+            break;
+        }
+    }
+    if let Some(Unhealed { range, reasons, .. }) = first.as_ref().filter(|first| !first.reasons.is_empty()) {
+        tracing::warn!(
+            partition = %partition.tp(), %range, why = reasons.join("; "),
+            "corrupt records could not be repaired yet; trying again"
+        );
+    }
+    first
+}
+
+/// Repairs a corrupt range, or the first part of it, from the first peer that can. Skips the peers that have `failed` to
+/// respond, and adds to them, so that a dead one costs one timeout and not one for each range.
+async fn heal_range(
+    context: &FollowerContext,
+    partition: &Arc<Partition>,
+    plan: &HealPlan,
+    failed: &mut BTreeSet<BrokerId>,
+) -> Result<(), Unhealed> {
+    let HealPlan { range, leader_epoch, is_last_resort, .. } = *plan;
+    let tp = partition.tp();
+    let mut unhealed =
+        Unhealed { range, leader_epoch, lacking: Vec::new(), lacking_to: range.end, reasons: Vec::new() };
+    for &peer in &plan.peers {
+        if failed.contains(&peer) || !context.partitions.image().is_unfenced(peer) {
+            continue;
+        }
+        let read = move |offset| async move {
+            // A comparison holds the lock of the log's files, for which a deletion waits.
+            partition.next_corruption_to_heal(Offset::ZERO).ok_or("the log needs no repair any more")?;
+            read_peer(context, tp, (peer, leader_epoch), offset).await
+        };
+        let why = match read(range.start).await {
+            Ok(PeerRead::Batches(batches)) => {
+                let swap = |pruned| partition.swap_pruned(pruned);
+                let run = |job: HealJob| job.run_from_peer(batches, PeerLog { read, is_last_resort }, swap);
+                match write_range(partition, range, run).await {
+                    Ok(range) => {
+                        tracing::info!(partition = %tp, %range, %peer, "fetched corrupt records again from another replica");
+                        return Ok(());
+                    }
+                    Err(why) => why,
+                }
+            }
+            Ok(PeerRead::Corrupt { end } | PeerRead::Deleted { start: end }) => {
+                unhealed.lacking.push(peer);
+                unhealed.lacking_to = unhealed.lacking_to.min(end);
+                format!("its records up to offset {end} are corrupt or deleted")
+            }
+            Ok(PeerRead::End) => "it has none of these records".to_owned(),
+            Err(why) => {
+                failed.insert(peer);
+                why
+            }
+        };
+        unhealed.reasons.push(format!("broker {peer}: {why}"));
+    }
+    Err(unhealed)
+}
+
+/// Lets `run` replace a corrupt range. Returns the part of the range that it has replaced.
+async fn write_range<F: Future<Output = Result<Healed, HealError>>>(
     partition: &Arc<Partition>,
     range: CorruptRange,
-    batches: Vec<Batch>,
+    run: impl FnOnce(HealJob) -> F,
 ) -> Result<CorruptRange, String> {
     let _files = partition.lock_files().await;
     let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
-    match job.run(batches).await {
+    match run(job).await {
         Ok(healed) => {
             let replaced = healed.range();
             if partition.finish_heal(healed) { Ok(replaced) } else { Err("the log was truncated meanwhile".to_owned()) }
@@ -222,51 +288,10 @@ async fn write_range(
             if let HealError::BeginsEarlier { range, at } = error {
                 partition.note_corruption(CorruptRange { start: at, end: range.start });
             }
+            if let HealError::EarlierCorruption { earlier, .. } = error {
+                partition.note_corruption(earlier);
+            }
             Err(error.to_string())
         }
     }
-}
-
-/// Fetches the records of a corrupt range from the leader. May return only the first of them.
-async fn fetch_range(
-    context: &FollowerContext,
-    partition: &Partition,
-    range: CorruptRange,
-    leader: BrokerId,
-    leader_epoch: LeaderEpoch,
-) -> Result<Vec<Batch>, String> {
-    let image = context.partitions.image();
-    let broker = image.broker(leader).ok_or("the metadata does not say where the leader listens")?;
-    let channel = context.peers.channel(&broker.internal_endpoint);
-    let mut client = DataClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
-    let tp = partition.tp();
-    let request = v1::FetchRequest {
-        request_id: 1,
-        max_wait_ms: 0,
-        max_bytes: BYTES_AT_ONCE,
-        partitions: vec![v1::FetchPartition {
-            topic_id: topic_id_bytes(tp.topic),
-            partition: tp.partition.get(),
-            fetch_offset: range.start.get(),
-            leader_epoch: leader_epoch.get(),
-            last_fetched_epoch: LeaderEpoch::NONE.get(),
-            max_bytes: BYTES_AT_ONCE,
-            no_redirect: true,
-        }],
-        to_log_end: true,
-        ..v1::FetchRequest::default()
-    };
-    let response = async {
-        let mut responses = client.fetch(tokio_stream::once(request)).await?.into_inner();
-        responses.message().await
-    };
-    let response = tokio::time::timeout(CALL_TIMEOUT, response).await.map_err(|_| "the leader does not respond")?;
-    let response = response.map_err(|status| status.to_string())?.ok_or("the leader ended the stream")?;
-    let result = response.partitions.into_iter().next();
-    if let Some(error) = response.error.or_else(|| result.as_ref().and_then(|result| result.error.clone())) {
-        return Err(error.message);
-    }
-    let records = result.map(|result| result.records).unwrap_or_default();
-    let batches = split_prefix(records).map_err(|error| error.to_string())?;
-    if batches.is_empty() { Err("the leader has none of these records".to_owned()) } else { Ok(batches) }
 }

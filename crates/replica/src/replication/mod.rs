@@ -5,7 +5,7 @@
 //!   tells followers the high watermark.
 //! - [`fetcher`] is the follower's end. It fetches, appends, and acknowledges what is on disk.
 //! - [`Throttles`](crate::Throttles) keep new replicas, and those that were away for long, from slowing down producers.
-//! - [`heal`] repairs corrupt records with those of the leader.
+//! - [`heal`] repairs corrupt records with those of other replicas.
 //!
 //! The crate `highwater-replication-core` decides, under the lock of each partition. This module carries records and
 //! positions of many partitions together.
@@ -25,6 +25,7 @@ mod fetchers;
 mod following;
 mod heal;
 mod open_fetches;
+mod peer_read;
 mod response_builder;
 mod service;
 mod session;

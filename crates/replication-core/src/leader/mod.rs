@@ -379,10 +379,10 @@ impl Leader {
         let index = spread.checked_rem(able.len() as u64)?;
         able.get(index as usize).copied()
     }
-    /// Returns whether this leader certainly has the only copy of everything from `offset` on.
+    /// Returns whether certainly no other replica has an intact copy of the record at `offset`.
     ///
-    /// That is so if every other replica has fetched after `since`, in this epoch, and stated a log end of at most
-    /// `offset`.
+    /// That is so if each of them has fetched after `since`, in this epoch, and stated a log end of at most `offset`.
+    /// It is also so for those in `lacking`, which have responded that the record is corrupt or deleted in their logs.
     ///
     /// A fetch says nothing about a data dir that is missing. With `waits_for_disks`, such a dir counts as a possible
     /// copy. A broker is unfenced only after it has reported its missing logs, so the fetch must be from a process that
@@ -390,11 +390,17 @@ impl Leader {
     ///
     /// With `waits_for_disks`, a single replica is never certain. A broker from which the partition has moved may still
     /// have its log, and deletes it once this leader is usable.
-    pub fn is_only_copy_from(&self, offset: Offset, since: Duration, waits_for_disks: bool) -> bool {
+    pub fn is_only_copy_from(
+        &self,
+        offset: Offset,
+        since: Duration,
+        lacking: &[BrokerId],
+        waits_for_disks: bool,
+    ) -> bool {
         let has_no_copy = |(broker, progress): (&BrokerId, &FollowerProgress)| {
             self.alive.get(broker) == Some(&progress.broker_epoch())
                 && !(waits_for_disks && self.view.missing.contains(broker))
-                && progress.has_nothing_from(offset, since)
+                && (lacking.contains(broker) || progress.has_nothing_from(offset, since))
         };
         !(waits_for_disks && self.followers.is_empty()) && self.followers.iter().all(has_no_copy)
     }

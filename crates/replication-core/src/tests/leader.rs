@@ -49,19 +49,30 @@ pub(super) fn view(isr: &[u32], partition_epoch: i32) -> PartitionView {
 #[test]
 fn the_leader_has_the_only_copy_once_all_other_replicas_have_fetched_again_from_before_it() {
     let mut test = TestLeader::replicated(&[1], 2);
-    assert!(!test.leader.is_only_copy_from(o(90), ms(0), true), "nobody has said anything in this epoch");
+    assert!(!test.leader.is_only_copy_from(o(90), ms(0), &[], true), "nobody has said anything in this epoch");
     let _ = test.at(ms(10)).fetch(2, 90);
-    assert!(!test.leader.is_only_copy_from(o(90), ms(0), true), "3 has not");
+    assert!(!test.leader.is_only_copy_from(o(90), ms(0), &[], true), "3 has not");
     let _ = test.at(ms(20)).fetch(3, 85);
-    assert!(test.leader.is_only_copy_from(o(90), ms(0), true));
-    assert!(!test.leader.is_only_copy_from(o(89), ms(0), true), "2 has that");
-    assert!(!test.leader.is_only_copy_from(o(90), ms(10), true), "2 may have been sent more since");
+    assert!(test.leader.is_only_copy_from(o(90), ms(0), &[], true));
+    assert!(!test.leader.is_only_copy_from(o(89), ms(0), &[], true), "2 has that");
+    assert!(!test.leader.is_only_copy_from(o(90), ms(10), &[], true), "2 may have been sent more since");
     let _ = test.at(ms(30)).fetch(2, 90);
-    assert!(test.leader.is_only_copy_from(o(90), ms(10), true));
+    assert!(test.leader.is_only_copy_from(o(90), ms(10), &[], true));
     let alone = PartitionView { replicas: vec![b(1)], ..view(&[1], 8) };
     let _ = test.on_view(&alone, &[1]);
-    assert!(!test.leader.is_only_copy_from(o(0), ms(40), true), "a former replica may still have its log");
-    assert!(test.leader.is_only_copy_from(o(0), ms(40), false), "there is no other replica");
+    assert!(!test.leader.is_only_copy_from(o(0), ms(40), &[], true), "a former replica may still have its log");
+    assert!(test.leader.is_only_copy_from(o(0), ms(40), &[], false), "there is no other replica");
+}
+
+#[test]
+fn a_replica_whose_record_is_corrupt_too_has_no_copy_unless_a_data_dir_of_it_is_missing() {
+    let mut test = TestLeader::replicated(&[1], 2);
+    let _ = test.at(ms(10)).fetch(2, 90);
+    let _ = test.fetch(3, 90);
+    assert!(!test.leader.is_only_copy_from(o(50), ms(0), &[b(2)], true), "3 has the record");
+    assert!(test.leader.is_only_copy_from(o(50), ms(0), &[b(2), b(3)], true));
+    let _ = test.on_view(&PartitionView { missing: vec![b(3)], ..view(&[1], 9) }, &[1, 2, 3]);
+    assert!(!test.leader.is_only_copy_from(o(50), ms(0), &[b(2), b(3)], true));
 }
 
 #[test]
@@ -70,12 +81,12 @@ fn an_empty_log_does_not_prove_that_a_missing_data_dir_has_no_copy() {
     let _ = test.at(ms(10)).fetch(2, 0);
     let _ = test.fetch(3, 0);
     let _ = test.on_view(&view(&[1], 8), &[1, 2]);
-    assert!(!test.leader.is_only_copy_from(o(0), ms(0), true), "3 may not have reported its data dirs yet");
+    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], true), "3 may not have reported its data dirs yet");
     let _ = test.on_view(&PartitionView { missing: vec![b(3)], ..view(&[1], 9) }, &[1, 2, 3]);
-    assert!(!test.leader.is_only_copy_from(o(0), ms(0), true), "the disk of 3 may be mounted again");
-    assert!(test.leader.is_only_copy_from(o(0), ms(0), false));
+    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], true), "the disk of 3 may be mounted again");
+    assert!(test.leader.is_only_copy_from(o(0), ms(0), &[], false));
     let _ = test.on_view(&view(&[1], 10), &[1, 2, 3]);
-    assert!(test.leader.is_only_copy_from(o(0), ms(0), true));
+    assert!(test.leader.is_only_copy_from(o(0), ms(0), &[], true));
 }
 
 pub(super) fn config(min_insync: usize, durability: Durability) -> LeaderConfig {

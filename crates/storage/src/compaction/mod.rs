@@ -33,18 +33,23 @@
 //!   could ever replace them.
 //! - Every old file stays as it was until the rename is on the disk: see [`Settlement`].
 
+mod difference;
 mod filter;
 mod job;
 mod key_map;
+mod prune;
 mod reader;
 mod settle;
 mod writer;
 
 pub use job::{CompactionJob, Rewritten};
+pub use prune::Pruned;
 pub use settle::Settlement;
 
+pub(crate) use difference::{Additions, OffsetSet, Removals, lacks_records};
 pub(crate) use job::PassPlan;
-pub(crate) use settle::{Cleaned, load_cleaned, recover_interrupted_swaps};
+pub(crate) use prune::prune_segment;
+pub(crate) use settle::{Cleaned, load_cleaned, recover_interrupted_swaps, save_cleaned};
 
 use highwater_types::{Offset, TimestampMs};
 
@@ -67,7 +72,7 @@ pub struct CompactionLimits {
 pub struct CompactionNeed {
     pub clean_bytes: u64,
     pub dirty_bytes: u64,
-    /// A record has been dirty for longer than `max.compaction.lag.ms`, or tombstones or markers have expired.
+    /// A pass is due however little is dirty: records have waited too long for one, or tombstones or markers have expired.
     pub is_overdue: bool,
 }
 

@@ -127,7 +127,7 @@ pub(crate) struct Cleaned {
 }
 
 /// Durably writes down up to which offset the log is clean. Blocks.
-pub(super) fn save_cleaned(disk: &dyn Disk, dir: &Path, cleaned: Cleaned) -> io::Result<()> {
+pub(crate) fn save_cleaned(disk: &dyn Disk, dir: &Path, cleaned: Cleaned) -> io::Result<()> {
     let mut out = Vec::with_capacity(28);
     out.extend_from_slice(&CLEANED_MAGIC.to_be_bytes());
     out.extend_from_slice(&cleaned.to.get().to_be_bytes());

@@ -18,6 +18,9 @@ use crate::disk::Disk;
 use crate::error::{CorruptRange, LogError};
 use crate::segment::SealedSegment;
 
+/// Passes that are due only because of their records' age read no more of a log on average: about 1 MB/s.
+const AGED_BYTES_PER_MS: u64 = 1000;
+
 /// The state of a log's compaction.
 #[derive(Default)]
 pub(super) struct CompactionState {
@@ -27,6 +30,8 @@ pub(super) struct CompactionState {
     cleaned_to: Offset,
     /// See [`Compacted::expires_at`].
     expires_at: Option<TimestampMs>,
+    /// When the last pass of this process began.
+    began_at: Option<TimestampMs>,
     /// Segments below this offset may have been rewritten. So no recovery point may be written down that is lower: a
     /// rewritten batch could reach across it.
     rewritten_to: Offset,
@@ -93,9 +98,21 @@ impl Log {
         // After a restart it is not known when the segment was begun. Its newest record tells its age then.
         let written =
             first.first_append_at.or_else(|| self.sealed_record_time(first, limits.now)).unwrap_or(first.max_timestamp);
-        let age = limits.now.get().saturating_sub(written.get());
-        let is_overdue = config.lag_max_ms.is_some_and(|lag| u64::try_from(age).is_ok_and(|age| age >= lag));
+        let has_passed = |since: TimestampMs, ms: u64| {
+            u64::try_from(limits.now.get().saturating_sub(since.get())).is_ok_and(|age| age >= ms)
+        };
+        let wait_ms = self.dirty_wait_ms()?;
+        // Timestamps can be old from the start, so the time since the last pass counts too.
+        let has_waited = has_passed(written, config.lag_min_ms.saturating_add(wait_ms))
+            && self.compaction.began_at.is_none_or(|began_at| has_passed(began_at, wait_ms));
+        let is_overdue = has_waited || config.lag_max_ms.is_some_and(|lag| has_passed(written, lag));
         Some(CompactionNeed { clean_bytes, dirty_bytes, is_overdue })
+    }
+
+    /// Returns the age at which dirty records are compacted however few they are, so that the tombstones among them take
+    /// effect. That is `delete.retention.ms`, or longer for a large log. `None` if the topic is not compacted.
+    pub(super) fn dirty_wait_ms(&self) -> Option<u64> {
+        Some(self.config.compaction?.delete_retention_ms.max(self.size_bytes() / AGED_BYTES_PER_MS))
     }
 
     /// Returns the segments that a pass may clean, from the log's first one on. [`crate::compaction`] has the rules.
@@ -132,6 +149,7 @@ impl Log {
             let running = Arc::new(());
             log.compaction.running = Arc::downgrade(&running);
             log.compaction.changed_from = None;
+            log.compaction.began_at = Some(limits.now);
             log.compaction.unsettled.retain(|settlement| !settlement.is_done());
             Some(CompactionJob::new(PassPlan {
                 disk: log.disk.clone(),

@@ -40,6 +40,17 @@ pub struct Replacement {
     pub without_marker: Vec<ProducerId>,
 }
 
+impl Replacement {
+    /// Returns the batches for the offsets before `end`, if another replica has the later ones.
+    pub fn batches_before(&self, end: Offset) -> Vec<Batch> {
+        let clip = |batch: &Batch| match batch.header() {
+            header if header.next_offset() <= end => vec![batch.clone()],
+            header => fillers(header.base_offset, end, header.leader_epoch),
+        };
+        self.batches.iter().flat_map(clip).collect()
+    }
+}
+
 impl Log {
     /// Begins to create the replacement for the log's first corrupt range.
     pub fn begin_give_up(&self, range: CorruptRange) -> Result<GiveUpJob, GiveUpError> {

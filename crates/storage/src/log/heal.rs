@@ -1,19 +1,21 @@
-//! Healing replaces the batches of a corrupt range by those that the leader has for the same offsets.
+//! Healing replaces the batches of a corrupt range by those that another replica has for the same offsets.
 //!
-//! All replicas have the same bytes, except where compaction has changed them. So the leader's batches usually fit
+//! All replicas have the same bytes, except where compaction has changed them. So the peer's batches usually fit
 //! exactly where the corrupt ones are. If they don't, the segment is rewritten to a new file, which is then renamed.
+//!
+//! A compacted log must not take other batches than the lost ones as they are: see [`super::compare`].
 //!
 //! If no replica has the batches any more, empty batches take their place ([`Log::begin_give_up`]).
 //!
 //! **Invariants**
-//! - Offsets never change, and neither does anything outside the range.
+//! - Offsets never change. Outside the range nothing changes, except that a compacted log may be compacted further.
 //! - If the log is truncated there, the heal job writes nothing more.
 //! - After a crash the range is either corrupt or healed.
-//! - A healed range counts as not compacted ([`Log::cleaned_to`]), because the leader may have compacted it less.
+//! - A healed range counts as not compacted ([`Log::cleaned_to`]), because the peer may have compacted it less.
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use highwater_record::{Batch, EpochHistory, filler};
@@ -22,6 +24,7 @@ use highwater_types::{LeaderEpoch, Offset, TimestampMs};
 
 use super::Log;
 use super::append::rest_of_batch;
+use super::compare::CompactedLog;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::{CorruptRange, HealError, LogError};
 use crate::index::{self, OffsetIndex};
@@ -30,6 +33,8 @@ use crate::segment::{Indexer, SealedSegment, Segment, locate_batch};
 use crate::time_index;
 
 const COPY_BYTES: usize = 1 << 20;
+/// The position of the CRC in a batch. It covers all that follows it.
+const CRC_BYTES: Range<usize> = 17..21;
 
 /// The heal job that is running: the base offset of its segment, and whether it may still write.
 pub(super) struct RunningHeal {
@@ -38,14 +43,16 @@ pub(super) struct RunningHeal {
 }
 
 /// A job that replaces a corrupt range. Run it outside the log's lock.
+#[derive(Clone)]
 pub struct HealJob {
-    disk: Arc<dyn Disk>,
-    sealed: SealedSegment,
-    range: CorruptRange,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) sealed: SealedSegment,
+    pub(super) range: CorruptRange,
     /// The log's start offset. Records before it are not read any more.
-    log_start: Offset,
-    epochs: Arc<EpochHistory>,
-    index_interval_bytes: u32,
+    pub(super) log_start: Offset,
+    pub(super) epochs: Arc<EpochHistory>,
+    pub(super) index_interval_bytes: u32,
+    pub(super) compacted: Option<CompactedLog>,
     may_write: Arc<Mutex<bool>>,
 }
 
@@ -75,12 +82,13 @@ struct CorruptionLocation {
 }
 
 impl HealJob {
-    /// The offsets to fetch from the leader. Batches for the first part of them are enough.
+    /// The offsets to fetch from a peer. Batches for the first part of them are enough.
     pub fn range(&self) -> CorruptRange {
         self.range
     }
 
     /// Writes `batches` into the log and syncs them. They must begin with the range's first batch, and be contiguous.
+    /// For the batches of another replica, use [`HealJob::run_from_peer`].
     pub async fn run(self, batches: Vec<Batch>) -> Result<Healed, HealError> {
         let disk = self.disk.clone();
         let path = self.sealed.segment.log_path();
@@ -88,14 +96,48 @@ impl HealJob {
         healed.unwrap_or_else(|source| Err(HealError::Io { path, source }))
     }
 
-    fn heal(&self, batches: &[Batch]) -> Result<Healed, HealError> {
-        let io = |source: io::Error| HealError::Io { path: self.sealed.segment.log_path(), source };
-        let segment = &self.sealed.segment;
-        let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
-        let place = self.locate_corruption(&*file).map_err(io)?;
+    pub(super) fn io_error(&self, source: io::Error) -> HealError {
+        HealError::Io { path: self.sealed.segment.log_path(), source }
+    }
+
+    /// Finds the corrupt region, and returns it with the batches that go there.
+    fn place_batches(
+        &self,
+        file: &dyn DiskFile,
+        batches: &[Batch],
+    ) -> Result<(CorruptionLocation, Vec<Batch>), HealError> {
+        let place = self.locate_corruption(file).map_err(|source| self.io_error(source))?;
         let batches = self.clip_to_log_start(clip_fillers(batches, &place), &place);
         let batches = self.extend_to_corruption_start(batches, &place)?;
-        let batches = self.check_batches(&batches, &place)?;
+        let batches = self.check_batches(&batches, &place)?.to_vec();
+        Ok((place, batches))
+    }
+
+    /// Returns the batches that go into the corrupt region, and whether they are certainly the lost ones. That is so if
+    /// each of them finds its CRC in its place, or all bytes that the CRC covers.
+    pub(super) fn compare_with_lost(&self, batches: &[Batch]) -> Result<(Vec<Batch>, bool), HealError> {
+        let io = |source| self.io_error(source);
+        let file = self.disk.open(&self.sealed.segment.log_path(), OpenMode::Read).map_err(io)?;
+        let (place, batches) = self.place_batches(&*file, batches)?;
+        let mut position = place.start;
+        for batch in &batches {
+            let bytes = batch.bytes();
+            let lost = file.read_at(position, bytes.len()).map_err(io)?;
+            position += bytes.len() as u64;
+            let is_same = |part: Range<usize>| lost.get(part.clone()) == bytes.get(part);
+            if position > place.end || !(is_same(CRC_BYTES) || is_same(CRC_BYTES.end..bytes.len())) {
+                return Ok((batches, false));
+            }
+        }
+        Ok((batches, true))
+    }
+
+    fn heal(&self, batches: &[Batch]) -> Result<Healed, HealError> {
+        let io = |source| self.io_error(source);
+        let segment = &self.sealed.segment;
+        let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
+        let (place, batches) = self.place_batches(&*file, batches)?;
+        let batches = &batches[..];
         let end = batches.last().map_or(place.first, |batch| batch.header().next_offset());
         let size: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
         let room = place.end - place.start;
@@ -336,12 +378,16 @@ impl Log {
                 let rolled = log.roll();
                 log.check_retriable_io(rolled)?;
             }
+            // The job may write files with the names that tell how far a swap has got.
+            let settled = log.settle_compaction();
+            log.check_retriable_io(settled)?;
             let sealed = log.segment_at(range.start);
             let may_write = Arc::new(Mutex::new(true));
             log.abandon_heal();
             log.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
             Ok(HealJob {
                 disk: log.disk.clone(),
+                compacted: log.compacted_log(&sealed),
                 sealed,
                 range,
                 log_start: log.start,
@@ -370,6 +416,10 @@ impl Log {
             let start = healed.range.start;
             let end = healed.range.end;
             log.note_healed_from(start);
+            if log.may_be_compacted() {
+                // The cache may have aborted records whose marker is gone now, so that readers are not told to skip them.
+                log.cache.forget_before(end);
+            }
             log.corruption = std::mem::take(&mut log.corruption)
                 .into_iter()
                 .flat_map(|range| {
@@ -396,6 +446,10 @@ impl Log {
             log.cancel_heal_from(Offset::ZERO);
             log.running_heal = None;
         });
+    }
+
+    pub(super) fn may_heal_job_write(&self) -> bool {
+        self.running_heal.as_ref().is_some_and(|running_heal| *running_heal.may_write.lock())
     }
 
     /// Keeps a running heal job from writing to the segment with base offset `from` or a later one, because a

@@ -15,6 +15,7 @@
 mod append;
 mod checkpoint;
 mod compact;
+mod compare;
 mod copy;
 mod creation;
 mod failure;
@@ -33,6 +34,7 @@ mod truncate;
 mod upload;
 
 pub use append::Appended;
+pub use compare::{PeerLog, PeerRead};
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
 pub use give_up::{GiveUpJob, Replacement};
 pub(crate) use heal::copy_range;

@@ -63,7 +63,13 @@ impl Log {
     /// Checks whether a batch is the next one of its producer, or is stored already, so that a resent batch is not
     /// stored twice (T29). A batch without a producer id may always be appended.
     pub fn check_producer(&self, header: &BatchHeader) -> Result<SequenceCheck, ProducerStateError> {
-        self.producers.states.check(header)
+        match self.producers.states.check(header)? {
+            // An unclean election has chosen this log before it got the rest of a batch that its start cuts.
+            SequenceCheck::Duplicate(stored) if stored.last_offset >= self.end_offset() => {
+                Ok(SequenceCheck::Unconfirmed)
+            }
+            check => Ok(check),
+        }
     }
 
     /// Returns the producer's open transaction, if it has one.

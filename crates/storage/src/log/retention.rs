@@ -58,13 +58,17 @@ impl Log {
     }
 
     pub(super) fn is_roll_due(&self, now: TimestampMs) -> bool {
-        let age =
-            self.active.first_append_at.map_or(0, |first_append_at| now.get().saturating_sub(first_append_at.get()));
-        self.active.len > 0 && u64::try_from(age).is_ok_and(|age| age >= self.config.segment_ms)
+        self.has_active_segment_age(self.config.segment_ms, now)
     }
 
-    /// Starts a new segment if the active one is older than `segment.ms`. Call this regularly, so that the records of
-    /// an idle partition expire too. Returns whether a new segment was started.
+    fn has_active_segment_age(&self, age_ms: u64, now: TimestampMs) -> bool {
+        let age =
+            self.active.first_append_at.map_or(0, |first_append_at| now.get().saturating_sub(first_append_at.get()));
+        self.active.len > 0 && u64::try_from(age).is_ok_and(|age| age >= age_ms)
+    }
+
+    /// Starts a new segment if the active one is older than `segment.ms`, or has waited long enough for compaction. Call
+    /// this regularly, so that the records of an idle partition expire too. Returns whether a new segment was started.
     pub fn roll_if_due(&mut self, now: TimestampMs) -> Result<bool, LogError> {
         self.checked(|log| {
             log.check_open()?;
@@ -75,7 +79,8 @@ impl Log {
                 let written = log.active.first_timestamp.filter(|_| has_lag_limit);
                 log.active.first_append_at = Some(written.map_or(now, |written| written.min(now)));
             }
-            if !log.is_roll_due(now) {
+            let awaits_compaction = log.dirty_wait_ms().is_some_and(|wait| log.has_active_segment_age(wait, now));
+            if !log.is_roll_due(now) && !awaits_compaction {
                 return Ok(false);
             }
             match log.roll() {

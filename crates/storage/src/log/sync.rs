@@ -276,7 +276,8 @@ impl Log {
                 log.check_io(trimmed)?;
                 log.unsynced.active = true;
             }
-            if !log.active.is_small() || !log.sealed.is_empty() {
+            // A small log is read quickly, but only a snapshot keeps the outcome of a marker that becomes corrupt.
+            if !log.active.is_small() || !log.sealed.is_empty() || log.producers.states.has_transactions() {
                 log.write_producer_snapshot();
             }
             log.state = LogState::Closed;

@@ -1,6 +1,7 @@
 //! Tests of a log on a simulated disk, with one behaviour in each test.
 
 mod append;
+mod compacted_healing;
 mod compaction;
 mod corruption;
 mod descriptors;

@@ -7,6 +7,8 @@
 //! The states are those as of the log start, so that the replica gets the leader's states by applying the log. They
 //! include transactional producers, and transactions that began before the log start and are still open. Version 0.4.0
 //! ignores transactional producers in these bytes.
+//!
+//! A batch that the log start cuts is passed on too. The replica stores only its rest, which has other sequence numbers.
 
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -20,11 +22,11 @@ use super::{PRODUCERS_MAX, PRODUCERS_SLACK, ProducerState, ProducerStates};
 const PRODUCERS_PASSED_MAX: usize = PRODUCERS_MAX + PRODUCERS_SLACK;
 
 impl ProducerState {
-    /// Returns the part of this state that follows from batches before `start`. Returns `None` if none does, or if the
+    /// Returns the part of this state that follows from batches that begin before `start`. Returns `None` if none does, or if the
     /// producer's epoch may be from a later batch.
     fn before(&self, start: Offset) -> Option<Self> {
         let transaction_start = self.transaction_start.filter(|first| *first < start);
-        let last_deleted = self.batches.iter().rev().map(|batch| batch.last_offset).find(|last| *last < start);
+        let last_deleted = self.batches.iter().rev().map(|batch| batch.base_offset).find(|base| *base < start);
         let has_later_marker = self.last_marker >= Some(start);
         let is_all_deleted = self.last_offset().is_some_and(|last| last < start);
         if transaction_start.is_none() && last_deleted.is_none() && !is_all_deleted {
@@ -34,7 +36,7 @@ impl ProducerState {
             epoch: self.epoch,
             coordinator_epoch: if has_later_marker { -1 } else { self.coordinator_epoch },
             last_timestamp: self.last_timestamp,
-            batches: self.batches.iter().copied().filter(|batch| batch.last_offset < start).collect(),
+            batches: self.batches.iter().copied().filter(|batch| batch.base_offset < start).collect(),
             transaction_start,
             // The offset of an earlier marker is not known. But without one, the producer would not count as transactional,
             // and its next batch would discard this state.

@@ -102,6 +102,18 @@ impl ProducerState {
         header.attributes.is_transactional() && !self.is_transactional()
     }
 
+    /// Remembers a batch that was appended. If it is the rest of the newest one, which the log start has cut, that one stays.
+    fn remember(&mut self, batch: StoredBatch) {
+        let end_of = |batch: &StoredBatch| (batch.last_offset, batch.last_sequence);
+        // After an unclean election, other batches can have the offsets of that rest.
+        let overlaps = self.batches.back().is_some_and(|newest| newest.last_offset >= batch.base_offset);
+        let cut = if overlaps { self.batches.pop_back() } else { None };
+        self.batches.push_back(cut.filter(|cut| end_of(cut) == end_of(&batch)).unwrap_or(batch));
+        if self.batches.len() > BATCHES_KEPT {
+            self.batches.pop_front();
+        }
+    }
+
     /// Returns the offset of its newest batch or marker; `None` if neither is known.
     fn last_offset(&self) -> Option<Offset> {
         self.batches.back().map(|batch| batch.last_offset).max(self.last_marker)
@@ -333,7 +345,7 @@ impl ProducerStates {
         }
         if header.base_sequence != Sequence::NONE {
             let first_sequence = header.base_sequence.get();
-            producer.batches.push_back(StoredBatch {
+            producer.remember(StoredBatch {
                 first_sequence,
                 // This counts offsets and not records, because compaction removes records.
                 last_sequence: advance_sequence(first_sequence, header.last_offset_delta),
@@ -342,9 +354,6 @@ impl ProducerStates {
                 append_time: (header.attributes.timestamp_type() == TimestampType::LogAppendTime)
                     .then_some(header.max_timestamp),
             });
-            if producer.batches.len() > BATCHES_KEPT {
-                producer.batches.pop_front();
-            }
         }
         if header.attributes.is_transactional() {
             self.open.insert(*producer.transaction_start.get_or_insert(header.base_offset));
@@ -458,6 +467,11 @@ impl ProducerStates {
             transaction_start: producer.transaction_start,
         };
         self.producers.iter().map(one).collect()
+    }
+
+    /// Returns whether any known producer has written a transactional batch or a marker.
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.producers.values().any(ProducerState::is_transactional)
     }
 
     pub fn is_empty(&self) -> bool {

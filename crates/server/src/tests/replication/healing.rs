@@ -1,7 +1,9 @@
-//! Followers repair corrupt records. Leaders replace corrupt ranges that have no other copy.
+//! Replicas repair corrupt records. Leaders replace corrupt ranges that have no other copy.
 
+use highwater_metadata::{Availability, PartitionState};
 use highwater_replica::partition::Acks;
-use highwater_types::{BrokerId, Offset};
+use highwater_storage::CorruptRange;
+use highwater_types::{BrokerId, Offset, TopicPartition};
 
 use super::cluster::*;
 
@@ -79,7 +81,7 @@ async fn a_follower_repairs_records_above_the_high_watermark_of_its_leader() {
     let _response = cluster.append(1, tp, Acks::All, large(1, 3_000));
     eventually(|| cluster.durable(2, tp) == 1).await;
     let partition = cluster.partition(2, tp);
-    partition.note_corruption(highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) });
+    partition.note_corruption(CorruptRange { start: Offset::new(0), end: Offset::new(1) });
     assert!(partition.unusable_because().is_some());
     eventually(|| partition.unusable_because().is_none()).await;
     assert_eq!(cluster.high_watermark(1, tp), 0);
@@ -126,7 +128,7 @@ async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_rang
         let contents = || highwater_storage::read_small_file(&*disk.mount(), &first, 1 << 20).unwrap();
         let corrupt = contents();
         let partition = cluster.partition(1, tp);
-        partition.note_corruption(highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) });
+        partition.note_corruption(CorruptRange { start: Offset::new(0), end: Offset::new(1) });
         assert_eq!(cluster.commit(1, tp, large(20, 100)).await, 20, "{policy}");
         if policy == "proactive" {
             eventually(|| partition.unusable_because().is_none()).await;
@@ -134,7 +136,10 @@ async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_rang
         } else {
             assert!(partition.unusable_because().is_some(), "{policy}");
             let found = partition.corruption_to_give_up();
-            assert!(!found.is_some_and(|(range, epoch, now)| partition.has_only_copy(range, epoch, now)), "{policy}");
+            assert!(
+                !found.is_some_and(|(range, epoch, now)| partition.has_only_copy(range, epoch, now, &[])),
+                "{policy}"
+            );
         }
     }
 }
@@ -148,21 +153,86 @@ async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
         let tp = tp(topic, 0);
         cluster.commit(1, tp, large(1, 3_000)).await;
         let partition = cluster.partition(1, tp);
-        let range = highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) };
+        let range = CorruptRange { start: Offset::new(0), end: Offset::new(1) };
         partition.note_corruption(range);
         let found = partition.corruption_to_give_up();
         assert_eq!(found.is_some(), goes_on, "{policy}");
         if let Some((range, epoch, noted)) = found {
-            assert!(!partition.has_only_copy(range, epoch, noted), "2 has not said what it has");
+            assert!(!partition.has_only_copy(range, epoch, noted, &[]), "2 has not said what it has");
         }
     }
 }
 
+/// Returns brokers whose logs have ten batches of one record. Those with the `corrupt` offsets of each broker are
+/// corrupt, and the metadata says so. Broker 1 leads.
+async fn all_corrupt(corrupt: &[&[u64]], policy: &str) -> (Cluster, TopicPartition, Vec<u8>) {
+    let ids: Vec<u32> = (1..=corrupt.len() as u32).collect();
+    let mut cluster = Cluster::start(corrupt.len() as u32).await;
+    let tp = tp(cluster.create_topic(1, &ids, &[("unclean.leader.election", policy)]).await, 0);
+    for n in 0..10 {
+        cluster.commit(1, tp, large(n, 3_000)).await;
+    }
+    cluster.converged(tp).await;
+    let intact = cluster.bytes(1, tp).await;
+    let mut disks = Vec::new();
+    for id in &ids {
+        eventually(|| cluster.durable(*id, tp) == 10).await;
+        cluster.partition(*id, tp).close().unwrap();
+        disks.push(cluster.kill(*id).await);
+    }
+    let unusable = |state: &mut PartitionState| {
+        state.isr = vec![BrokerId::new(1)];
+        for id in &ids {
+            state.update_condition(BrokerId::new(*id), |condition| condition.availability = Availability::Unusable);
+        }
+    };
+    cluster.change(tp, unusable).await;
+    for ((id, disk), offsets) in ids.iter().zip(disks).zip(corrupt) {
+        let log = disk.files().into_iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap();
+        for offset in *offsets {
+            disk.flip_bit(&log, offset * intact.len() as u64 / 10 + 1_000, 3).unwrap();
+        }
+        cluster.start_node(*id, disk, |_| {}).await;
+        for offset in offsets.iter().map(|offset| Offset::new(*offset as i64)) {
+            cluster.partition(*id, tp).note_corruption(CorruptRange { start: offset, end: offset.next() });
+        }
+    }
+    (cluster, tp, intact)
+}
+
+#[tokio::test]
+async fn replicas_that_are_all_corrupt_heal_each_other() {
+    let (cluster, tp, intact) = all_corrupt(&[&[1, 4], &[1, 7], &[4, 7]], "none").await;
+    eventually(|| (1..=3).all(|id| cluster.partition(id, tp).unusable_because().is_none())).await;
+    for id in 1..=3 {
+        assert!(cluster.bytes(id, tp).await == intact, "broker {id}");
+    }
+}
+
+#[tokio::test]
+async fn a_range_that_is_corrupt_on_all_replicas_does_not_hold_up_later_ones() {
+    let (cluster, tp, _) = all_corrupt(&[&[1, 4], &[1, 7]], "none").await;
+    let is_corrupt = |id, offset| cluster.partition(id, tp).read_log(Offset::new(offset), 1).is_err();
+    eventually(|| !is_corrupt(1, 4) && !is_corrupt(2, 7)).await;
+    assert!(is_corrupt(1, 1) && is_corrupt(2, 1));
+}
+
+#[tokio::test]
+async fn only_the_records_that_are_corrupt_on_all_replicas_are_given_up() {
+    let (cluster, tp, _) = all_corrupt(&[&[2, 3, 4], &[1, 2]], "balanced").await;
+    eventually(|| (1..=2).all(|id| cluster.partition(id, tp).unusable_because().is_none())).await;
+    let bytes = cluster.bytes(1, tp).await;
+    assert!(bytes == cluster.bytes(2, tp).await);
+    let batches = highwater_record::split(bytes.into()).unwrap();
+    let given_up = batches.iter().map(|batch| batch.header()).filter(|header| header.is_filler());
+    assert_eq!(
+        given_up.map(|header| (header.base_offset.get(), header.next_offset().get())).collect::<Vec<_>>(),
+        [(2, 3)]
+    );
+}
+
 /// Reads broker 2's whole log, and returns the corrupt ranges.
-async fn corrupt_ranges(
-    cluster: &Cluster,
-    tp: highwater_types::TopicPartition,
-) -> Vec<highwater_storage::CorruptRange> {
+async fn corrupt_ranges(cluster: &Cluster, tp: TopicPartition) -> Vec<CorruptRange> {
     use highwater_storage::{ReadError, ReadPlan};
     let partition = cluster.partition(2, tp);
     let mut corrupt = Vec::new();

@@ -13,7 +13,7 @@ use crate::{CompactionConfig, ProducerStates, SequenceCheck};
 
 const DELETE_RETENTION_MS: u64 = 1000;
 
-fn fixture(segment_bytes: u64) -> Fixture {
+pub(super) fn fixture(segment_bytes: u64) -> Fixture {
     seeded(segment_bytes, 42)
 }
 
@@ -34,13 +34,13 @@ fn seeded(segment_bytes: u64, seed: u64) -> Fixture {
 }
 
 /// Returns a batch with these keys and values. A key `-` means no key, a value `-` a tombstone.
-fn put(pairs: &[(&str, &str)]) -> Batch {
+pub(super) fn put(pairs: &[(&str, &str)]) -> Batch {
     from(None, pairs)
 }
 
 /// Does the same as `put`, with a producer: its id, its epoch, its sequence number, and whether the batch is in a
 /// transaction.
-fn from(producer: Option<(i64, i16, i32, bool)>, pairs: &[(&str, &str)]) -> Batch {
+pub(super) fn from(producer: Option<(i64, i16, i32, bool)>, pairs: &[(&str, &str)]) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
     if let Some((id, epoch, sequence, transactional)) = producer {
         builder.set_producer(ProducerId::new(id), ProducerEpoch::new(epoch), Sequence::new(sequence));
@@ -55,7 +55,7 @@ fn from(producer: Option<(i64, i16, i32, bool)>, pairs: &[(&str, &str)]) -> Batc
     split(builder.build().unwrap()).unwrap().remove(0)
 }
 
-fn end_of(id: i64, epoch: i16, commit: bool) -> Batch {
+pub(super) fn end_of(id: i64, epoch: i16, commit: bool) -> Batch {
     let result = if commit { TransactionResult::Commit } else { TransactionResult::Abort };
     let marker = EndTransactionMarker { result, coordinator_epoch: 1 };
     let bytes = control_batch(marker, ProducerId::new(id), ProducerEpoch::new(epoch), ms(1)).unwrap();
@@ -139,7 +139,7 @@ fn table(batches: &[Batch]) -> BTreeMap<Bytes, Bytes> {
 }
 
 impl Fixture {
-    fn compact(&mut self, now: i64) -> Option<Result<Compacted, CompactionError>> {
+    pub(super) fn compact(&mut self, now: i64) -> Option<Result<Compacted, CompactionError>> {
         self.compact_with(self.log.compaction_limits(now))
     }
 
@@ -151,7 +151,7 @@ impl Fixture {
         Some(result)
     }
 
-    fn roll_and_commit(&mut self) {
+    pub(super) fn roll_and_commit(&mut self) {
         self.log.roll().unwrap();
         self.commit();
         self.drop_cache();
@@ -522,6 +522,40 @@ fn compaction_respects_the_minimum_and_the_maximum_lag() {
     let found = need(&f, 1_101).unwrap();
     assert_eq!((found.dirty_millionths(), found.clean_bytes, found.is_overdue), (1_000_000, 0, false));
     assert!(need(&f, 50_101).unwrap().is_overdue);
+}
+
+#[test]
+fn a_tombstone_in_the_active_segment_of_a_large_quiet_log_takes_effect() {
+    let mut f = fixture(100_000);
+    (0..50).for_each(|n| _ = f.append(put(&[(&n.to_string(), "value")])));
+    f.roll_and_commit();
+    f.compact(0).unwrap().unwrap();
+    f.append(put(&[("7", "-")]));
+    // The log's owner rolls regularly, and compacts if a pass is overdue or half of the log is dirty.
+    let mut passes = Vec::new();
+    for now in (0..10_000).step_by(100) {
+        f.log.roll_if_due(ms(now)).unwrap();
+        f.commit();
+        let need = f.log.compaction_need(&f.log.compaction_limits(now));
+        if need.is_some_and(|need| need.is_overdue || need.dirty_millionths() >= 500_000) {
+            f.compact(now).unwrap().unwrap();
+            passes.push(now);
+        }
+    }
+    f.drop_cache();
+    assert_eq!((passes, kept(&f).len()), (vec![1_000, 2_000], 49));
+}
+
+#[test]
+fn old_dirty_records_cause_passes_no_more_often_than_the_size_of_the_log_allows() {
+    let mut f = fixture(10_000_000);
+    f.append(put(&[("large", &"v".repeat(5_000_000))]));
+    f.roll_and_commit();
+    f.compact(100_000).unwrap().unwrap();
+    f.append(put(&[("k", "-")]));
+    f.roll_and_commit();
+    let is_overdue = |now| f.log.compaction_need(&f.log.compaction_limits(now)).unwrap().is_overdue;
+    assert_eq!((is_overdue(104_900), is_overdue(105_100)), (false, true));
 }
 
 #[test]

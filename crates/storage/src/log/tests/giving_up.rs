@@ -23,7 +23,7 @@ fn record_of(id: i64, epoch: i16) -> Batch {
 }
 
 /// Flips a bit in each batch whose base offset `is_lost`.
-fn corrupt(f: &mut Fixture, is_lost: impl Fn(i64) -> bool) {
+pub(super) fn corrupt(f: &mut Fixture, is_lost: impl Fn(i64) -> bool) {
     let segments = f.segments();
     let mut position = 0;
     for header in f.all().iter().map(|batch| *batch.header()) {
@@ -39,7 +39,7 @@ fn corrupt(f: &mut Fixture, is_lost: impl Fn(i64) -> bool) {
 }
 
 /// Restarts the log, which then has to rebuild its producer states from the batches alone.
-fn restart_without_snapshots(f: &mut Fixture) {
+pub(super) fn restart_without_snapshots(f: &mut Fixture) {
     f.hardware.remove_files(|path| path.extension().is_some_and(|end| end == "producers"));
     f.reopen(Crash::Process);
 }
@@ -83,6 +83,20 @@ fn a_transaction_keeps_its_outcome_if_the_next_one_has_the_other() {
         assert!(give_up(&mut f));
         assert_eq!(visible_everywhere(&mut f), expected);
     }
+}
+
+#[test]
+fn a_commit_marker_that_becomes_corrupt_after_a_clean_shutdown_keeps_its_outcome() {
+    let mut f = log_of([record_of(1, 0), end_of(1, 1, true)]);
+    assert_eq!(f.segments(), [0]);
+    let marker_at = f.all()[0].bytes().len() as u64;
+    f.log.flush_and_close(f.log.end_offset()).unwrap();
+    f.hardware.crash(Crash::PowerLosingAll);
+    f.hardware.flip_bit(&f.path(0, "log"), marker_at + 70, 3).unwrap();
+    (f.log, f.report) = open(&f.hardware, &f.config, true);
+    f.log.note_corruption(range(1, 2));
+    assert!(give_up(&mut f));
+    assert_eq!(visible_everywhere(&mut f), [0, 2]);
 }
 
 #[test]

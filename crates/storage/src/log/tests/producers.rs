@@ -139,6 +139,33 @@ fn producer_states_survive_retention() {
 }
 
 #[test]
+fn a_new_replica_recognizes_the_retry_of_a_batch_that_the_log_start_cuts() {
+    for (transactional, has_ended) in [(false, false), (true, false), (true, true)] {
+        let cut = numbered(1, 0, 0, 10, transactional);
+        let mut leader = Fixture::small();
+        leader.append(cut.clone());
+        if has_ended {
+            leader.append(end_of(1, 0, true));
+        }
+        leader.commit();
+        leader.log.advance_start(offset(5)).unwrap();
+        let mut f = Fixture::small();
+        f.log.restart_at(offset(5)).unwrap();
+        f.log.adopt_deleted_batches(&leader.log.deleted_batches());
+        assert_eq!(f.log.check_producer(cut.header()), Ok(SequenceCheck::Unconfirmed), "the rest is missing");
+        f.log.append_follower(&leader.all()).unwrap();
+        f.commit();
+        for _ in 0..2 {
+            for batch in [&cut, &numbered(1, 0, 10, 1, transactional)] {
+                assert_eq!(f.log.check_producer(batch.header()), leader.log.check_producer(batch.header()));
+            }
+            assert_eq!(f.log.oldest_open_transaction(), leader.log.oldest_open_transaction());
+            f.reopen(Crash::PowerLosingAll);
+        }
+    }
+}
+
+#[test]
 fn a_new_replica_recognizes_retries_of_batches_that_the_leader_has_deleted() {
     let mut leader = Fixture::small();
     leader.append(numbered(1, 0, 0, 2, false));
