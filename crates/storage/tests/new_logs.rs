@@ -311,7 +311,7 @@ fn a_log_that_is_emptied_after_its_first_sync_is_listed_durably() {
     let dir = start_listing(&disk);
     let (mut log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
     sync(&mut log);
-    log.restart_at(Offset::new(100)).unwrap();
+    log.restart_at(Offset::new(100), &[]).unwrap();
     assert_eq!(is_listed_and_found(&disk, Crash::PowerLosingAll), (true, true));
 }
 

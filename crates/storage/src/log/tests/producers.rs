@@ -150,7 +150,7 @@ fn a_new_replica_recognizes_the_retry_of_a_batch_that_the_log_start_cuts() {
         leader.commit();
         leader.log.advance_start(offset(5)).unwrap();
         let mut f = Fixture::small();
-        f.log.restart_at(offset(5)).unwrap();
+        f.log.restart_at(offset(5), &[]).unwrap();
         f.log.adopt_deleted_batches(&leader.log.deleted_batches());
         assert_eq!(f.log.check_producer(cut.header()), Ok(SequenceCheck::Unconfirmed), "the rest is missing");
         f.log.append_follower(&leader.all()).unwrap();
