@@ -100,7 +100,7 @@ struct NotedCorruption {
     retry_at: Instant,
 }
 
-/// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no copy.
+/// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no intact copy.
 async fn give_up_lost_range(
     partition: &Arc<Partition>,
     unhealed: Option<Unhealed>,

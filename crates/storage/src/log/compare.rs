@@ -265,7 +265,7 @@ fn end_of(batches: &[Batch]) -> Option<Offset> {
     batches.last().map(|batch| batch.header().next_offset())
 }
 
-/// What one segment of this log lacks.
+/// The offsets for which one segment of this log has no records.
 #[derive(Default)]
 struct OwnPart {
     end: Offset,

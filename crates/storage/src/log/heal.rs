@@ -143,7 +143,7 @@ impl HealJob {
         let room = place.end - place.start;
         let whole = end == place.end_offset;
         // If the batches heal only a part of the range, the bytes behind them stay where they are. Apart from the
-        // corruption they are the same as the leader's.
+        // corruption they are the same as the peer's.
         let fits = if whole { size == room } else { size < room };
 
         reach::mark_if(!whole, Mark::HealedInPart);
@@ -192,7 +192,7 @@ impl HealJob {
         })
     }
 
-    /// Leaves out the first records of the leader's first batch, if this log never had them. That is so if the log was
+    /// Leaves out the first records of the peer's first batch, if this log never had them. That is so if the log was
     /// created at a log start inside that batch.
     fn clip_to_log_start(&self, mut batches: Vec<Batch>, place: &CorruptionLocation) -> Vec<Batch> {
         if let Some(first) = batches.first_mut()
@@ -308,10 +308,10 @@ impl HealJob {
     }
 }
 
-/// Clips the leader's fillers to the corrupt region. The leader's log may be compacted further than this one, or less,
+/// Clips the peer's fillers to the corrupt region. The peer's log may be compacted further than this one, or less,
 /// so that its fillers reach beyond the place. Other batches end where batches of this log do.
 ///
-/// Example: offsets 10 to 19 are corrupt, and the leader has a filler for offsets 5 to 29. The log is healed by a
+/// Example: offsets 10 to 19 are corrupt, and the peer has a filler for offsets 5 to 29. The log is healed by a
 /// filler for offsets 10 to 19.
 fn clip_fillers(batches: &[Batch], place: &CorruptionLocation) -> Vec<Batch> {
     let cut = |batch: &Batch| {

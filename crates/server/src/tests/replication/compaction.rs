@@ -6,8 +6,9 @@ use bytes::Bytes;
 use highwater_broker::BrokerConfig;
 use highwater_broker::produce::Acks;
 use highwater_record::{BatchBuilder, Compression, split};
+use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
-use highwater_types::{BrokerId, ErrorCode, TimestampMs, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, Offset, TimestampMs, TopicPartition};
 
 use super::cluster::*;
 
@@ -60,6 +61,27 @@ async fn compacted(cluster: &Cluster, ids: &[u32], tp: TopicPartition, records_m
         assert!(start.elapsed() < std::time::Duration::from_secs(20), "{counts:?} records are left");
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
+}
+
+#[tokio::test]
+async fn a_deleted_key_stays_deleted_on_a_follower_that_is_healed_from_a_leader_that_has_compacted_more() {
+    let mut cluster = Cluster::start(0).await;
+    cluster.start_node(1, SimDisk::new(1), often).await;
+    let disk = SimDisk::new(2);
+    cluster.start_node(2, disk.clone(), |config| config.settings.compaction_interval_ms = 3_600_000).await;
+    let tp = tp(cluster.create_topic(1, &[1, 2], &CONFIGS).await, 0);
+    cluster.commit(1, tp, keyed("gone", Some("secret"))).await;
+    let tombstone = Offset::new(cluster.commit(1, tp, keyed("gone", None)).await);
+    // This batch begins a new segment.
+    cluster.commit(1, tp, keyed("other", Some(&"v".repeat(900)))).await;
+    compacted(&cluster, &[1], tp, 1).await;
+    assert_eq!(table(&cluster, 2, tp).await.1, 3);
+    let first = disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).min().unwrap();
+    disk.flip_bit(&first, keyed("gone", Some("secret")).len() as u64 + 65, 3).unwrap();
+    let follower = cluster.partition(2, tp);
+    follower.note_corruption(CorruptRange { start: tombstone, end: tombstone.next() });
+    eventually(|| follower.unusable_because().is_none()).await;
+    assert_eq!(table(&cluster, 2, tp).await, table(&cluster, 1, tp).await);
 }
 
 #[tokio::test]

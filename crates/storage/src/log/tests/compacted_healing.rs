@@ -232,7 +232,9 @@ proptest! {
             let peer = replica_of(&original, *passes);
             while let Some(range) = f.log.corruption() {
                 match heal(&mut f, &peer, range, false) {
-                    Err(HealError::BeginsEarlier { range, at }) => f.log.note_corruption(CorruptRange { start: at, end: range.start }),
+                    Err(HealError::BeginsEarlier { range, at }) => {
+                        f.log.note_corruption(CorruptRange { start: at, end: range.start });
+                    }
                     result => _ = result.unwrap(),
                 }
             }
