@@ -139,8 +139,10 @@ impl Leader {
     /// Sets the offsets in the bucket; `None` if no records are there. A follower must have deleted only the records
     /// before them to join the ISR, and may keep more than this leader's disk. Returns whether their start has changed.
     pub fn set_tier(&mut self, offsets: Option<Range<Offset>>) -> bool {
-        let start = offsets.as_ref().map(|tier| tier.start);
-        self.checked(|leader| std::mem::replace(&mut leader.tier, offsets).map(|tier| tier.start) != start)
+        self.checked(|leader| {
+            let start = offsets.as_ref().map(|tier| tier.start);
+            std::mem::replace(&mut leader.tier, offsets).map(|tier| tier.start) != start
+        })
     }
 
     /// Handles a fetch of one follower. Returns whether the follower's log diverges, and what its acknowledgement
