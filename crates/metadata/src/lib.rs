@@ -88,7 +88,7 @@ pub use image::{
     BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
-pub use local_log::{Fate, LeaderConfirmation, LogExtent, RetiredLog, Retirement};
+pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
 pub use partition_state::{LogSearch, PartitionState, ReplicaLogEnd, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};

@@ -7,7 +7,10 @@
 //! - No log is deleted while its partition has no leader, not even an outdated one. It may be the last.
 //! - The metadata may name a leader that has just died with its disk. So a log with records is deleted only after the
 //!   leader has confirmed that all in-sync replicas have fsynced them, and only while none of these is unusable.
+//! - The absence of a report of corruption proves nothing: nobody may have read the records, or their broker has
+//!   restarted since. So if the leader is the only in-sync replica, its copy of the records is *read back* first.
 //! - A log with records that an unclean election gave up without truncating them is never deleted, only renamed.
+//!   Neither is one whose records the read-back finds replaced by empty batches.
 //!
 //! [`RetiredLog::fate`] decides this for every log that a broker no longer uses.
 //!
@@ -40,6 +43,19 @@ pub struct RetiredLog {
     /// The log has fsynced all records below this offset. [`Offset::MAX`] if it can't be opened.
     pub durable: Offset,
     pub cause: Retirement,
+    pub leader_copy: LeaderCopy,
+}
+
+/// What a broker has learned about the leader's copy of the records in a [`RetiredLog`], since it retired that log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaderCopy {
+    Unread,
+    /// A leader was unusable. It may have given up corrupt records since, and its followers have copied the gap.
+    Suspect,
+    /// The leader of this epoch has sent all the records, and their checksums were right.
+    Intact(LeaderEpoch),
+    /// The leader has empty batches in the place of some of the records.
+    Incomplete,
 }
 
 /// Why a broker does not use a log any more.
@@ -60,7 +76,7 @@ pub enum Fate {
     Keep,
     /// The metadata says that other replicas have the records. The log stays until their leader confirms that.
     AskLeader,
-    /// The log has records that an unclean election may have given up. Only an operator deletes it.
+    /// The log has records that an unclean election or a corrupt leader may have given up. Only an operator deletes it.
     SetAside,
     Delete,
 }
@@ -84,6 +100,26 @@ impl RetiredLog {
         }
     }
 
+    /// Takes note of a leader that is unusable in `image`. Call it with each image.
+    pub fn observe_leader(&mut self, image: &ClusterImage) {
+        let is_unusable = image.partition(self.partition).is_some_and(PartitionState::has_unusable_leader);
+        if is_unusable && self.leader_copy != LeaderCopy::Incomplete {
+            self.leader_copy = LeaderCopy::Suspect;
+        }
+    }
+
+    /// Returns whether the leader's copy of the records has to be read before this log can be deleted. With two
+    /// in-sync replicas, one fault can't destroy the last copy.
+    pub fn needs_read_back(&self, state: &PartitionState) -> bool {
+        let is_only_copy = state.isr.len() < 2;
+        match self.leader_copy {
+            LeaderCopy::Unread => is_only_copy,
+            LeaderCopy::Suspect => true,
+            LeaderCopy::Intact(epoch) => is_only_copy && epoch != state.leader_epoch,
+            LeaderCopy::Incomplete => false,
+        }
+    }
+
     fn fate_in(&self, state: &PartitionState, confirmation: Option<LeaderConfirmation>) -> Fate {
         let is_metadata_newer = match self.cause {
             // Each replica that leaves begins a new leader epoch.
@@ -96,12 +132,13 @@ impl RetiredLog {
             leader.leader_epoch == state.leader_epoch
                 && leader.durable >= self.durable.min(leader.high_watermark)
                 && !state.isr.iter().any(|replica| state.is_unusable(*replica))
+                && !self.needs_read_back(state)
         };
         if skips(Mutation::MovedLogDeletedUnconfirmed) {
             Fate::Delete
         } else if !is_metadata_newer || state.leader.is_none() {
             Fate::Keep
-        } else if state.may_have_given_up(self.extent) {
+        } else if state.may_have_given_up(self.extent) || self.leader_copy == LeaderCopy::Incomplete {
             Fate::SetAside
         } else if self.extent.end == Some(Offset::ZERO)
             || confirmation.is_some_and(confirms)
@@ -115,6 +152,11 @@ impl RetiredLog {
 }
 
 impl PartitionState {
+    /// Returns whether a broker leads although its replica is unusable, because no other replica can.
+    pub fn has_unusable_leader(&self) -> bool {
+        self.leader.is_some_and(|leader| self.is_unusable(leader))
+    }
+
     /// Returns whether a log of `broker` is from before the broker was last added as a replica. `created_in` is the
     /// leader epoch in which the log was created, or [`LeaderEpoch::NONE`] if that is not known.
     pub fn predates_replica(&self, broker: BrokerId, created_in: LeaderEpoch) -> bool {
@@ -153,7 +195,7 @@ mod tests {
     use crate::replica_condition::Availability;
 
     /// The conditions of [`RetiredLog::fate_in`]. Each is one bit of a state.
-    const CONDITIONS: u32 = 9;
+    const CONDITIONS: u32 = 10;
 
     #[test]
     fn in_every_state_records_are_deleted_exactly_if_intact_replicas_have_fsynced_them() {
@@ -161,19 +203,34 @@ mod tests {
         let offset = Offset::new;
         let broker = BrokerId::new(2);
         let causes = [Retirement::MovedAway, Retirement::Outdated, Retirement::Unassigned];
-        for (cause, bits) in causes.into_iter().flat_map(|cause| (0..1 << CONDITIONS).map(move |bits| (cause, bits))) {
+        let earlier = LeaderCopy::Intact(epoch(3));
+        let copies =
+            [LeaderCopy::Unread, LeaderCopy::Suspect, LeaderCopy::Incomplete, earlier, LeaderCopy::Intact(epoch(5))];
+        let logs = causes.into_iter().flat_map(|cause| copies.map(|copy| (cause, copy)));
+        for ((cause, leader_copy), bits) in logs.flat_map(|log| (0..1 << CONDITIONS).map(move |bits| (log, bits))) {
             let conditions: [bool; CONDITIONS as usize] = std::array::from_fn(|bit| bits >> bit & 1 == 1);
-            let [has_leader, is_newer, is_intact, gave_up, is_open, has_responded, is_current, has_fsynced, is_empty] =
-                conditions;
+            let [
+                has_leader,
+                is_newer,
+                is_intact,
+                gave_up,
+                is_open,
+                has_responded,
+                is_current,
+                has_fsynced,
+                is_empty,
+                is_alone,
+            ] = conditions;
             let is_empty = is_empty && is_open;
             let gave_up = gave_up && is_newer;
             let end = offset(if is_empty { 0 } else { 100 });
             let last_record_epoch = if is_empty || !is_open { LeaderEpoch::NONE } else { epoch(4) };
             let extent = LogExtent { latest_epoch: epoch(4), last_record_epoch, end: is_open.then_some(end) };
             let partition = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
-            let log = RetiredLog { partition, extent, durable: extent.end.unwrap_or(Offset::MAX), cause };
+            let log = RetiredLog { partition, extent, durable: extent.end.unwrap_or(Offset::MAX), cause, leader_copy };
 
-            let mut state = PartitionState::new(vec![broker], if has_leader { vec![broker] } else { Vec::new() });
+            let replicas = if is_alone { vec![broker] } else { vec![broker, BrokerId::new(3)] };
+            let mut state = PartitionState::new(replicas.clone(), if has_leader { replicas } else { Vec::new() });
             state.leader_epoch = epoch(if is_newer { 5 } else { 4 });
             let availability = if is_intact { Availability::Online } else { Availability::Unusable };
             state.update_condition(broker, |condition| condition.availability = availability);
@@ -188,11 +245,15 @@ mod tests {
 
             let is_succeeded =
                 has_leader && (cause == Retirement::Outdated || (cause == Retirement::MovedAway && is_newer));
-            let has_copies = !gave_up && has_responded && is_current && has_fsynced && is_intact;
+            let is_verified = leader_copy == LeaderCopy::Intact(state.leader_epoch)
+                || (!is_alone && leader_copy != LeaderCopy::Suspect);
+            let has_copies = has_responded && is_current && has_fsynced && is_intact && is_verified;
+            let is_lost = (gave_up && !is_empty) || leader_copy == LeaderCopy::Incomplete;
             let fate = log.fate_in(&state, confirmation);
-            assert_eq!(fate == Fate::Delete, is_succeeded && (is_empty || has_copies), "{cause:?} {conditions:?}");
-            assert_eq!(fate == Fate::SetAside, is_succeeded && gave_up && !is_empty, "{cause:?} {conditions:?}");
-            assert_eq!(fate == Fate::Keep, !is_succeeded, "{cause:?} {conditions:?}");
+            let case = (cause, leader_copy, conditions);
+            assert_eq!(fate == Fate::Delete, is_succeeded && !is_lost && (is_empty || has_copies), "{case:?}");
+            assert_eq!(fate == Fate::SetAside, is_succeeded && is_lost, "{case:?}");
+            assert_eq!(fate == Fate::Keep, !is_succeeded, "{case:?}");
         }
     }
 

@@ -22,6 +22,7 @@ mod log_moves;
 mod moved;
 mod never_created;
 mod open;
+mod read_backs;
 mod recovery_report;
 mod reopen;
 mod space;
@@ -56,12 +57,14 @@ use crate::tiering::Tiering;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
+pub(crate) use read_backs::ReadBack;
 
 use assignment::assignment;
 use known_metadata::MetadataMemory;
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
+use read_backs::ReadBacks;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
@@ -89,6 +92,7 @@ pub struct Partitions {
     directory_work: TaskTracker,
     known_metadata: Arc<MetadataMemory>,
     log_moves: LogMoves,
+    pub(crate) read_backs: ReadBacks,
 }
 
 /// A data dir, and the flusher that syncs its logs.
@@ -161,6 +165,7 @@ impl Partitions {
             directory_work: TaskTracker::new(),
             known_metadata,
             log_moves: LogMoves::default(),
+            read_backs: ReadBacks::new(settings.scrub_bytes_per_second_max),
         };
         let found = this.open_found(found, second_directories).await;
         if found.may_have_lost_writes {

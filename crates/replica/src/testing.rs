@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Env;
-use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
+use highwater_metadata::{BrokerState, ClusterImage, LeaderCopy, PartitionState, Record, TopicState};
 use highwater_record::{BatchBuilder, Compression};
 use highwater_replication_core::FollowerFetch;
 use highwater_settings::BrokerSettings;
@@ -200,6 +200,14 @@ impl TestReplicas {
         };
         let acknowledged = self.partition(tp).on_replica_fetch(&fetch).unwrap();
         assert_eq!(acknowledged.diverging, None);
+    }
+
+    /// Plays a leader whose log is intact: ends the partition's read-back, if one is running.
+    pub fn pass_read_back(&self, tp: TopicPartition) {
+        let running = self.partitions.read_backs.running.lock().get(&tp).copied();
+        if let Some(read_back) = running {
+            self.partitions.end_read_back(&read_back, LeaderCopy::Intact(read_back.leader_epoch));
+        }
     }
 
     /// Appends `batch` as a producer does, without validating it. The future resolves when the producer gets its

@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_metadata::LogPresence;
+use highwater_metadata::{LogPresence, RetiredLog};
 use highwater_storage::LogOrigin;
 use highwater_types::{TopicPartition, invariant};
 
@@ -146,6 +146,12 @@ impl LocalReplica {
 
     pub(super) fn kept(&self) -> Option<&KeptLog> {
         if let CurrentLog::Kept(kept) = &self.current { Some(kept) } else { None }
+    }
+
+    /// Returns the kept log and the replaced ones.
+    pub(super) fn retired_logs(&mut self) -> impl Iterator<Item = &mut RetiredLog> {
+        let kept = if let CurrentLog::Kept(kept) = &mut self.current { Some(&mut kept.log) } else { None };
+        kept.into_iter().chain(self.replaced.iter_mut().map(|replaced| &mut replaced.log))
     }
 
     /// Leaves the creation of the log to the next image. Returns false if the replica is not [vacant](Self::is_vacant).

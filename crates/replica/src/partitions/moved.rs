@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Fate, PartitionState, RetiredLog, Retirement};
+use highwater_metadata::{ClusterImage, Fate, LeaderCopy, PartitionState, RetiredLog, Retirement};
 use highwater_storage::{DataDir, DataDirError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
@@ -46,7 +46,7 @@ pub(super) enum Disposal {
 pub(super) struct ReplacedLog {
     pub(super) log: RetiredLog,
     dir: Arc<DataDir>,
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 impl ReplacedLog {
@@ -74,14 +74,21 @@ impl Disposal {
     }
 
     pub(super) fn of_outdated(partition: &Partition, image: &ClusterImage) -> Self {
-        let log = retired_log(partition, Retirement::Outdated);
+        let mut log = retired_log(partition, Retirement::Outdated);
+        log.observe_leader(image);
         Self::of(log.fate(image, None)).unwrap_or(Self::Replace(log))
     }
 }
 
 pub(super) fn retired_log(partition: &Partition, cause: Retirement) -> RetiredLog {
     let durable = partition.positions().map_or(Offset::MAX, |(offsets, _)| offsets.durable);
-    RetiredLog { partition: partition.tp(), extent: partition.extent(), durable, cause }
+    RetiredLog {
+        partition: partition.tp(),
+        extent: partition.extent(),
+        durable,
+        cause,
+        leader_copy: LeaderCopy::Unread,
+    }
 }
 
 impl Partitions {

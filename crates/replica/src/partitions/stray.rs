@@ -5,7 +5,8 @@
 //!   of the metadata brings it back. So its records stay on the disk (T43, T52).
 //! - A partition was moved away, and the log here may be its last one. The metadata can't prove otherwise, because the
 //!   leader that it names may have just died with its disk. So the log is deleted only once the leader has confirmed
-//!   that its in-sync replicas have fsynced the same records.
+//!   that its in-sync replicas have fsynced the same records. If it is the only one, its copy is also read back
+//!   (`read_backs.rs`).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,8 +27,8 @@ use crate::partition::Partition;
 
 /// A log of a partition of which this broker is not a replica.
 pub(super) struct KeptLog {
-    partition: Arc<Partition>,
-    log: RetiredLog,
+    pub(super) partition: Arc<Partition>,
+    pub(super) log: RetiredLog,
     /// `None` if the log can't be opened.
     end: Option<PartitionLogEnd>,
 }
@@ -50,7 +51,8 @@ impl Partitions {
             } else {
                 Retirement::Unassigned
             };
-            let log = retired_log(&partition, cause);
+            let mut log = retired_log(&partition, cause);
+            log.observe_leader(image);
             match Disposal::of(log.fate(image, None)) {
                 Some(disposal) => removed.push((partition, disposal)),
                 None => kept.push(KeptLog { end: partition.log_end_to_report(), partition, log }),
@@ -75,6 +77,7 @@ impl Partitions {
     }
 
     /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
+    /// Begins a read-back if one is needed. The logs are then deleted by a call after its end.
     pub fn confirm_copies(&self, tp: TopicPartition, leader: LeaderConfirmation) {
         let image = self.image();
         let is_confirmed = |log: &RetiredLog| {
@@ -94,6 +97,7 @@ impl Partitions {
         if let Some(partition) = kept {
             self.spawn_removal(partition, Disposal::Delete);
         }
+        self.begin_read_back(tp, &image, leader);
     }
 
     /// Returns the partitions that have no leader, and of which this broker has kept records.
@@ -118,6 +122,11 @@ impl Partitions {
     /// replica again, the log is closed when this returns, so that the replica can open it.
     pub(super) async fn review_kept_logs(&self, image: &ClusterImage) {
         let me = self.context.me;
+        for work in [Work::ReviewKept, Work::ReviewReplaced] {
+            self.local
+                .lock()
+                .update_needing(work, |_, replica| replica.retired_logs().for_each(|log| log.observe_leader(image)));
+        }
         let mut unneeded = Vec::new();
         let mut assigned = Vec::new();
         self.local.lock().update_needing(Work::ReviewKept, |tp, replica| {

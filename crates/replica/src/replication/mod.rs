@@ -6,6 +6,7 @@
 //! - [`fetcher`] is the follower's end. It fetches, appends, and acknowledges what is on disk.
 //! - [`Throttles`](crate::Throttles) keep new replicas, and those that were away for long, from slowing down producers.
 //! - [`heal`] repairs corrupt records with those of other replicas.
+//! - [`read_back`] verifies a leader's copy of records before this broker deletes its own.
 //!
 //! The crate `highwater-replication-core` decides, under the lock of each partition. This module carries records and
 //! positions of many partitions together.
@@ -26,6 +27,7 @@ mod following;
 mod heal;
 mod open_fetches;
 mod peer_read;
+mod read_back;
 mod response_builder;
 mod service;
 mod session;
@@ -46,5 +48,6 @@ use crate::tasks::Tasks;
 pub fn start_following(tasks: &Tasks, context: FollowerContext, following: mpsc::UnboundedReceiver<FollowChange>) {
     let context = Arc::new(context);
     tasks.spawn(fetchers::run(Arc::clone(&context), following, tasks.clone()));
-    tasks.spawn(heal::run(context));
+    tasks.spawn(heal::run(Arc::clone(&context)));
+    tasks.spawn(read_back::run(context));
 }

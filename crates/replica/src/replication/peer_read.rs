@@ -1,4 +1,4 @@
-//! Reads the log of another replica for a repair.
+//! Reads the log of another replica for a repair or a read-back.
 
 use std::time::Duration;
 

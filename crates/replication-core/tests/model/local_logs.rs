@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use highwater_metadata::{Fate, LeaderConfirmation, LogPresence, RetiredLog, Retirement};
+use highwater_metadata::{Fate, LeaderConfirmation, LeaderCopy, LogPresence, RetiredLog, Retirement};
 use highwater_replication_core::Effects;
 use highwater_types::{BrokerId, LeaderEpoch};
 
@@ -51,7 +51,11 @@ impl Broker {
     /// Deletes the retired logs for which the leader's response proves that other replicas have their records.
     pub fn on_confirmation(&mut self, confirmation: LeaderConfirmation) {
         let metadata = Rc::clone(self.metadata().unwrap());
-        let is_confirmed = |log: &RetiredLog| log.fate(&metadata.image, Some(confirmation)) == Fate::Delete;
+        // Recovery finds all corruption in the model, so each read-back finds the leader's copy intact.
+        let leader_copy = LeaderCopy::Intact(confirmation.leader_epoch);
+        let is_confirmed = |log: &RetiredLog| {
+            RetiredLog { leader_copy, ..*log }.fate(&metadata.image, Some(confirmation)) == Fate::Delete
+        };
         self.delete_replaced(is_confirmed);
         if let Some(kept) = self.running().kept.take_if(|kept| is_confirmed(kept)) {
             self.coverage.count(State::MoveConfirmed);
@@ -125,7 +129,13 @@ impl Broker {
         let log = self.dir.log.as_mut().unwrap();
         let durable = offset(log.durable());
         log.sync_all();
-        RetiredLog { partition: metadata.partition, extent: log.extent(), durable, cause }
+        RetiredLog {
+            partition: metadata.partition,
+            extent: log.extent(),
+            durable,
+            cause,
+            leader_copy: LeaderCopy::Unread,
+        }
     }
 
     /// Takes the log out of the partition's directory. Unless its fate is final, it is only renamed.

@@ -63,8 +63,14 @@ fn with_change(mut image: ClusterImage, tp: TopicPartition, change: impl FnOnce(
     image
 }
 
-/// Plays the new leader: its replicas have the one record, and have fsynced their logs up to `durable`.
+/// Plays the new leader: its replicas have an intact copy of the one record, and have fsynced their logs up to `durable`.
 pub(super) fn confirm_move(test: &TestBroker, tp: TopicPartition, durable: i64) {
+    confirm_offsets(test, tp, durable);
+    test.pass_read_back(tp);
+    confirm_offsets(test, tp, durable);
+}
+
+fn confirm_offsets(test: &TestBroker, tp: TopicPartition, durable: i64) {
     let leader_epoch = test.image.partition(tp).unwrap().leader_epoch;
     let leader = LeaderConfirmation { leader_epoch, high_watermark: Offset::new(1), durable: Offset::new(durable) };
     test.partitions.confirm_copies(tp, leader);
@@ -98,6 +104,32 @@ async fn the_last_intact_copy_stays_while_the_leader_is_corrupt() {
         confirm_move(&test, tp, 1);
         let new_logs = test.partitions.all().len();
         assert_eq!(logs_after_shutdown(test).await, new_logs + 1);
+    }
+}
+
+/// A leader that was unusable may have given up records, and its followers have copied the gap.
+#[tokio::test]
+async fn offsets_alone_confirm_only_two_in_sync_replicas_whose_leader_was_never_unusable() {
+    let cases = [(2, Availability::Online, 0), (1, Availability::Online, 1), (2, Availability::Unusable, 1)];
+    for change in [move_away, begin_return] {
+        for (in_sync, availability, retired_logs) in cases {
+            let (mut test, tp) = start().await;
+            test.change(tp, change).await;
+            wait_until_reopened(&test, tp).await;
+            test.change(tp, |state| {
+                state.update_condition(broker(2), |condition| condition.availability = availability)
+            })
+            .await;
+            test.change(tp, |state| {
+                state.update_condition(broker(2), |condition| condition.availability = Availability::Online);
+                state.replicas.push(broker(3));
+                state.isr = [broker(2), broker(3)][..in_sync].to_vec();
+            })
+            .await;
+            confirm_offsets(&test, tp, 1);
+            let new_logs = test.partitions.all().len();
+            assert_eq!(logs_after_shutdown(test).await, new_logs + retired_logs, "{in_sync} {availability:?}");
+        }
     }
 }
 

@@ -5,4 +5,5 @@ mod cluster;
 mod compaction;
 mod follower;
 mod healing;
+mod read_back;
 mod session;

@@ -1,0 +1,73 @@
+//! A former replica reads the copy of a single leader back before it deletes its own.
+
+use highwater_metadata::LeaderConfirmation;
+use highwater_types::{BrokerId, Offset, TopicPartition};
+
+use super::cluster::*;
+
+const RECORDS: i64 = 20;
+
+/// Moves a partition of several segments from broker 1 to broker 2 alone. With `is_corrupt`, a bit flips in the second
+/// segment of broker 2, which does not notice that.
+async fn moved(policy: &str, is_corrupt: bool) -> (Cluster, TopicPartition) {
+    let mut cluster = Cluster::start(2).await;
+    let configs = [("segment.bytes", "20000"), ("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
+    let tp = tp(cluster.create_topic(1, &[1, 2], &configs).await, 0);
+    for n in 0..RECORDS {
+        cluster.commit(1, tp, large(n as u64, 3_000)).await;
+    }
+    cluster.converged(tp).await;
+    eventually(|| cluster.durable(2, tp) == RECORDS).await;
+    if is_corrupt {
+        let disk = &cluster.nodes[&2].disk;
+        let mut logs: Vec<_> =
+            disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect();
+        logs.sort();
+        disk.flip_bit(&logs[1], 8_000, 3).unwrap();
+    }
+    let successor = BrokerId::new(2);
+    cluster
+        .change(tp, |state| {
+            (state.replicas, state.isr, state.leader) = (vec![successor], vec![successor], Some(successor))
+        })
+        .await;
+    (cluster, tp)
+}
+
+/// Tells broker 1 that the leader has fsynced all records. Returns the names of broker 1's directories with a log.
+fn confirm(cluster: &Cluster, tp: TopicPartition) -> Vec<String> {
+    let leader_epoch = cluster.image.lock().partition(tp).unwrap().leader_epoch;
+    let end = Offset::new(RECORDS);
+    let former = &cluster.nodes[&1];
+    former
+        .replicas
+        .partitions
+        .confirm_copies(tp, LeaderConfirmation { leader_epoch, high_watermark: end, durable: end });
+    let logs = former.disk.files().into_iter().filter(|path| path.ends_with("topic-id"));
+    logs.map(|path| path.parent().unwrap().file_name().unwrap().to_string_lossy().into_owned()).collect()
+}
+
+#[tokio::test]
+async fn a_log_is_deleted_once_the_copy_of_its_single_successor_was_read_back() {
+    let (cluster, tp) = moved("none", false).await;
+    eventually(|| confirm(&cluster, tp).is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_log_stays_if_its_single_successor_has_corruption_that_nobody_has_noticed() {
+    let (cluster, tp) = moved("none", true).await;
+    eventually(|| {
+        assert_eq!(confirm(&cluster, tp), [tp.to_string()]);
+        cluster.partition(2, tp).unusable_because().is_some()
+    })
+    .await;
+    assert_eq!(confirm(&cluster, tp), [tp.to_string()]);
+    let awaited = cluster.nodes[&1].replicas.partitions.awaited_confirmations(&cluster.image.lock());
+    assert_eq!(awaited, [tp].into());
+}
+
+#[tokio::test]
+async fn a_log_is_set_aside_if_its_successor_has_given_up_corrupt_records() {
+    let (cluster, tp) = moved("proactive", true).await;
+    eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
+}
