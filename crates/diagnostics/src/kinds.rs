@@ -68,7 +68,7 @@ finding_kinds! {
         "Records can't be read, because they are corrupt on the leader, and no other replica can lead. Consumers stop \
          there. After a restart, `read_committed` consumers may get nothing beyond them either. The corruption does \
          not stop writes.",
-        "Start a broker that has another replica. If there is none, give up the corrupt records: set \
+        "Start a broker that has another replica or an earlier log. If there is none, give up the corrupt records: set \
          `unclean.leader.election` to `balanced`, or to `proactive` for a partition with one replica.";
     TIER_OBJECT_MISSING = Outage, "tier_object_missing",
         "Old records can't be read, because an object in the bucket is missing or corrupt. Consumers stop there.",

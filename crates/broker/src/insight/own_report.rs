@@ -140,7 +140,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         data_dirs: data_dirs(observer, &samples),
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
-        kept_logs: observer.partitions.kept_logs_without_leader(),
+        kept_logs: observer.partitions.possible_last_copies(),
         corrupt: replicas.corrupt.clone(),
         logs_being_created: observer.partitions.logs_being_created() as u64,
         open_transactions: open_transactions(observer, &replicas, &samples, now),

@@ -101,7 +101,7 @@ pub struct BrokerReport {
     pub topics: BTreeMap<TopicId, TopicActivity>,
     /// Replicas on other brokers that lack records of partitions that this broker leads.
     pub lagging: Vec<LaggingReplica>,
-    /// Partitions without a leader that have moved away from this broker, and of which it still has a log.
+    /// Partitions without a usable leader, of which this broker still has a log that it no longer uses.
     pub kept_logs: Vec<TopicPartition>,
     /// The broker's replicas that have corrupt records.
     #[serde(default)]

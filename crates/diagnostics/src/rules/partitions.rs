@@ -176,9 +176,10 @@ fn replicas_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     finding
 }
 
-/// Returns the brokers that still have a log of one of the partitions, although they are not its replicas any more.
+/// Returns the brokers that still have a log of one of the partitions that they no longer use.
 fn brokers_with_kept_logs(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> BTreeSet<BrokerId> {
-    let keeps_one = |report: &BrokerReport| report.kept_logs.iter().any(|tp| tp.topic == affected.topic.id);
+    let partitions: BTreeSet<_> = affected.partitions.iter().map(|partition| partition.id_with_topic()).collect();
+    let keeps_one = |report: &BrokerReport| report.kept_logs.iter().any(|tp| partitions.contains(tp));
     scan.report.brokers.iter().filter(|(_, report)| keeps_one(report)).map(|(id, _)| *id).collect()
 }
 
@@ -252,13 +253,10 @@ fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
         finding.advice += " The leader fetches these records again from the bucket. If that fails, its log says why.";
         return finding;
     }
-    if affected.partitions.iter().any(|partition| partition.state.replicas.len() > 1) {
-        finding.advice += " Start the brokers of the other replicas, with their disks.";
-    }
+    finding.advice += &where_copies_may_be(scan, affected);
     let has_single_replica = affected.partitions.iter().any(|partition| partition.state.replicas.len() == 1);
     let command = match affected.topic.config().unclean_election {
         UncleanElection::None | UncleanElection::Balanced if has_single_replica => {
-            finding.advice += " After a move, the former broker may still have a copy.";
             Some(commands::stop_waiting_for_copies(&affected.topic.name))
         }
         UncleanElection::None => Some(commands::allow_unclean_elections(&affected.topic.name)),
@@ -272,6 +270,31 @@ fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
         finding.advice += " The leader gives up the corrupt records once it knows that no other copy exists.";
     }
     finding
+}
+
+/// Returns sentences that say where an intact copy of a leader's corrupt records may be. Each begins with a space.
+fn where_copies_may_be(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> String {
+    let states = || affected.partitions.iter().map(|partition| partition.state);
+    let replicas = states().flat_map(|state| state.replicas.iter().copied());
+    let down: BTreeSet<BrokerId> = replicas.filter(|broker| !scan.report.image.is_unfenced(*broker)).collect();
+    let mut text = String::new();
+    if !down.is_empty() {
+        text += &format!(" Start {}, which may have an intact replica.", brokers(&down));
+    }
+    if states().any(|state| state.replicas.iter().any(|broker| state.lost_storage(*broker).is_some())) {
+        text += " If the disk of another replica is missing, mount it, and restart its broker.";
+    }
+    let keepers = brokers_with_kept_logs(scan, affected);
+    if !keepers.is_empty() {
+        text += &format!(
+            " An earlier log on {} may have these records. No replica fetches from it: print them there with \
+             `highwater log dump DIRECTORY --records`.",
+            brokers(&keepers)
+        );
+    } else if states().any(|state| state.replicas.len() == 1) {
+        text += " After a move, start the former broker, which may still have a copy.";
+    }
+    text
 }
 
 /// Returns the smallest and the largest number, as in `1 to 3`, or one number if all are the same.

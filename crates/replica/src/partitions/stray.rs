@@ -100,16 +100,19 @@ impl Partitions {
         self.begin_read_back(tp, &image, leader);
     }
 
-    /// Returns the partitions that have no leader, and of which this broker has kept records.
-    pub fn kept_logs_without_leader(&self) -> Vec<TopicPartition> {
+    /// Returns the partitions whose last copy may be a retired log of this broker: a kept log if the partition has no
+    /// leader, and a kept or replaced one if its leader is unusable.
+    pub fn possible_last_copies(&self) -> Vec<TopicPartition> {
         let image = self.image();
-        let is_wanted = |tp: TopicPartition, kept: &KeptLog| {
-            kept.log.extent.last_record_epoch != LeaderEpoch::NONE
-                && image.partition(tp).is_some_and(PartitionState::is_offline)
+        let is_wanted = |log: &RetiredLog, is_kept: bool| {
+            let lacks_copy = |state: &PartitionState| state.has_unusable_leader() || (is_kept && state.is_offline());
+            log.extent.last_record_epoch != LeaderEpoch::NONE && image.partition(log.partition).is_some_and(lacks_copy)
         };
         let local = self.local.lock();
-        let kept = local.needing(Work::ReviewKept).filter_map(|(tp, replica)| Some((tp, replica.kept()?)));
-        kept.filter(|(tp, log)| is_wanted(*tp, log)).map(|(tp, _)| tp).collect()
+        let kept = local.needing(Work::ReviewKept).filter_map(|(_, replica)| replica.kept());
+        let replaced = local.needing(Work::ReviewReplaced).flat_map(|(_, replica)| &replica.replaced);
+        let logs = kept.map(|kept| (kept.log, true)).chain(replaced.map(|replaced| (replaced.log, false)));
+        logs.filter(|(log, is_kept)| is_wanted(log, *is_kept)).map(|(log, _)| log.partition).collect()
     }
 
     pub(super) fn count_kept_logs(&self, dir: &Arc<DataDir>) -> usize {

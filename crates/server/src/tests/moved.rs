@@ -87,7 +87,7 @@ async fn a_log_that_has_moved_away_stays_until_the_new_replicas_have_fsynced_its
     assert_eq!(test.partitions.count_logs(&dir), 1);
     test.change(tp, lose_leader).await;
     confirm_move(&test, tp, 1);
-    assert_eq!(test.partitions.kept_logs_without_leader(), [tp]);
+    assert_eq!(test.partitions.possible_last_copies(), [tp]);
     assert_eq!(logs_after_shutdown(test).await, 1);
 }
 
@@ -102,6 +102,7 @@ async fn the_last_intact_copy_stays_while_the_leader_is_corrupt() {
         .await;
         wait_until_reopened(&test, tp).await;
         confirm_move(&test, tp, 1);
+        assert_eq!(test.partitions.possible_last_copies(), [tp]);
         let new_logs = test.partitions.all().len();
         assert_eq!(logs_after_shutdown(test).await, new_logs + 1);
     }
