@@ -61,6 +61,7 @@ pub(crate) use read_backs::ReadBack;
 
 use assignment::assignment;
 use known_metadata::MetadataMemory;
+use last_run::reject_unclean_clones;
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
@@ -103,8 +104,8 @@ struct DirWithFlusher {
 }
 
 impl Partitions {
-    /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used, or if they belong to
-    /// different clusters.
+    /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used or may be a stale
+    /// copy of another one, or if they belong to different clusters.
     pub(crate) async fn open(
         settings: &BrokerSettings,
         disk: &Arc<dyn Disk>,
@@ -116,11 +117,12 @@ impl Partitions {
         let reserve = settings.disk_reserve_bytes;
         let paths: Vec<PathBuf> = settings.data_dirs.clone();
         let opener = Arc::clone(&disk);
-        let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirError> {
+        let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirsError> {
             let new_id = || DataDirId::from_u128(entropy.next_u128());
             let open =
                 |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, new_id(), reserve);
             let mut opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+            reject_unclean_clones(&opened)?;
             give_clones_new_ids(&opened, new_id)?;
             finish_interrupted_copies(&mut opened)?;
             Ok(opened)

@@ -1,6 +1,7 @@
 //! Reads from the data dirs how the previous run of this broker ended.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use highwater_metadata::MetadataHistory;
@@ -14,6 +15,29 @@ pub enum DataDirsError {
     Unusable(#[from] DataDirError),
     #[error("the data dirs belong to different clusters: {0}")]
     MixedClusters(String),
+    #[error(
+        "one of the data dirs {first} and {second} is a copy of the other, and they were not both shut down cleanly. \
+         So the copy may lack acknowledged records: remove it from broker.data_dirs",
+        first = first.display(), second = second.display()
+    )]
+    UncleanClone { first: PathBuf, second: PathBuf },
+}
+
+/// Fails if two data dirs have the same id and the same last run, unless that run has closed both. Nothing else would
+/// tell a copy that was made while the broker ran from its original, which has more records.
+pub(super) fn reject_unclean_clones(opened: &[(Arc<DataDir>, OpenedDataDir)]) -> Result<(), DataDirsError> {
+    let last_run = |dir: &DataDir| dir.last_in_use(BrokerEpoch::new(i64::MAX)).broker_epoch;
+    for (index, (second, second_found)) in opened.iter().enumerate() {
+        for (first, first_found) in &opened[..index] {
+            let run = last_run(first);
+            let is_clone = first.id() == second.id() && run == last_run(second) && run != BrokerEpoch::NONE;
+            if is_clone && [first_found, second_found].iter().any(|found| found.was_clean != Some(run)) {
+                let (first, second) = (first.path().to_owned(), second.path().to_owned());
+                return Err(DataDirsError::UncleanClone { first, second });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The previous run of this broker, as its data dirs show it.
@@ -57,9 +81,44 @@ impl LastRun {
 
 #[cfg(test)]
 mod tests {
+    use highwater_env::Env;
+    use highwater_settings::BrokerSettings;
+    use highwater_storage::ServiceRun;
+    use highwater_storage::sim::{Crash, SimDisk};
+    use highwater_types::DataDirId;
+
     use super::*;
+    use crate::Replicas;
     use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings};
+    use crate::testing::{ME, TestReplicas, batch, broker, eventually, partition_of, settings};
+
+    /// Returns why a broker does not start with these data dirs.
+    async fn start_error(disk: &SimDisk, paths: [&str; 2]) -> Option<DataDirsError> {
+        let settings = BrokerSettings { data_dirs: paths.map(PathBuf::from).to_vec(), ..settings(ME) };
+        Replicas::open(&settings, &Default::default(), None, &Env::real(), &disk.mount()).await.err()
+    }
+
+    #[tokio::test]
+    async fn a_broker_does_not_start_with_a_data_dir_and_a_copy_that_was_made_during_its_last_run() {
+        for (copied_in, is_copy_clean, is_rejected) in [(5, false, true), (5, true, false), (4, false, false)] {
+            let disk = SimDisk::new(1);
+            let mount = disk.mount();
+            for (path, run, is_clean) in [("/copy", copied_in, is_copy_clean), ("/data", 5, true)] {
+                let id = DataDirId::from_u128(7);
+                let (dir, _) = DataDir::open(Arc::clone(&mount), path.as_ref(), broker(ME), id, 0).unwrap();
+                let broker_epoch = BrokerEpoch::new(run);
+                dir.begin_run(ServiceRun { broker_epoch, data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+                if is_clean {
+                    dir.write_clean_marker(broker_epoch).unwrap();
+                }
+            }
+            disk.crash(Crash::Process);
+            match start_error(&disk, ["/copy", "/data"]).await {
+                Some(error) => assert!(is_rejected && matches!(error, DataDirsError::UncleanClone { .. }), "{error}"),
+                None => assert!(!is_rejected),
+            }
+        }
+    }
 
     #[tokio::test]
     async fn a_corrupt_end_of_a_log_contradicts_a_kept_page_cache() {
