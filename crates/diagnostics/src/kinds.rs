@@ -238,7 +238,7 @@ finding_kinds! {
         "Stop it and remove it again, or undrain it to keep it.";
     UNCLEAN_ELECTION = Notice, "unclean_election",
         "A replica that lacked records became the leader in the last 24 hours. Acknowledged records may be lost.",
-        "Write the records again, if their producers still have them.";
+        "Check which records are missing. Write those again, if their producers still have them.";
     MOVE_STUCK = Notice, "move_stuck",
         "A move of replicas needs a broker that is down or does not catch up, or the leader's log is corrupt. Clients \
          use the old replicas.",

@@ -332,13 +332,24 @@ fn given_up(topic: &TopicState, at: TimestampMs) -> Finding {
         Some(format!("the offsets {first} to {} of partition {}", end.get() - 1, id.partition))
     });
     let offsets = list(offsets);
-    let which = if offsets.is_empty() { String::new() } else { format!(" Given up: {offsets}.") };
+    let (which, advice) = if offsets.is_empty() {
+        let ends = topic.iter().filter_map(|(id, state)| {
+            Some(format!("offset {} in partition {}", state.unclean.as_ref()?.chosen.log_end_offset, id.partition))
+        });
+        (
+            format!(" No longer log is known. The elected one ended at {}.", list(ends)),
+            "Compare that with what the producers wrote, because nothing may be missing. Write only the missing records \
+             again.",
+        )
+    } else {
+        (format!(" Given up: {offsets}."), "Write these records again, if their producers still have them.")
+    };
     Finding {
         subjects: vec![Subject::Topic(topic.name.clone())],
         what: format!("`{}`: acknowledged records may be permanently lost.", topic.name),
         since: Some(at),
         why: format!("No replica with all records could lead, so another one took over.{which}"),
-        advice: "Write these records again, if their producers still have them.".to_owned(),
+        advice: advice.to_owned(),
         commands: vec![commands::describe_topic(&topic.name)],
         ..UNCLEAN_ELECTION.finding()
     }

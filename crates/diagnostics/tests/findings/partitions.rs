@@ -132,6 +132,9 @@ fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_given_up
          replica with all records could lead, so another one took over. Given up: the offsets 100 to 119 of partition \
          0. Write these records again, if their producers still have them.\n  highwater topic describe logs",
     );
+    fixture.topic("logs").partitions[0].unclean.as_mut().unwrap().others.clear();
+    fixture
+        .assert_says("The elected one ended at offset 100 in partition 0. Compare that with what the producers wrote");
 }
 
 #[test]
