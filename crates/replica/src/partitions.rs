@@ -61,7 +61,7 @@ pub(crate) use read_backs::ReadBack;
 
 use assignment::assignment;
 use known_metadata::MetadataMemory;
-use last_run::reject_unclean_clones;
+use last_run::{open_error, reject_unclean_clones};
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
@@ -121,7 +121,8 @@ impl Partitions {
             let new_id = || DataDirId::from_u128(entropy.next_u128());
             let open =
                 |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, new_id(), reserve);
-            let mut opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+            let opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>();
+            let mut opened = opened.map_err(|error| open_error(&*opener, &paths, error))?;
             reject_unclean_clones(&opened)?;
             give_clones_new_ids(&opened, new_id)?;
             finish_interrupted_copies(&mut opened)?;

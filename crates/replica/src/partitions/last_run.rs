@@ -5,14 +5,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use highwater_metadata::MetadataHistory;
-use highwater_storage::{DataDir, DataDirError, OpenedDataDir};
+use highwater_storage::{DataDir, DataDirError, Disk, OpenedDataDir};
 use highwater_types::BrokerEpoch;
 
 /// Why the data dirs of a broker can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirsError {
-    #[error("no data dir can be used: {0}")]
+    #[error("a broker starts only if it can use each directory in broker.data_dirs: {0}")]
     Unusable(#[from] DataDirError),
+    #[error(
+        "the data dirs {first} and {second} are the same directory; remove one of them from broker.data_dirs",
+        first = first.display(), second = second.display()
+    )]
+    ListedTwice { first: PathBuf, second: PathBuf },
     #[error("the data dirs belong to different clusters: {0}")]
     MixedClusters(String),
     #[error(
@@ -21,6 +26,18 @@ pub enum DataDirsError {
         first = first.display(), second = second.display()
     )]
     UncleanClone { first: PathBuf, second: PathBuf },
+}
+
+/// Explains why one of the data dirs `paths` can't be opened. This process itself may hold its lock, under another path.
+pub(super) fn open_error(disk: &dyn Disk, paths: &[PathBuf], error: DataDirError) -> DataDirsError {
+    let DataDirError::Locked { path } = &error else { return error.into() };
+    let id_of = |path: &PathBuf| disk.file_id(path).ok().flatten();
+    let id = id_of(path);
+    let same: Vec<&PathBuf> = paths.iter().filter(|other| id.is_some() && id_of(other) == id).collect();
+    match same[..] {
+        [first, second, ..] => DataDirsError::ListedTwice { first: first.clone(), second: second.clone() },
+        _ => error.into(),
+    }
 }
 
 /// Fails if two data dirs have the same id and the same last run, unless that run has closed both. Nothing else would
@@ -118,6 +135,12 @@ mod tests {
                 None => assert!(!is_rejected),
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_data_dir_that_is_listed_twice_is_not_blamed_on_another_process() {
+        let error = start_error(&SimDisk::new(1), ["/data", "/data"]).await.unwrap();
+        assert!(matches!(error, DataDirsError::ListedTwice { .. }), "{error}");
     }
 
     #[tokio::test]
