@@ -338,8 +338,8 @@ fn given_up(topic: &TopicState, at: TimestampMs) -> Finding {
         });
         (
             format!(" No longer log is known. The elected one ended at {}.", list(ends)),
-            "Compare that with what the producers wrote, because nothing may be missing. Write only the missing records \
-             again.",
+            "Compare that with what the producers wrote, because nothing may be missing. Write only the missing \
+             records again.",
         )
     } else {
         (format!(" Given up: {offsets}."), "Write these records again, if their producers still have them.")

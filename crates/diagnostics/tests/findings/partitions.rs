@@ -171,8 +171,9 @@ fn a_corrupt_leader_is_reported_with_the_offsets_and_not_as_rejecting_writes() {
          broker 2 has corrupt records. Consumers stop at the offsets 10 to 19 of partition 0. After a restart, \
          `read_committed` consumers may get nothing beyond them either. Check the disk of broker \
          2. After a move, start the former broker, which may still have a copy. If no other copy exists, the last \
-         command gives up the corrupt records: they are permanently lost. Set the config back afterwards.\n  highwater explain broker \
-         2\n  highwater topic describe logs\n  highwater topic alter logs --config unclean.leader.election=proactive",
+         command gives up the corrupt records: they are permanently lost. Set the config back afterwards.\n  \
+         highwater explain broker 2\n  highwater topic describe logs\n  \
+         highwater topic alter logs --config unclean.leader.election=proactive",
     );
     fixture.topic("logs").configs.insert("unclean.leader.election".to_owned(), "balanced".to_owned());
     fixture.assert_says("If no other copy exists, the last command gives up the corrupt records");
@@ -188,7 +189,7 @@ fn the_advice_for_corrupt_records_names_earlier_logs_and_only_brokers_that_are_d
     let partition = fixture.partition_id("logs", 0);
     fixture.broker(1).kept_logs = vec![partition];
     fixture.assert_says("Check the disk of broker 2. An earlier log on broker 1 may have these records.");
-    fixture.fence(3, highwater_metadata::FenceCause::SessionExpired, ago(60));
+    fixture.fence(3, FenceCause::ConnectionClosed, ago(60));
     fixture.assert_says("Check the disk of broker 2. Start broker 3, which may have an intact replica.");
 }
 

@@ -28,7 +28,7 @@ pub enum DataDirsError {
     UncleanClone { first: PathBuf, second: PathBuf },
 }
 
-/// Explains why one of the data dirs `paths` can't be opened. This process itself may hold its lock, under another path.
+/// Explains why one of the data dirs `paths` can't be opened. This process may hold its lock under another path.
 pub(super) fn open_error(disk: &dyn Disk, paths: &[PathBuf], error: DataDirError) -> DataDirsError {
     let DataDirError::Locked { path } = &error else { return error.into() };
     let id_of = |path: &PathBuf| disk.file_id(path).ok().flatten();

@@ -1,7 +1,7 @@
 //! Reads a leader's copy of the records that this broker is about to delete (`partitions/read_backs.rs`).
 //!
-//! The reads are those of a repair, so a leader that runs 0.4.0 serves them too. It checks the CRC of each batch that it
-//! reads from a file, and notes the corruption that it finds.
+//! The reads are those of a repair, so a leader that runs 0.4.0 serves them too. It checks the CRC of each batch that
+//! it reads from a file, and notes the corruption that it finds.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -63,7 +63,7 @@ fn with_change(mut image: ClusterImage, tp: TopicPartition, change: impl FnOnce(
     image
 }
 
-/// Plays the new leader: its replicas have an intact copy of the one record, and have fsynced their logs up to `durable`.
+/// Plays the new leader: its replicas have the one record intact, and have fsynced their logs up to `durable`.
 pub(super) fn confirm_move(test: &TestBroker, tp: TopicPartition, durable: i64) {
     confirm_offsets(test, tp, durable);
     test.pass_read_back(tp);
