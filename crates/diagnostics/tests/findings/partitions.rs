@@ -188,9 +188,13 @@ fn the_advice_for_corrupt_records_names_earlier_logs_and_only_brokers_that_are_d
     fixture.topic("logs").partitions[0].isr = vec![b(2)];
     let partition = fixture.partition_id("logs", 0);
     fixture.broker(1).kept_logs = vec![partition];
-    fixture.assert_says("Check the disk of broker 2. An earlier log on broker 1 may have these records.");
+    let assert_advises = |fixture: &Fixture, expected: &str| {
+        let finding = find(&fixture.report).into_iter().find(|finding| finding.code == "records_corrupt").unwrap();
+        assert!(finding.advice.contains(expected), "{}", finding.advice);
+    };
+    assert_advises(&fixture, "Check the disk of broker 2. An earlier log on broker 1 may have these records.");
     fixture.fence(3, FenceCause::ConnectionClosed, ago(60));
-    fixture.assert_says("Check the disk of broker 2. Start broker 3, which may have an intact replica.");
+    assert_advises(&fixture, "Check the disk of broker 2. Start broker 3, which may have an intact replica.");
 }
 
 #[test]

@@ -88,10 +88,12 @@ mod tests {
         BrokerSettings { data_dirs: paths.iter().map(Into::into).collect(), ..settings(ME) }
     }
 
-    /// Copies the data dir `/a`, which has no logs, to `/clone`.
+    /// Copies the data dir `/a`, which has no logs, to `/clone`. The copy names no run, because a broker does not start
+    /// with a copy from a run that ended uncleanly.
     fn clone_data_dir(disk: &SimDisk) {
         disk.mount().create_dir_all(Path::new("/clone")).unwrap();
-        for (name, content) in disk.files_in(Path::new("/a"), View::Cached) {
+        let files = disk.files_in(Path::new("/a"), View::Cached);
+        for (name, content) in files.into_iter().filter(|(name, _)| name != "runs") {
             highwater_storage::replace_file(&*disk.mount(), &Path::new("/clone").join(name), &content).unwrap();
         }
     }
