@@ -59,6 +59,8 @@ async fn a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
     // This broker is the preferred leader, so it can be made to lead and to serve what is on its disk.
     let corrupt = fixture.partition(0).replicas[0];
     fixture.kill(broker(corrupt));
+    // Otherwise the ISR from before the kill could pass for the one after the restart.
+    fixture.wait_partitions("an ISR without it", |partitions| !partitions[0].isr.contains(&corrupt)).await;
     let topic = fixture.client.metadata().topic(TOPIC).expect("the topic is there").id;
     let data = fixture.cluster.node(broker(corrupt)).expect("the node exists").data_dir();
     for partition in 0..PARTITIONS {
