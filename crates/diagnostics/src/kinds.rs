@@ -68,7 +68,7 @@ finding_kinds! {
         "Records can't be read, because they are corrupt on the leader, and no other replica can lead. Consumers stop \
          there. After a restart, `read_committed` consumers may get nothing beyond them either. The corruption does \
          not stop writes.",
-        "Start a broker that has another replica. If there is none, give up the corrupt records: set \
+        "Start a broker that has another replica or an earlier log. If there is none, give up the corrupt records: set \
          `unclean.leader.election` to `balanced`, or to `proactive` for a partition with one replica.";
     TIER_OBJECT_MISSING = Outage, "tier_object_missing",
         "Old records can't be read, because an object in the bucket is missing or corrupt. Consumers stop there.",
@@ -238,7 +238,7 @@ finding_kinds! {
         "Stop it and remove it again, or undrain it to keep it.";
     UNCLEAN_ELECTION = Notice, "unclean_election",
         "A replica that lacked records became the leader in the last 24 hours. Acknowledged records may be lost.",
-        "Write the records again, if their producers still have them.";
+        "Check which records are missing. Write those again, if their producers still have them.";
     MOVE_STUCK = Notice, "move_stuck",
         "A move of replicas needs a broker that is down or does not catch up, or the leader's log is corrupt. Clients \
          use the old replicas.",

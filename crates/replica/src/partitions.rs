@@ -22,6 +22,7 @@ mod log_moves;
 mod moved;
 mod never_created;
 mod open;
+mod read_backs;
 mod recovery_report;
 mod reopen;
 mod space;
@@ -56,12 +57,15 @@ use crate::tiering::Tiering;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
+pub(crate) use read_backs::ReadBack;
 
 use assignment::assignment;
 use known_metadata::MetadataMemory;
+use last_run::{open_error, reject_unclean_clones};
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
+use read_backs::ReadBacks;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
@@ -89,6 +93,7 @@ pub struct Partitions {
     directory_work: TaskTracker,
     known_metadata: Arc<MetadataMemory>,
     log_moves: LogMoves,
+    pub(crate) read_backs: ReadBacks,
 }
 
 /// A data dir, and the flusher that syncs its logs.
@@ -99,8 +104,8 @@ struct DirWithFlusher {
 }
 
 impl Partitions {
-    /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used, or if they belong to
-    /// different clusters.
+    /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used or may be a stale
+    /// copy of another one, or if they belong to different clusters.
     pub(crate) async fn open(
         settings: &BrokerSettings,
         disk: &Arc<dyn Disk>,
@@ -112,11 +117,13 @@ impl Partitions {
         let reserve = settings.disk_reserve_bytes;
         let paths: Vec<PathBuf> = settings.data_dirs.clone();
         let opener = Arc::clone(&disk);
-        let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirError> {
+        let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirsError> {
             let new_id = || DataDirId::from_u128(entropy.next_u128());
             let open =
                 |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, new_id(), reserve);
-            let mut opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+            let opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>();
+            let mut opened = opened.map_err(|error| open_error(&*opener, &paths, error))?;
+            reject_unclean_clones(&opened)?;
             give_clones_new_ids(&opened, new_id)?;
             finish_interrupted_copies(&mut opened)?;
             Ok(opened)
@@ -161,6 +168,7 @@ impl Partitions {
             directory_work: TaskTracker::new(),
             known_metadata,
             log_moves: LogMoves::default(),
+            read_backs: ReadBacks::new(settings.scrub_bytes_per_second_max),
         };
         let found = this.open_found(found, second_directories).await;
         if found.may_have_lost_writes {

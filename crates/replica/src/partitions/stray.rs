@@ -5,7 +5,8 @@
 //!   of the metadata brings it back. So its records stay on the disk (T43, T52).
 //! - A partition was moved away, and the log here may be its last one. The metadata can't prove otherwise, because the
 //!   leader that it names may have just died with its disk. So the log is deleted only once the leader has confirmed
-//!   that its in-sync replicas have fsynced the same records.
+//!   that its in-sync replicas have fsynced the same records. If it is the only one, its copy is also read back
+//!   (`read_backs.rs`).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,8 +27,8 @@ use crate::partition::Partition;
 
 /// A log of a partition of which this broker is not a replica.
 pub(super) struct KeptLog {
-    partition: Arc<Partition>,
-    log: RetiredLog,
+    pub(super) partition: Arc<Partition>,
+    pub(super) log: RetiredLog,
     /// `None` if the log can't be opened.
     end: Option<PartitionLogEnd>,
 }
@@ -50,7 +51,8 @@ impl Partitions {
             } else {
                 Retirement::Unassigned
             };
-            let log = retired_log(&partition, cause);
+            let mut log = retired_log(&partition, cause);
+            log.observe_leader(image);
             match Disposal::of(log.fate(image, None)) {
                 Some(disposal) => removed.push((partition, disposal)),
                 None => kept.push(KeptLog { end: partition.log_end_to_report(), partition, log }),
@@ -75,6 +77,7 @@ impl Partitions {
     }
 
     /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
+    /// Begins a read-back if one is needed. The logs are then deleted by a call after its end.
     pub fn confirm_copies(&self, tp: TopicPartition, leader: LeaderConfirmation) {
         let image = self.image();
         let is_confirmed = |log: &RetiredLog| {
@@ -94,18 +97,22 @@ impl Partitions {
         if let Some(partition) = kept {
             self.spawn_removal(partition, Disposal::Delete);
         }
+        self.begin_read_back(tp, &image, leader);
     }
 
-    /// Returns the partitions that have no leader, and of which this broker has kept records.
-    pub fn kept_logs_without_leader(&self) -> Vec<TopicPartition> {
+    /// Returns the partitions whose last copy may be a retired log of this broker: a kept log if the partition has no
+    /// leader, and a kept or replaced one if its leader is unusable.
+    pub fn possible_last_copies(&self) -> Vec<TopicPartition> {
         let image = self.image();
-        let is_wanted = |tp: TopicPartition, kept: &KeptLog| {
-            kept.log.extent.last_record_epoch != LeaderEpoch::NONE
-                && image.partition(tp).is_some_and(PartitionState::is_offline)
+        let is_wanted = |log: &RetiredLog, is_kept: bool| {
+            let lacks_copy = |state: &PartitionState| state.has_unusable_leader() || (is_kept && state.is_offline());
+            log.extent.last_record_epoch != LeaderEpoch::NONE && image.partition(log.partition).is_some_and(lacks_copy)
         };
         let local = self.local.lock();
-        let kept = local.needing(Work::ReviewKept).filter_map(|(tp, replica)| Some((tp, replica.kept()?)));
-        kept.filter(|(tp, log)| is_wanted(*tp, log)).map(|(tp, _)| tp).collect()
+        let kept = local.needing(Work::ReviewKept).filter_map(|(_, replica)| replica.kept());
+        let replaced = local.needing(Work::ReviewReplaced).flat_map(|(_, replica)| &replica.replaced);
+        let logs = kept.map(|kept| (kept.log, true)).chain(replaced.map(|replaced| (replaced.log, false)));
+        logs.filter(|(log, is_kept)| is_wanted(log, *is_kept)).map(|(log, _)| log.partition).collect()
     }
 
     pub(super) fn count_kept_logs(&self, dir: &Arc<DataDir>) -> usize {
@@ -118,6 +125,11 @@ impl Partitions {
     /// replica again, the log is closed when this returns, so that the replica can open it.
     pub(super) async fn review_kept_logs(&self, image: &ClusterImage) {
         let me = self.context.me;
+        for work in [Work::ReviewKept, Work::ReviewReplaced] {
+            self.local
+                .lock()
+                .update_needing(work, |_, replica| replica.retired_logs().for_each(|log| log.observe_leader(image)));
+        }
         let mut unneeded = Vec::new();
         let mut assigned = Vec::new();
         self.local.lock().update_needing(Work::ReviewKept, |tp, replica| {
