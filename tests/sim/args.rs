@@ -120,7 +120,7 @@ pub struct Args {
     /// The marks that the recorded regression must reach, as crates/types/src/reach.rs names them.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "record", value_parser = parse_mark)]
     pub marks: Option<Vec<Mark>>,
-    /// What was wrong before the repair that the recorded regression reaches.
+    /// The description of the bug whose repair the recorded regression reaches.
     #[arg(long, value_name = "TEXT", requires = "record")]
     pub what: Option<String>,
     /// The number of runs that --record takes at most.

@@ -14,7 +14,7 @@ use crate::one::simulated_of;
 use crate::reach::{Example, Reach};
 use crate::regression::Regression;
 
-/// One run, and its arguments.
+/// A run of the simulation, with its arguments.
 struct SeedRun {
     seed: u64,
     flags: Vec<String>,

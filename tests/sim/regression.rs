@@ -24,9 +24,9 @@ const ATTEMPTS: u32 = 20;
 
 #[derive(Clone)]
 pub struct Regression {
-    /// What was wrong before the repair.
+    /// The description of the bug.
     pub what: String,
-    /// One attempt must reach all of these.
+    /// The marks that a single attempt must all reach.
     pub marks: Vec<Mark>,
     /// The number of timings that are tried at most.
     pub attempts: u32,

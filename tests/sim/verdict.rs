@@ -6,7 +6,7 @@ use std::process::{ExitCode, ExitStatus};
 pub enum Verdict {
     Passed = 0,
     Failed = 1,
-    /// One attempt of a regression has kept the guarantees, and has not reached all marks.
+    /// An attempt of a regression has kept the guarantees, and has not reached all marks.
     Missed = 3,
 }
 

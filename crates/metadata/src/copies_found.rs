@@ -39,7 +39,7 @@ use crate::replica_condition::{LogPresence, LossKind, LostStorage};
 /// The data dirs of one run of a broker: the id of each, and its path in that run. The path is only for messages.
 pub type DataDirPaths = BTreeMap<DataDirId, String>;
 
-/// One data dir, as a starting broker finds it.
+/// A data dir, as a starting broker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataDirFound {
     /// No other data dir of the broker has this id.
@@ -81,7 +81,7 @@ pub struct DataDirsFound {
     pub broker_served: BrokerEpoch,
     /// The last run in which the broker may have been unfenced: see [`last_possibly_served`].
     pub served_max: BrokerEpoch,
-    /// It is certain that every data dir of the broker's last unfenced run is there, as that run has left it.
+    /// Every data dir of the broker's last unfenced run is known to be there, as that run has left it.
     pub are_complete: bool,
 }
 

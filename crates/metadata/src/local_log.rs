@@ -46,7 +46,7 @@ pub struct RetiredLog {
     pub leader_copy: LeaderCopy,
 }
 
-/// What a broker has learned about the leader's copy of the records in a [`RetiredLog`], since it retired that log.
+/// The state of the leader's copy of the records in a [`RetiredLog`], as observed since that log was retired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaderCopy {
     Unread,

@@ -60,7 +60,7 @@ impl TimeIndex {
         Ok(if has_crc || !index.is_contradicted(disk, segment, len)? { index } else { Self::default() })
     }
 
-    /// Also returns whether the file has a CRC.
+    /// The result also says whether the file has a CRC.
     fn read(disk: &dyn Disk, path: &Path) -> io::Result<(Self, bool)> {
         let bytes = match disk.open(path, OpenMode::Read) {
             Ok(file) => file.read_at(0, file.len()? as usize)?,

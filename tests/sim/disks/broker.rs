@@ -1,4 +1,4 @@
-//! One broker as the watch sees it: its latest process, and the logs on its disk.
+//! A broker as the watch of the disks sees it: its latest process, and the logs on its disk.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

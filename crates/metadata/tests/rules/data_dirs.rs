@@ -40,22 +40,22 @@ fn the_controllers_remember_the_data_dirs_of_the_last_unfenced_run() {
 /// The last run in which the metadata knows that the broker was unfenced.
 const SERVED: BrokerEpoch = BrokerEpoch::new(5);
 
-/// What a starting broker finds of a data dir that it had in the run [`SERVED`].
+/// The state in which a starting broker finds a data dir that it had in the run [`SERVED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Unchanged,
     /// A clone of it is there too, which has got another id.
     Cloned,
-    /// It has another id now, because version 0.4.0 has opened it.
+    /// The data dir has another id now, because version 0.4.0 has opened it.
     WithAnotherId,
-    /// It was taken out of the settings.
+    /// The data dir was taken out of the settings.
     Nothing,
     /// The disk is new, or not mounted.
     EmptyDirectory,
     OlderBackup,
     /// Another data dir of the broker is in its place, which was last in use in an earlier run.
     FormerDataDir,
-    /// It was in use in a later run, which restored metadata has forgotten.
+    /// The data dir was in use in a later run, which restored metadata has forgotten.
     Newer,
 }
 

@@ -86,7 +86,7 @@ pub enum ShareResponse {
     Described {
         members: Vec<MemberId>,
         partitions: BTreeMap<TopicPartition, (Option<u64>, QueueStatus)>,
-        /// Those of `partitions` that have no stored state yet, and begin at their start because they were added later.
+        /// The entries of `partitions` that have no stored state yet, and begin at their start because they were added later.
         without_state: BTreeSet<TopicPartition>,
     },
 }
