@@ -102,7 +102,7 @@ fn a_disk_that_was_missing_in_an_unclean_election_does_not_return_as_a_copy() {
     // Broker 1 commits three records, and then wins a first election on an empty mount point.
     let mut steps = vec![append(3), Step::Exchange(0), toggle_mount(0b001, true)];
     steps.extend([Step::Move { brokers: 0b101 }, Step::Calm { rounds: 4 }, append(2), Step::Exchange(2)]);
-    // It wins the second one with its own disk, when broker 3 stops to get its disk back.
+    // Broker 1 wins the second election with its own disk, when broker 3 stops to get its disk back.
     steps.extend([toggle_mount(0b100, true), toggle_mount(0b001, true), hear_metadata(0), Step::Heartbeat(0)]);
     steps.extend([Step::Move { brokers: 0b100 }, toggle_mount(0b100, true), Step::Calm { rounds: 1 }, Step::Crash(0)]);
     let setup = Setup { replicas: 1, unclean_election: UncleanElection::Balanced, ..setup(3, 2, Durability::Sync) };

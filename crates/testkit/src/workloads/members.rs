@@ -118,7 +118,7 @@ pub async fn run_member(
                     Err(error) => panic!("member {number} can't go back: {error}"),
                 }
             }
-            // As in Kafka, the error is fatal, and the application starts a new consumer. The oracle decides whether it was
+            // The error is fatal, as in Kafka, and the application starts a new consumer. The oracle decides whether it was
             // allowed.
             Err(error) if error.code() == ErrorCode::FencedInstanceId => {
                 recorder.history.record(Event::InstanceFenced { group: Arc::clone(&recorder.group), member: number });
