@@ -19,8 +19,8 @@ use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan, Schedule};
 use crate::operator::Operator;
 use crate::restore::Restore;
 use crate::scaler::Scaler;
-use crate::workloads::Workloads;
 use crate::workloads::mix::Workload;
+use crate::workloads::{CLIENT, Workloads};
 use crate::world::World;
 
 /// After the last fault everything must work again within this time.
@@ -122,7 +122,6 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let mut agenda = schedule.agenda(task.only.as_ref());
     let mut is_over = false;
     let mut last_fault = start;
-    let mut wrong_clocks = BTreeSet::new();
     loop {
         let now = sim.elapsed();
         let change = world.metadata.record_changes(&history, now);
@@ -138,7 +137,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
                 continue;
             }
             event_log.add_at(now, format!("[{number}] {fault}"));
-            record_fault(&history, &world.swarm.clients(), now, &fault, &mut wrong_clocks);
+            record_fault(&history, &world.swarm.clients(), now, &fault);
             if let Fault::Crash { host, .. } = &fault {
                 work.on_crash(host, now);
             }
@@ -207,14 +206,8 @@ fn run_restore(
     while !step(sim, progress, history) {}
 }
 
-/// Adds a fault to the history. `wrong_clocks`: the hosts whose clocks are wrong.
-fn record_fault(
-    history: &History,
-    clients: &[String],
-    at: Duration,
-    fault: &Fault,
-    wrong_clocks: &mut BTreeSet<String>,
-) {
+/// Adds a fault to the history.
+fn record_fault(history: &History, clients: &[String], at: Duration, fault: &Fault) {
     history.record_at(at, Event::Fault { what: fault.to_string() });
     if *fault == Fault::RestoreMetadata {
         history.record_at(at, Event::MetadataRestored);
@@ -223,15 +216,12 @@ fn record_fault(
         history.record_at(at, Event::ClusterTimeInDoubt);
     }
     if let Fault::Clock { host, ms } = fault {
-        if *ms == 0 {
-            wrong_clocks.remove(host)
-        } else {
-            wrong_clocks.insert(host.clone())
-        };
-        // Brokers use the median of all clocks for retention, so one wrong clock must not matter. Two may.
-        // Timestamps come from clients, so the wrong clock of a client matters too.
-        if wrong_clocks.len() > 1 || clients.contains(host) {
-            history.record_at(at, Event::ClockWrong { node: host.clone() });
+        let is_wrong = *ms != 0;
+        // The other clients write to no topic with retention, and no check depends on their clocks.
+        if host == CLIENT {
+            history.record_at(at, Event::WriterClock { is_wrong });
+        } else if !clients.contains(host) {
+            history.record_at(at, Event::NodeClock { node: host.clone(), is_wrong });
         }
     }
 }

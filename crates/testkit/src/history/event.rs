@@ -363,8 +363,10 @@ pub enum Event {
     Destroyed { partition: PartitionName, from: Offset, by_power_loss: bool },
     /// The brokers' disks show that a guarantee is broken, whether or not a client has noticed it.
     WrongOnDisk { finding: DiskFinding, what: String },
-    /// The node's wall clock is wrong from now on. By that clock, a young record may be old enough for retention.
-    ClockWrong { node: String },
+    /// From now on, the wall clock of a broker or a controller is wrong, or right.
+    NodeClock { node: String, is_wrong: bool },
+    /// From now on, the wall clock is wrong, or right, by which writers stamp the records of topics with [`Event::Keeps`].
+    WriterClock { is_wrong: bool },
     /// A fault begins or ends that can set the cluster's time back: a wrong clock, or late messages between nodes.
     ClusterTimeInDoubt,
     /// A new cluster has restored a partition from the bucket.

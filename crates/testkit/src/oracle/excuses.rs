@@ -11,7 +11,9 @@
 //! Some consequences do not end, so their interval begins with the history. A coordinator that has forgotten an epoch may give
 //! it out again, and a committed offset may stay beyond the end of a truncated log.
 //!
-//! Faults of clocks excuse the checks that depend on the time, in all partitions.
+//! A wrong clock has an interval instead of a time. It excuses only a record, a back-off or a transaction that overlaps it.
+
+mod clocks;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +23,14 @@ use std::time::Duration;
 use highwater_record::partition_for_key;
 use highwater_types::{Offset, PartitionId};
 
+use self::clocks::WrongClocks;
 use super::Excuse;
 use crate::history::{Event, PartitionName, Timed};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+/// No producer of a workload has a longer transaction timeout.
+const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The excuses that follow from a history. An anomaly that several of them cover counts for the first.
 pub(super) const OF_HISTORY: &[Excuse] = &[
@@ -49,8 +54,7 @@ pub struct Excuses<'a> {
     losses: BTreeMap<&'a str, Vec<Loss>>,
     /// The number of partitions of each internal topic, if the history has the controllers' decisions.
     internal_partitions: BTreeMap<&'a str, u32>,
-    /// The first [`Event::ClockWrong`].
-    clock_wrong: Option<Duration>,
+    clocks: WrongClocks<'a>,
     /// Each [`Event::ClusterTimeInDoubt`].
     time_doubts: Vec<Duration>,
     withdrawn: BTreeSet<Excuse>,
@@ -70,6 +74,7 @@ impl<'a> Excuses<'a> {
         let mut excuses = Self::default();
         let mut synced_topics = Vec::new();
         for timed in events {
+            excuses.clocks.note(timed);
             match &timed.event {
                 Event::Topic { topic, synced: true, .. } => synced_topics.push(topic),
                 Event::Destroyed { partition, from, by_power_loss }
@@ -85,7 +90,6 @@ impl<'a> Excuses<'a> {
                         *count = (*count).max(partition.partition.get() + 1);
                     }
                 }
-                Event::ClockWrong { .. } => _ = excuses.clock_wrong.get_or_insert(timed.at),
                 Event::ClusterTimeInDoubt => excuses.time_doubts.push(timed.at),
                 _ => {}
             }
@@ -146,9 +150,30 @@ impl<'a> Excuses<'a> {
         )
     }
 
-    /// Returns whether clocks were wrong up to `seen_at`. That does not end, because records keep their timestamps.
-    pub fn covers_clocks(&self, seen_at: Duration) -> bool {
-        self.grants(Excuse::WrongTime, self.clock_wrong.is_some_and(|since| since <= seen_at))
+    /// Returns whether retention may have taken a record for older than it is. Its writer has stamped it within `stamped`, and it
+    /// is gone at `missed_at`.
+    ///
+    /// A segment is as old as its greatest timestamp, so the wrong timestamps of other records excuse nothing. A wrong cluster
+    /// time counts until the record is gone: it decides what has expired, and the tier stamps each upload with it.
+    pub fn covers_age(&self, stamped: Interval, missed_at: Duration) -> bool {
+        let life = *stamped.start()..=missed_at.max(*stamped.end());
+        self.grants(
+            Excuse::WrongTime,
+            self.clocks.may_mislead_writers(&stamped) || self.clocks.may_mislead_brokers(&life),
+        )
+    }
+
+    /// Returns whether a queue may have ended a record's delay early. `time` lasts from before the delay began until the
+    /// delivery, because a record that was due once stays due.
+    pub fn covers_delay(&self, time: Interval) -> bool {
+        self.grants(Excuse::WrongTime, self.clocks.may_mislead_brokers(&time))
+    }
+
+    /// Returns whether the transaction of a producer that fails at `failed_at` may have timed out early. A new coordinator
+    /// computes its age from the time that the previous one has stored, so both times count.
+    pub fn covers_transaction_timeout(&self, failed_at: Duration) -> bool {
+        let open = failed_at.saturating_sub(TRANSACTION_TIMEOUT_MAX)..=failed_at;
+        self.grants(Excuse::WrongTime, self.clocks.may_mislead_brokers(&open))
     }
 
     /// Returns whether a fault within `time` may have set the cluster's time back.

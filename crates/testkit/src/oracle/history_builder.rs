@@ -79,6 +79,17 @@ impl HistoryBuilder {
     pub fn fault(self) -> Self {
         self.event(Event::Fault { what: "kill".to_owned() })
     }
+    pub fn node_clock(self, node: &str, is_wrong: bool) -> Self {
+        self.event(Event::NodeClock { node: node.to_owned(), is_wrong })
+    }
+    pub fn writer_clock(self, is_wrong: bool) -> Self {
+        self.event(Event::WriterClock { is_wrong })
+    }
+    /// Takes four seconds. Two clocks of nodes are wrong from the second event to the third, so brokers may have a wrong time
+    /// until 28 s after the time of the next event.
+    pub fn two_clocks_were_wrong(self) -> Self {
+        self.node_clock("a", true).node_clock("b", true).node_clock("a", false).node_clock("b", false)
+    }
     pub fn power_loss(self) -> Self {
         self.event(Event::Destroyed { partition: partition(), from: Offset::ZERO, by_power_loss: true })
     }

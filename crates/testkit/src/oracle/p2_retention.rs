@@ -40,13 +40,16 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             violations.push(Violation::new(Anomaly::GoneTooSoon, timed.at, what));
         }
         let from = checked_to.entry(partition).or_insert(Offset::ZERO);
-        if let Some(age) = age.filter(|_| *from < start && !facts.excuses.covers_clocks(timed.at)) {
+        if let Some(age) = age.filter(|_| *from < start) {
             let known = records.get(partition).map(|known| known.range(*from..start));
             for (offset, (id, sent_at)) in known.into_iter().flatten() {
+                // A producer that waits for memory or metadata stamps the record later than it is sent.
+                let stamped_by = facts.outcomes[id].acknowledged.as_ref().map_or(timed.at.max(*sent_at), |ack| ack.at);
                 // After a loss, a young record may take an offset that was deleted before.
                 if *sent_at + age > timed.at + AGE_TOLERANCE
                     && !facts.may_be_deleted_on_request(partition, *offset)
                     && !facts.excuses.covers_log(partition, asked.min(*sent_at)..=timed.at.max(*sent_at))
+                    && !facts.excuses.covers_age(*sent_at..=stamped_by, timed.at)
                 {
                     let what = format!(
                         "{partition} began at {start}: {id}, at {offset}, was sent at {sent_at:?}, and is to be kept \
@@ -101,9 +104,37 @@ mod tests {
         assert_eq!(made().later(1).event(starts(2)).whole(2, 2).anomalies(), []);
         let too_soon = keeps(None, Some(4)).stored(id(1, 1), 0).stored(id(1, 2), 1).event(starts(2)).whole(2, 2);
         assert_eq!(too_soon.anomalies(), [Anomaly::GoneTooSoon]);
-        // A node whose clock is wrong may take a record for older than it is.
-        let wrong = keeps(None, Some(4)).event(Event::ClockWrong { node: "broker-1".to_owned() });
-        assert_eq!(wrong.stored(id(1, 1), 0).stored(id(1, 2), 1).event(starts(2)).whole(2, 2).anomalies(), []);
+    }
+
+    /// Ends a history in which retention has deleted the record at offset 0.
+    fn after_deletion(made: HistoryBuilder) -> Vec<Anomaly> {
+        made.event(starts(1)).anomalies()
+    }
+
+    #[test]
+    fn a_wrong_clock_of_writers_excuses_only_the_records_that_it_may_have_stamped() {
+        let start = || keeps(None, Some(60));
+        let was_wrong = |made: HistoryBuilder| made.writer_clock(true).writer_clock(false);
+        let record = id(1, 1);
+        assert_eq!(after_deletion(start().writer_clock(true).stored(record, 0).writer_clock(false).later(40)), []);
+        assert_eq!(after_deletion(was_wrong(start().sent(record)).acked(record, 0)), []);
+        assert_eq!(after_deletion(was_wrong(start().sent(record)).read(record, 0).unknown(record)), []);
+        assert_eq!(after_deletion(was_wrong(start()).stored(record, 0)), [Anomaly::GoneTooSoon]);
+        assert_eq!(after_deletion(start().stored(record, 0).writer_clock(true)), [Anomaly::GoneTooSoon]);
+        let both = start().writer_clock(true).stored(record, 0).writer_clock(false).stored(id(1, 2), 1);
+        assert_eq!(after_deletion(both.clone()), []);
+        assert_eq!(both.event(starts(2)).anomalies(), [Anomaly::GoneTooSoon]);
+    }
+
+    #[test]
+    fn a_wrong_cluster_time_excuses_only_the_records_that_existed_meanwhile() {
+        let start = || keeps(None, Some(60));
+        let record = id(1, 1);
+        assert_eq!(after_deletion(start().stored(record, 0).two_clocks_were_wrong().later(40)), []);
+        assert_eq!(after_deletion(start().two_clocks_were_wrong().later(28).stored(record, 0)), []);
+        assert_eq!(after_deletion(start().two_clocks_were_wrong().later(29).stored(record, 0)), [Anomaly::GoneTooSoon]);
+        let before = start().stored(record, 0).event(starts(1)).two_clocks_were_wrong();
+        assert_eq!(before.anomalies(), [Anomaly::GoneTooSoon]);
     }
 
     #[test]

@@ -36,11 +36,11 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         if is_withdrawn && CAUSED_BY_ADMINISTRATORS.iter().any(|error| why.contains(&error.to_string())) {
             continue;
         }
-        // A log that has lost a producer's batches must reject the next one. By a wrong clock, transactions and
-        // transactional ids expire early.
+        // A log that has lost a producer's batches must reject the next one. By a wrong cluster time, transactions
+        // expire early.
         let is_excused = facts.excuses.covers_topic(topic, Duration::ZERO..=timed.at)
             || *transactional && facts.excuses.covers_transactional_id(None, timed.at)
-            || *transactional && facts.excuses.covers_clocks(timed.at);
+            || *transactional && facts.excuses.covers_transaction_timeout(timed.at);
         if !is_excused {
             violations.push(Violation::new(Anomaly::FatalError, timed.at, format!("{client} of {topic}: {why}")));
         }
@@ -117,14 +117,18 @@ mod tests {
     }
 
     #[test]
-    fn a_fatal_error_is_excused_only_by_lost_records_or_by_a_wrong_clock_in_a_transaction() {
+    fn a_fatal_error_is_excused_only_by_lost_records_or_by_a_wrong_cluster_time_in_a_transaction() {
         let fatal =
             |transactional| Event::Fatal { client: "c".into(), topic: "t".into(), transactional, why: "?".into() };
         let start = HistoryBuilder::default;
         assert_eq!(start().event(fatal(true)).anomalies(), [Anomaly::FatalError]);
         assert_eq!(start().topic(false, Removal::OnRequest).power_loss().event(fatal(false)).anomalies(), []);
-        let wrong_clock = start().event(Event::ClockWrong { node: "broker-1".to_owned() });
-        assert_eq!(wrong_clock.clone().event(fatal(true)).anomalies(), []);
-        assert_eq!(wrong_clock.event(fatal(false)).anomalies(), [Anomaly::FatalError]);
+        let after = |seconds| start().two_clocks_were_wrong().later(seconds);
+        assert_eq!(after(0).event(fatal(true)).anomalies(), []);
+        assert_eq!(after(0).event(fatal(false)).anomalies(), [Anomaly::FatalError]);
+        // Brokers may keep the wrong time for 28 s more, and a transaction that begins then may be open for 60 s.
+        assert_eq!(after(88).event(fatal(true)).anomalies(), []);
+        assert_eq!(after(89).event(fatal(true)).anomalies(), [Anomaly::FatalError]);
+        assert_eq!(start().writer_clock(true).event(fatal(true)).anomalies(), [Anomaly::FatalError]);
     }
 }

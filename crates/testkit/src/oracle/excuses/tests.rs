@@ -338,10 +338,9 @@ fn a_static_member_may_be_fenced_only_after_a_loss_of_its_coordinator() {
 #[test]
 fn what_a_wrong_clock_excuses_is_counted() {
     let fatal = Event::Fatal { client: "c".into(), topic: "t".into(), transactional: true, why: "?".into() };
-    let wrong = Event::ClockWrong { node: "broker-1".into() };
-    let report = start().event(wrong.clone()).event(fatal.clone()).report();
+    let report = start().two_clocks_were_wrong().event(fatal.clone()).report();
     let mut counted = Suppressed::default();
     counted.count(Excuse::WrongTime, 1);
     assert_eq!((report.violations, report.suppressed), (Vec::new(), counted));
-    assert_eq!(start().event(fatal).event(wrong).anomalies(), [Anomaly::FatalError]);
+    assert_eq!(start().event(fatal).two_clocks_were_wrong().anomalies(), [Anomaly::FatalError]);
 }

@@ -2,6 +2,7 @@
 //!
 //! Due times go by the cluster's time. One wrong clock or a late heartbeat can set that back for a moment, and never ahead.
 //! That excuses a short back-off after a release at such a moment, but no delivery before a record's delivery time.
+//! Two wrong clocks can also set it ahead. That excuses both, for the records that wait meanwhile.
 
 use std::time::Duration;
 
@@ -19,14 +20,15 @@ pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
         release.confirmed.is_some_and(|confirmed| facts.excuses.covers_cluster_time(since..=confirmed))
     };
     for (place, deliveries) in &queue.deliveries {
-        let mut report = |anomaly, early: &Delivery<'_>, due: Duration, why: &str| {
-            if early.at + TOLERANCE < due && !facts.excuses.covers_clocks(early.at) {
+        let mut report = |anomaly, early: &Delivery<'_>, since: Duration, due: Duration, why: &str| {
+            if early.at + TOLERANCE < due && !facts.excuses.covers_delay(since..=early.at) {
                 let what = format!("queue {}: {place} had {early}, although {why} is {due:?}", queue.group);
                 violations.push(Violation::new(anomaly, early.at, what));
             }
         };
         if let Some((until, first)) = place.id.and_then(|id| queue.delayed.get(&id)).zip(deliveries.first()) {
-            report(Anomaly::DeliveredEarly, first, *until, "its delivery time");
+            let sent_at = queue.sent(place).map_or(Duration::ZERO, |sent| sent.sent_at);
+            report(Anomaly::DeliveredEarly, first, sent_at, *until, "its delivery time");
         }
         for (delivery, release) in queue.acknowledgements_of(place) {
             if let Some(delay) = delay_of(queue.rules, delivery, release)
@@ -34,7 +36,7 @@ pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
                 && let Some(next) = queue.deliveries_after(place, delivery, release).first()
             {
                 let why = format!("the end of the back-off after {delivery}");
-                report(Anomaly::BackoffIgnored, next, release.decided + delay, &why);
+                report(Anomaly::BackoffIgnored, next, release.decided, release.decided + delay, &why);
             }
         }
     }

@@ -256,7 +256,33 @@ fn q5_a_record_waits_for_its_delivery_time() {
     let delayed = || queue(unordered(), &["a"]).queue(QueueEvent::Delayed { id: record(0), until });
     assert_eq!(delayed().given(1, 0, 1).anomalies(), [Anomaly::DeliveredEarly]);
     assert_eq!(delayed().later(20).given(1, 0, 1).anomalies(), []);
-    assert_eq!(delayed().event(Event::ClockWrong { node: "broker-1".into() }).given(1, 0, 1).anomalies(), []);
+}
+
+#[test]
+fn q5_a_wrong_cluster_time_excuses_only_the_records_that_wait_meanwhile() {
+    let until = Duration::from_secs(200);
+    let delayed = |made: HistoryBuilder| {
+        made.queue(QueueEvent::Delayed { id: record(0), until }).put(record(0), "a", false).acked(record(0), 0)
+    };
+    let start = || queue(unordered(), &[]);
+    let early = [Anomaly::DeliveredEarly];
+    assert_eq!(delayed(start()).two_clocks_were_wrong().later(100).given(1, 0, 1).anomalies(), []);
+    assert_eq!(delayed(start().two_clocks_were_wrong().later(27)).given(1, 0, 1).anomalies(), []);
+    assert_eq!(delayed(start().two_clocks_were_wrong().later(28)).given(1, 0, 1).anomalies(), early);
+    assert_eq!(delayed(start()).given(1, 0, 1).two_clocks_were_wrong().anomalies(), early);
+    assert_eq!(delayed(start().writer_clock(true).node_clock("a", true)).given(1, 0, 1).anomalies(), early);
+}
+
+#[test]
+fn q5_a_wrong_cluster_time_excuses_only_the_backoffs_that_overlap_it() {
+    let start = || queue(unordered(), &["a"]);
+    let released = |made: HistoryBuilder| made.given(1, 0, 1).confirmed(1, ReleaseAfter(Duration::from_secs(200)));
+    let early = [Anomaly::BackoffIgnored];
+    assert_eq!(released(start()).two_clocks_were_wrong().later(100).given(2, 0, 2).anomalies(), []);
+    assert_eq!(released(start().two_clocks_were_wrong().later(27)).given(2, 0, 2).anomalies(), []);
+    assert_eq!(released(start().two_clocks_were_wrong().later(28)).given(2, 0, 2).anomalies(), early);
+    assert_eq!(released(start()).given(2, 0, 2).two_clocks_were_wrong().anomalies(), early);
+    assert_eq!(released(start().writer_clock(true)).given(2, 0, 2).anomalies(), early);
 }
 
 #[test]
