@@ -21,14 +21,18 @@ use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use highwater_types::Offset;
+use bytes::Buf;
+use highwater_types::{BrokerEpoch, LeaderEpoch, Offset};
 
 use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors, replace_file, write_file};
 use crate::journal::JournalId;
+use crate::log_directory::LogOrigin;
 
 pub(crate) const FILE_NAME: &str = "checkpoint";
 const MAGIC: u32 = 0x4857_4350;
-const SLOT_LEN: usize = 64;
+const SLOT_LEN: usize = 80;
+/// The length of a slot's first part, which ends with a CRC. Versions up to 0.4.0 read and write only this part.
+const POSITIONS_LEN: usize = 64;
 /// The slots lie in separate sectors, so that one torn sector can't hit both.
 const SLOT_POSITIONS: [u64; 2] = [0, 4096];
 
@@ -46,6 +50,9 @@ pub struct Checkpoint {
     pub doubt: Option<Offset>,
     /// The journal that may have records which the segments lack.
     pub journal: Option<JournalId>,
+    /// The origin in the log's entries in that journal. The file `topic-id` has it too, but without a CRC. Versions up to
+    /// 0.4.0 do not store it.
+    pub entry_origin: Option<LogOrigin>,
 }
 
 impl Checkpoint {
@@ -69,15 +76,33 @@ impl Checkpoint {
         put(&self.closed_at.map_or(-1, Offset::get).to_be_bytes());
         put(&self.doubt.map_or(-1, Offset::get).to_be_bytes());
         put(&self.journal.map_or(0, |id| id.0.get()).to_be_bytes());
-        let crc = crc32c::crc32c(&slot[..SLOT_LEN - 4]);
-        slot[SLOT_LEN - 4..].copy_from_slice(&crc.to_be_bytes());
+        let crc = crc32c::crc32c(&slot[..POSITIONS_LEN - 4]);
+        slot[POSITIONS_LEN - 4..POSITIONS_LEN].copy_from_slice(&crc.to_be_bytes());
+        if let Some(origin) = self.entry_origin {
+            let (epochs, origin_crc) = slot[POSITIONS_LEN..].split_at_mut(SLOT_LEN - POSITIONS_LEN - 4);
+            epochs[..8].copy_from_slice(&origin.run.get().to_be_bytes());
+            epochs[8..].copy_from_slice(&origin.leader_epoch.get().to_be_bytes());
+            origin_crc.copy_from_slice(&crc32c::crc32c_append(crc, epochs).to_be_bytes());
+        }
         slot
     }
 
+    /// Decodes the second part of a slot. Its CRC continues `positions_crc`, that of the first part. So it does not count
+    /// if an older version has overwritten only the first part.
+    fn decode_origin(bytes: &[u8], positions_crc: u32) -> Option<LogOrigin> {
+        let (mut epochs, crc) = bytes.split_last_chunk()?;
+        if *crc != crc32c::crc32c_append(positions_crc, epochs).to_be_bytes() {
+            return None;
+        }
+        let run = BrokerEpoch::new(epochs.try_get_i64().ok()?);
+        Some(LogOrigin { run, leader_epoch: LeaderEpoch::new(epochs.try_get_i32().ok()?) })
+    }
+
     fn decode(slot: &[u8]) -> Option<(u64, Self)> {
-        let slot: &[u8; SLOT_LEN] = slot.get(..SLOT_LEN)?.try_into().ok()?;
-        let (body, crc) = slot.split_at(SLOT_LEN - 4);
-        if crc != crc32c::crc32c(body).to_be_bytes() || body[..4] != MAGIC.to_be_bytes() {
+        let (positions, origin) = slot.split_at_checked(POSITIONS_LEN)?;
+        let (body, crc) = positions.split_last_chunk()?;
+        let crc = u32::from_be_bytes(*crc);
+        if crc != crc32c::crc32c(body) || body[..4] != MAGIC.to_be_bytes() {
             return None;
         }
         let number = |index: usize| body[4 + 8 * index..12 + 8 * index].try_into().map(i64::from_be_bytes).ok();
@@ -89,6 +114,7 @@ impl Checkpoint {
             closed_at: offset(4),
             doubt: offset(5),
             journal: NonZeroU64::new(number(6)? as u64).map(JournalId),
+            entry_origin: Self::decode_origin(origin, crc),
         };
         Some((number(0)? as u64, checkpoint))
     }
@@ -326,6 +352,16 @@ mod tests {
             let found = CheckpointFile::open(&*hardware.mount(), dir).unwrap().1.unwrap();
             assert!(found.recovery_point >= Offset::new(2), "seed {seed}: {found:?}");
         }
+    }
+
+    #[test]
+    fn the_origin_counts_only_with_the_positions_that_it_was_written_with() {
+        let with_origin = Checkpoint { entry_origin: Some(LogOrigin::OLDEST), ..state(1) };
+        let mut slot = with_origin.encode(1);
+        assert_eq!(Checkpoint::decode(&slot), Some((1, with_origin)));
+        assert_eq!(Checkpoint::decode(&slot[..POSITIONS_LEN]), Some((1, state(1))));
+        slot[..POSITIONS_LEN].copy_from_slice(&state(2).encode(3)[..POSITIONS_LEN]);
+        assert_eq!(Checkpoint::decode(&slot), Some((3, state(2))));
     }
 
     #[test]

@@ -228,8 +228,8 @@ impl Recovery<'_> {
         }
         let leftover = self.config.journal.leftover(partition, named);
         // The journal may have entries of an earlier log of this partition.
-        let origin = self.report.origin.unwrap_or(LogOrigin::OLDEST);
-        // A log that has lost the file with its origin can't tell whether the entries are its own.
+        let origin = self.checkpoint.entry_origin.or(self.report.origin).unwrap_or(LogOrigin::OLDEST);
+        // A log that has lost its origin can't tell whether the entries are its own.
         let last = leftover.runs.last().filter(|run| run.header.origin == origin || origin == LogOrigin::OLDEST);
         let journaled_to = last.map(JournaledRun::end);
         self.journaled = leftover.runs.into_iter().filter(|run| run.header.origin == origin).collect();
@@ -245,6 +245,7 @@ impl Recovery<'_> {
             self.write_doubt(end)?;
         }
         if self.checkpoint.journal.take().is_some() {
+            self.checkpoint.entry_origin = None;
             self.checkpoint_file.write_durably(self.disk, self.checkpoint)?;
         }
         Ok(segments)

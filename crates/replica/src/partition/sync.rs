@@ -39,6 +39,9 @@ impl Flushable for Partition {
             let before = log.durable_offset();
             let start_before = log.durable_start_offset();
             let durable = log.finish_sync(job);
+            if log.has_unsynced_start() {
+                wakeups.request_flush();
+            }
             let start_moved = log.durable_start_offset() > start_before;
             if durable == before && !start_moved {
                 return;
@@ -206,7 +209,7 @@ impl super::LockedState {
         self.config.durability == Durability::Sync
     }
 
-    /// Tells the followers that the log start has moved. The next sync deletes the files before it.
+    /// Tells the followers that the log start has moved. The next syncs delete the files before it.
     pub(super) fn log_start_moved(&mut self, partition: &Partition, wakeups: &mut super::DeferredWakeups) {
         let Some(log) = self.log.open() else { return };
         let start = log.start_offset();
@@ -216,5 +219,32 @@ impl super::LockedState {
             let effects = leader.on_log_start(start);
             self.apply_effects(partition, effects, wakeups);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, partition_of};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sync_before_a_new_log_start_requests_the_one_that_stores_it() {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+        test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
+        let partition = test.partition(tp);
+        let job = {
+            let mut state = partition.lock();
+            let log = state.log.open_mut().unwrap();
+            log.advance_start(Offset::new(1)).unwrap();
+            log.begin_sync().unwrap()
+        };
+        let result = job.run().await;
+        partition.finish_sync(job, result);
+        // The clock is paused, and passes this deadline before any regular checkpoint.
+        let next_sync = partition.lock().log.end_of_next_sync();
+        tokio::time::timeout(Duration::from_millis(100), next_sync).await.unwrap().unwrap();
+        assert_eq!(partition.lock().log.open().unwrap().durable_start_offset(), Offset::new(1));
     }
 }

@@ -11,6 +11,7 @@ use proptest::prelude::*;
 
 use super::format::{GroupHeader, encode_group};
 use super::*;
+use crate::checkpoint::{Checkpoint, CheckpointFile};
 use crate::disk::OpenMode;
 use crate::disk::sim::{Crash, SimDisk};
 use crate::{DataDir, Log, LogConfig, ServiceRun};
@@ -375,11 +376,12 @@ fn a_log_whose_deletion_fails_does_not_pin_the_journal() {
 fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 5);
-    f.logs[0].note_high_watermark(Offset::new(5));
-    f.logs[0].advance_start(Offset::new(3)).unwrap();
-    // The checkpoint with the new start reaches the disk before the segment does.
-    let checkpoint = f.dir.partition_path(partition(0)).join("checkpoint");
-    f.hardware.mount().open(&checkpoint, OpenMode::ReadWrite).unwrap().sync_blocking().unwrap();
+    // With versions up to 0.4.0, the checkpoint with a new start can reach the disk before the segment does.
+    let disk = f.hardware.mount();
+    let (mut file, found) = CheckpointFile::open(&*disk, f.logs[0].dir()).unwrap();
+    let (start, high_watermark) = (Offset::new(3), Offset::new(5));
+    let moved = Checkpoint { start_offset: start, recovery_point: start, high_watermark, ..found.unwrap() };
+    file.write_durably(&*disk, moved).unwrap();
     let f = f.restart(Crash::PowerLosingAll);
     assert_eq!((f.logs[0].start_offset().get(), f.ends(), f.logs[0].corruption()), (3, vec![5], None));
 }
@@ -434,13 +436,38 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
     }
 }
 
-#[test]
-fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
+/// Returns a log of broker epoch 5 after a power loss. Only the journal has its three records.
+fn crashed_with_origin() -> Fixture {
     let mut f = Fixture::new(0, 1 << 20);
     f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
     f.logs.push(open_log(&f.dir, 0));
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);
+    f
+}
+
+#[test]
+fn a_flipped_bit_in_the_origin_of_a_log_loses_no_journaled_record() {
+    let first = format!("{}\n", partition(0)).len() as u64;
+    for bit in 0.."5\n-1\n".len() as u64 * 8 {
+        let f = crashed_with_origin();
+        let path = f.dir.partition_path(partition(0)).join("topic-id");
+        f.hardware.flip_bit(&path, first + bit / 8, (bit % 8) as u8).unwrap();
+        let mut f = f.restart(Crash::Process);
+        assert_eq!((f.ends(), f.doubts()), (vec![3], vec![false]), "bit {bit}");
+        f.write(0, 2);
+        assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [5], "bit {bit}");
+    }
+}
+
+#[test]
+fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
+    let f = crashed_with_origin();
+    // Leaves the checkpoint as versions up to 0.4.0 write it.
+    let checkpoint = f.dir.partition_path(partition(0)).join("checkpoint");
+    let checkpoint = f.hardware.mount().open(&checkpoint, OpenMode::ReadWrite).unwrap();
+    checkpoint.write_at(64, &[IoSlice::new(&[0; 16])]).unwrap();
+    checkpoint.truncate(4096 + 64).unwrap();
     f.hardware.mount().remove_file(&f.dir.partition_path(partition(0)).join("topic-id")).unwrap();
     assert_eq!(f.restart(Crash::Process).doubts(), [true]);
 }

@@ -72,13 +72,15 @@ impl Log {
         let committed = self.high_watermark.max(self.compaction.recovery_point_min());
         // The corrupt ranges are not stored. Without a scan at the next start, a log with gaps would count as intact.
         let needs_no_scan = self.state == LogState::Closed && self.corruption.is_empty();
+        let start = self.checkpoint_start.offset;
         Checkpoint {
-            start_offset: self.start,
-            recovery_point: self.flushed.min(committed).max(self.start),
+            start_offset: start,
+            recovery_point: self.flushed.min(committed).max(start),
             high_watermark: self.high_watermark,
             closed_at: needs_no_scan.then_some(self.active.end),
             doubt: self.doubt,
             journal: self.journal_use.id,
+            entry_origin: self.journal_use.id.and(self.origin),
         }
     }
 

@@ -55,6 +55,11 @@ impl Log {
             durable_start <= start && flushed <= durable && durable <= end,
             "{tp} has the offsets {start}..{end}, {durable_start}..{durable} on disk, and is flushed to {flushed}"
         );
+        let stated = self.checkpoint_start.offset;
+        invariant!(
+            durable_start <= stated && stated <= start,
+            "{tp} starts at {start}, at {stated} for its checkpoints, and at {durable_start} on disk"
+        );
         // Recovery takes a fault below the recovery point for corruption, so that point must be synced.
         let checkpoint = self.checkpoint.latest();
         invariant!(

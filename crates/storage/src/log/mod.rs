@@ -66,6 +66,7 @@ use compact::CompactionState;
 use creation::DirectoryState;
 use journaling::JournalUse;
 use producers::LogProducers;
+use retention::LogStart;
 use sync::Unsynced;
 use sync_job::PendingRemovals;
 
@@ -101,6 +102,8 @@ pub struct Log {
     sealed: VecDeque<SealedSegment>,
     active: ActiveSegment,
     start: Offset,
+    /// The start that checkpoints state. It follows `start` once the producer states before that are durable.
+    checkpoint_start: LogStart,
     /// After any crash the log starts at this offset or later.
     durable_start: Offset,
     durable: Offset,
@@ -177,6 +180,9 @@ impl Log {
             CompactionState::load(&*log.disk, &log.dir, &log.epochs, (log.end_offset(), report.recovery_point))
                 .map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
+        if !report.clean {
+            log.mark_snapshots_unsynced();
+        }
         // A log that was closed cleanly needs no first sync, and may have been copied here since the list was begun.
         let listed = if report.clean {
             log.config.created_logs.add_durably_blocking(&[partition])
@@ -212,6 +218,7 @@ impl Log {
             sealed: recovered.sealed,
             active: recovered.active,
             start: recovered.start,
+            checkpoint_start: LogStart { offset: recovered.start, removals: 0 },
             // After an unclean stop the checkpoint that was read may exist in the page cache only, so the next crash
             // can undo it.
             durable_start: if matches!(directory, DirectoryState::Durable) { recovered.start } else { Offset::ZERO },

@@ -41,6 +41,10 @@ impl LogProducers {
         self.snapshots = Some(Snapshots::default());
     }
 
+    fn snapshot_offsets(&self) -> impl Iterator<Item = Offset> {
+        self.snapshots.iter().flat_map(Snapshots::offsets).copied()
+    }
+
     pub(super) fn has_gaps(&self) -> bool {
         !self.gaps.is_empty()
     }
@@ -182,11 +186,13 @@ impl Log {
     pub(super) fn write_producer_snapshot(&mut self) {
         let end = self.end_offset();
         let epoch = epoch_before(&self.epochs, end);
+        // No power loss and no clean election takes a snapshot below this offset away.
+        let settled = self.flushed.min(self.high_watermark);
         let LogProducers { states, snapshots: Some(snapshots), gaps, .. } = &mut self.producers else { return };
         if !gaps.is_empty() {
             return;
         }
-        match snapshots.write(&*self.disk, &self.dir, (end, epoch), states) {
+        match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled) {
             Ok(path) => {
                 self.unsynced.closed_files.push(path);
                 self.unsynced.file_names = true;
@@ -199,6 +205,27 @@ impl Log {
                 )
             }
         }
+    }
+
+    /// Returns whether a durable snapshot has the producer states of all batches before `offset`.
+    ///
+    /// A snapshot below the flushed offset is durable. It was written before the record at its offset, so the sync that
+    /// flushed this record has covered it.
+    pub(super) fn has_durable_snapshot_from(&self, offset: Offset) -> bool {
+        self.producers.snapshot_offsets().any(|at| offset <= at && at < self.flushed)
+    }
+
+    /// Returns whether the log has producers, and has deleted segments that no snapshot covers.
+    pub(super) fn lacks_snapshot_of_deleted(&self) -> bool {
+        let first = self.sealed.front().map_or(self.active.base(), SealedSegment::base);
+        let newest = self.producers.snapshot_offsets().max().unwrap_or(Offset::ZERO);
+        newest < first && !self.producers.states.is_empty()
+    }
+
+    /// Lets the next sync cover the snapshots that an unclean stop may have left in the page cache only.
+    pub(super) fn mark_snapshots_unsynced(&mut self) {
+        let unsynced = self.producers.snapshot_offsets().filter(|at| *at >= self.flushed);
+        self.unsynced.closed_files.extend(unsynced.map(|at| Snapshots::path(&self.dir, at)));
     }
 
     /// Rebuilds the producer states from the newest snapshot and the batches after it. This reads from the page cache,

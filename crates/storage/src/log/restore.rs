@@ -148,6 +148,8 @@ impl Log {
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         disk.create_dir_all(&dir)?;
+        // Segments below the start are not restored, so the checkpoint must not count on them.
+        self.checkpoint_start = self.current_start();
         let state = self.state_to_checkpoint();
         let in_doubt = Checkpoint { doubt: state.doubt.or(Some(state.recovery_point)), ..state };
         if disk.file_id(self.checkpoint.path())?.is_none() {

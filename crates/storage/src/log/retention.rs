@@ -1,7 +1,15 @@
 //! Removes the oldest records, by retention or delete-records. Also starts new segments by age.
 //!
-//! **Invariant**: the files of removed segments are deleted only once the new log start offset is durable. So a missing
-//! first segment always means corruption, and never a retention that a crash has interrupted.
+//! **Invariants**
+//! - The files of removed segments are deleted only once the new log start offset is durable. So a missing first
+//!   segment always means corruption, and never a retention that a crash has interrupted.
+//! - A checkpoint states a log start offset only once the producer states before it are durable (T30), because a
+//!   checkpoint can reach the disk at any time. Only if no snapshot can be written does the start move without one.
+//!
+//! **Example**: a log has one segment with the offsets 0 to 9, and all records are deleted. Readers see the start 10
+//! immediately. The first sync makes the snapshot at offset 10 durable, while the checkpoint still has the start 0. The
+//! second sync makes the start 10 durable, and deletes the segment. If a snapshot at or after the new start is durable
+//! already, one sync is enough.
 
 use std::io;
 use std::sync::Arc;
@@ -32,6 +40,14 @@ pub struct DeletedSegment {
     pub end_offset: Offset,
     pub bytes: u64,
     pub reason: DeletionReason,
+}
+
+/// A log start offset, with the files that may be deleted once it is durable.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogStart {
+    pub(super) offset: Offset,
+    /// The pending removals with lower numbers are those of the segments below `offset`.
+    pub(super) removals: u64,
 }
 
 /// Returns the time of a segment's newest record, by its greatest timestamp. A producer may leave that out, or have a
@@ -93,7 +109,7 @@ impl Log {
     }
 
     /// Removes the oldest segments by age and size. Only whole segments below the high watermark are removed. If all
-    /// records of the active segment are too old, it is sealed first. The files are deleted with the next sync, so
+    /// records of the active segment are too old, it is sealed first. The files are deleted by syncs, so
     /// request one if anything is returned.
     pub fn apply_retention(
         &mut self,
@@ -146,7 +162,7 @@ impl Log {
     }
 
     /// Moves the log start offset up, because of delete-records or because the leader's has moved. Readers no longer
-    /// get the records before it, and their files are deleted with the next sync. An offset below the current start
+    /// get the records before it, and their files are deleted by the next syncs. An offset below the current start
     /// changes nothing.
     pub fn advance_start(&mut self, offset: Offset) -> Result<(), LogError> {
         self.checked(|log| {
@@ -170,6 +186,16 @@ impl Log {
         })
     }
 
+    /// Returns whether the log start offset has moved, and a sync has yet to make that durable. It can take two syncs, so
+    /// ask after each one, and request another. A deferred sync does not count, because it needs a pause first.
+    pub fn has_unsynced_start(&self) -> bool {
+        self.durable_start < self.start && self.unsynced.checkpoint && !self.has_deferred_sync()
+    }
+
+    pub(super) fn current_start(&self) -> LogStart {
+        LogStart { offset: self.start, removals: self.removals.next }
+    }
+
     fn set_start(&mut self, start: Offset) -> Result<(), LogError> {
         reach::mark_if(
             self.producers.states.oldest_open().is_some_and(|first| first < start),
@@ -186,6 +212,9 @@ impl Log {
         if self.sealed.len() < segments {
             // The removed records can't be read again, and the last snapshot of the producers may have failed (T30).
             self.write_producer_snapshot();
+        }
+        if self.has_durable_snapshot_from(start) {
+            self.checkpoint_start = self.current_start();
         }
         self.corruption.retain_mut(|range| {
             range.start = range.start.max(start);

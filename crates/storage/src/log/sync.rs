@@ -179,9 +179,10 @@ impl Log {
             paths,
             dirs,
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
+            next_start: self.current_start(),
             covers_names: unsynced.directory_name,
             placeholder: self.directory.placeholder().cloned(),
-            removals: covers_checkpoint.then(|| (self.removals.clone(), self.removals.next)),
+            removals: covers_checkpoint.then(|| (self.removals.clone(), self.checkpoint_start.removals)),
             page_cache: self.page_cache,
             void: unsynced.void_entries.then(|| (self.config.journal.clone(), self.entry_header())),
         })
@@ -208,9 +209,14 @@ impl Log {
             if sync.covers_names {
                 log.directory = DirectoryState::Durable;
             }
+            // If the log was emptied while the job ran, `cut_to` is 0, and the job's start is that of other records.
+            if log.checkpoint_start.offset < sync.next_start.offset.min(cut_to) {
+                log.checkpoint_start = sync.next_start;
+                log.unsynced.checkpoint = true;
+            }
             let mut written = match sync.start {
                 Some(start) => {
-                    log.durable_start = log.durable_start.max(start).min(log.start);
+                    log.durable_start = log.durable_start.max(start).min(log.checkpoint_start.offset);
                     log.checkpoint.on_sync_succeeded(&*log.disk)
                 }
                 None => Ok(()),
@@ -223,6 +229,10 @@ impl Log {
             // somebody removed the file.
             if let Err(error) = written {
                 log.fail_after("writing the checkpoint of", &error);
+            }
+            // On a full disk there is space for the snapshot only once the segments are deleted.
+            if sync.removals.is_some() && log.lacks_snapshot_of_deleted() && log.check_open().is_ok() {
+                log.write_producer_snapshot();
             }
             log.durable
         })
@@ -278,7 +288,8 @@ impl Log {
                 log.unsynced.active = true;
             }
             // A small log is read quickly, but only a snapshot keeps the outcome of a marker that becomes corrupt.
-            if !log.active.is_small() || !log.sealed.is_empty() || log.producers.states.has_transactions() {
+            let is_small = log.active.is_small() && log.sealed.is_empty();
+            if !is_small || log.producers.states.has_transactions() || log.lacks_snapshot_of_deleted() {
                 log.write_producer_snapshot();
             }
             log.state = LogState::Closed;

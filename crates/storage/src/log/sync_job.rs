@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::remove_files;
+use super::retention::LogStart;
 use crate::created_logs::CreatedLogsFile;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::journal::{EntryHeader, GroupId, Journal};
@@ -113,6 +114,8 @@ pub(super) struct FileSync {
     pub(super) dirs: Vec<PathBuf>,
     /// The log start offset in the checkpoint, if the job syncs the checkpoint.
     pub(super) start: Option<Offset>,
+    /// The log's start when the job began. Checkpoints may state it once the job has succeeded.
+    pub(super) next_start: LogStart,
     pub(super) covers_names: bool,
     /// Removed once the files and their names are durable.
     pub(super) placeholder: Option<PathBuf>,

@@ -4,6 +4,7 @@ mod append;
 mod compacted_healing;
 mod compaction;
 mod corruption;
+mod deleted_producers;
 mod descriptors;
 mod doubt;
 mod flipped_bits;

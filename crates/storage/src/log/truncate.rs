@@ -183,6 +183,7 @@ impl Log {
             closed_at: None,
             doubt: self.doubt,
             journal: self.journal_use.id,
+            entry_origin: self.journal_use.id.and(self.origin),
         };
         self.checkpoint.write_durably(&*self.disk, state)?;
         self.sync_names_if_needed()?;
@@ -203,6 +204,7 @@ impl Log {
         self.corruption.clear();
         self.active = empty;
         self.start = offset;
+        self.checkpoint_start = self.current_start();
         self.durable = offset;
         self.flushed = offset;
         self.void_entries_beyond(Offset::ZERO);

@@ -35,11 +35,17 @@ pub(crate) struct Snapshots {
     offsets: Vec<Offset>,
 }
 
-fn path(dir: &Path, offset: Offset) -> PathBuf {
-    dir.join(format!("{:020}.{EXTENSION}", offset.get()))
-}
-
 impl Snapshots {
+    /// Returns the path of the snapshot at `offset`.
+    pub(crate) fn path(dir: &Path, offset: Offset) -> PathBuf {
+        dir.join(format!("{:020}.{EXTENSION}", offset.get()))
+    }
+
+    /// Returns the offsets of the snapshots, ascending.
+    pub(crate) fn offsets(&self) -> &[Offset] {
+        &self.offsets
+    }
+
     /// Lists the snapshots in a log's directory.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         let entries = disk.read_dir(dir)?;
@@ -64,7 +70,7 @@ impl Snapshots {
     ) -> io::Result<Option<(Offset, ProducerStates)>> {
         while let Some(last) = self.offsets.last().copied() {
             if last <= at
-                && let Some(bytes) = disk::read_small_file(disk, &path(dir, last), BYTES_MAX)?
+                && let Some(bytes) = disk::read_small_file(disk, &Self::path(dir, last), BYTES_MAX)?
                 && let Some((epoch, states)) = decode(&bytes)
                 && [epoch, LeaderEpoch::NONE].contains(&epoch_before(last))
             {
@@ -76,8 +82,10 @@ impl Snapshots {
         Ok(None)
     }
 
-    /// Writes a snapshot, and keeps only it and the one before. Returns the path of the file, which has to be synced
-    /// with its directory.
+    /// Writes a snapshot. Returns the path of the file, which has to be synced with its directory.
+    ///
+    /// Older ones are removed, except the one before it, and those from the newest one below `settled` on. A power loss
+    /// or a truncation can take later ones away, and that one is then the only one that knows of deleted batches.
     ///
     /// An intact snapshot at the same offset stays as it is. It may be the only one that knows of deleted batches, and a
     /// crash while it is overwritten would destroy it.
@@ -87,21 +95,22 @@ impl Snapshots {
         dir: &Path,
         (offset, epoch_before): (Offset, LeaderEpoch),
         states: &ProducerStates,
+        settled: Offset,
     ) -> io::Result<PathBuf> {
-        let path = path(dir, offset);
-        if self.offsets.last() == Some(&offset)
-            && disk::read_small_file(disk, &path, BYTES_MAX)?.is_some_and(|found| decode(&found).is_some())
-        {
-            return Ok(path);
+        let path = Self::path(dir, offset);
+        let is_listed = self.offsets.last() == Some(&offset);
+        let is_intact =
+            is_listed && disk::read_small_file(disk, &path, BYTES_MAX)?.is_some_and(|found| decode(&found).is_some());
+        if !is_intact {
+            let bytes = encode(epoch_before, states);
+            let file = disk.open(&path, OpenMode::Create)?;
+            file.truncate(0)?;
+            file.write_at(0, &[IoSlice::new(&bytes)])?;
         }
-        let bytes = encode(epoch_before, states);
-        let file = disk.open(&path, OpenMode::Create)?;
-        file.truncate(0)?;
-        file.write_at(0, &[IoSlice::new(&bytes)])?;
-        if self.offsets.last() != Some(&offset) {
+        if !is_listed {
             self.offsets.push(offset);
         }
-        while self.offsets.len() > 2 {
+        while self.offsets.len() > 2 && self.offsets[1] < settled {
             self.remove(disk, dir, 0)?;
         }
         Ok(path)
@@ -117,7 +126,7 @@ impl Snapshots {
         start: Offset,
         states: &ProducerStates,
     ) -> io::Result<()> {
-        let path = path(dir, start);
+        let path = Self::path(dir, start);
         // `disk::replace_file` would use the temporary name of a segment that is being healed.
         let temporary = path.with_extension("producers.tmp");
         disk::write_file(disk, &temporary, &encode(LeaderEpoch::NONE, states))?.sync_blocking()?;
@@ -145,12 +154,12 @@ impl Snapshots {
     /// Removes all snapshots but the one that [`Self::write_for_start`] has written for `start`.
     pub(crate) fn keep_only(&mut self, disk: &dyn Disk, dir: &Path, start: Offset) -> io::Result<()> {
         let others = std::mem::replace(&mut self.offsets, vec![start]).into_iter().filter(|offset| *offset != start);
-        remove_files(disk, &others.map(|offset| path(dir, offset)).collect::<Vec<_>>())
+        remove_files(disk, &others.map(|offset| Self::path(dir, offset)).collect::<Vec<_>>())
     }
 
     fn remove(&mut self, disk: &dyn Disk, dir: &Path, index: usize) -> io::Result<()> {
         let offset = self.offsets.remove(index);
-        match disk.remove_file(&path(dir, offset)) {
+        match disk.remove_file(&Self::path(dir, offset)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }

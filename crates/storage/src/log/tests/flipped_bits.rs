@@ -77,13 +77,13 @@ impl Fixture {
     }
 
     /// Returns a bit of each byte of the files beside the segments, and every third bit of the time indexes. `topic-id`
-    /// is left out, because a log that names another partition is rejected.
+    /// is left out, because a log that names another partition is rejected. The journal's tests flip its other bits.
     fn bits_to_flip(&self) -> Vec<(PathBuf, u64, u8)> {
         let mut bits = Vec::new();
         for (name, content) in self.hardware.files_in(Path::new(DIR), View::Cached) {
             let step = if name.ends_with(".timeindex") { 3 } else { 7 };
-            // The slots of the checkpoint have 64 bytes, and begin at multiples of 4096.
-            let is_used = |bit: &usize| name != "checkpoint" || bit / 8 % 4096 < 64;
+            // The slots of the checkpoint have 80 bytes, and begin at multiples of 4096.
+            let is_used = |bit: &usize| name != "checkpoint" || bit / 8 % 4096 < 80;
             if !name.ends_with(".log") && name != "topic-id" {
                 let of_file = (0..content.len() * 8).step_by(step).filter(is_used);
                 bits.extend(of_file.map(|bit| (Path::new(DIR).join(&name), bit as u64 / 8, bit as u8 % 8)));

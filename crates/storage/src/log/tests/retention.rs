@@ -79,7 +79,7 @@ fn delete_records_never_moves_the_start_back_or_beyond_the_end() {
     assert_eq!(f.log.start_offset(), offset(4));
     assert!(f.log.advance_start(offset(19)).is_err());
     f.log.advance_start(offset(18)).unwrap();
-    f.sync();
+    f.commit();
     assert_eq!((f.log.size_bytes(), f.segments()), (0, vec![18]));
     assert_eq!(f.log.epochs().entries(), [(EPOCH, offset(18))]);
     f.restart_in_order();
