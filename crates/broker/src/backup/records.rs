@@ -250,9 +250,10 @@ impl<'a> RecordSearch<'a> {
     /// Describes the records that expire immediately, and says whether some of them are long overdue.
     async fn find_expiry(&self, tier: &Tier, retention_ms: Option<u64>) -> Result<Option<(String, bool)>, TierError> {
         let Some(retention_ms) = retention_ms else { return Ok(None) };
-        let now = self.context.clock.expiry_time().get();
+        let now = self.context.clock.expiry_time();
         let reader = &self.context.tiering.reader;
-        let start_at_age = |age_ms| reader.start_by_time(tier, TimestampMs::new(now.saturating_sub_unsigned(age_ms)));
+        let start_at_age =
+            |age_ms| reader.start_by_time(tier, TimestampMs::new(now.get().saturating_sub_unsigned(age_ms)), now);
         let kept = start_at_age(retention_ms).await?;
         if kept == tier.start {
             return Ok(None);

@@ -31,8 +31,8 @@ impl TierTask {
 
     async fn check_retention(&self, checked: &mut Option<Checked>) -> Result<(), StepError> {
         let Some((view, config)) = self.partition.tier().filter(|(view, _)| !view.is_in_doubt) else { return Ok(()) };
-        let now = self.replicas.clock.expiry_time().get();
-        let cutoff = config.retention_ms.map(|ms| TimestampMs::new(now.saturating_sub_unsigned(ms)));
+        let now = self.replicas.clock.expiry_time();
+        let cutoff = config.retention_ms.map(|ms| TimestampMs::new(now.get().saturating_sub_unsigned(ms)));
         let beyond = self.partition.bytes_beyond(view.state.end());
         let segments_beyond = config.retention_bytes.map_or(0, |bytes| beyond / bytes.min(config.segment_bytes).max(1));
         let is_same =
@@ -42,7 +42,7 @@ impl TierTask {
         }
         let (Some(mut tier), reader) = (view.objects(), &self.tiering.reader) else { return Ok(()) };
         let by_time = match cutoff {
-            Some(cutoff) => reader.start_by_time(&tier, cutoff).await,
+            Some(cutoff) => reader.start_by_time(&tier, cutoff, now).await,
             None => Ok(tier.start),
         };
         let by_size = match config.retention_bytes {
@@ -56,7 +56,8 @@ impl TierTask {
         };
         let bytes = reader.size(&tier).await?;
         if (tier.start, bytes) == (view.state.start, view.state.bytes) {
-            *checked = Some(Checked { oldest: reader.oldest_written_at(&tier).await?, view, config, segments_beyond });
+            *checked =
+                Some(Checked { oldest: reader.oldest_written_at(&tier, now).await?, view, config, segments_beyond });
         } else if self.is_current(&config) {
             // The commit is not repeated, because the configs may change meanwhile.
             self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;

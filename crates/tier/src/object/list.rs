@@ -23,11 +23,23 @@ pub(crate) struct Run {
     /// 0 for a single object.
     pub level: u8,
     pub max_timestamp: TimestampMs,
-    /// The time from which retention counts: the greatest timestamp, or the time of the upload if that timestamp is missing
-    /// or lies in the future.
+    /// The greatest timestamp, or the time of the upload if that timestamp was missing or lay in the future.
     pub written_at: TimestampMs,
     /// The bytes of batches that the partition has ever uploaded, up to the end of the run.
     pub uploaded_bytes: u64,
+}
+
+impl Run {
+    /// Returns the time from which retention counts for a single object, and an upper bound of that time for several.
+    ///
+    /// The greatest timestamp counts once it is in the past, as in the log. So an upload during which the cluster's time
+    /// was a month behind does not make new records a month old.
+    pub fn retained_from(&self, now: TimestampMs) -> TimestampMs {
+        if self.level == 0 && self.max_timestamp > now {
+            return self.written_at;
+        }
+        self.written_at.max(self.max_timestamp.min(now))
+    }
 }
 
 /// The conditions of a search, which finds the first object that meets all of them.
@@ -37,8 +49,9 @@ pub(crate) struct Wanted {
     pub offset: Offset,
     /// The object has a batch with this timestamp or a later one.
     pub timestamp: TimestampMs,
-    /// The object's [`Run::written_at`] is at least this.
-    pub written_at: TimestampMs,
+    /// The object's [`Run::retained_from`] is at least this, at the time `now`.
+    pub retained_from: TimestampMs,
+    pub now: TimestampMs,
     /// At the object's end, the partition had uploaded at least these bytes.
     pub uploaded_bytes: u64,
 }
@@ -46,14 +59,14 @@ pub(crate) struct Wanted {
 impl Wanted {
     pub fn offset(offset: Offset) -> Self {
         let any = TimestampMs::new(i64::MIN);
-        Self { offset, timestamp: any, written_at: any, uploaded_bytes: 0 }
+        Self { offset, timestamp: any, retained_from: any, now: any, uploaded_bytes: 0 }
     }
 
     /// Returns false if no object of the run is wanted. For a single object, true is exact too.
     pub fn may_be_in(&self, run: &Run) -> bool {
         run.last.key.end > self.offset
             && run.max_timestamp >= self.timestamp
-            && run.written_at >= self.written_at
+            && run.retained_from(self.now) >= self.retained_from
             && run.uploaded_bytes >= self.uploaded_bytes
     }
 }

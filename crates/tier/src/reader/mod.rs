@@ -166,9 +166,10 @@ impl TierReader {
         Ok(self.footer(&tier.newest).await?.run().uploaded_bytes.saturating_sub(oldest.fields.uploaded_before))
     }
 
-    /// Returns the start of the tier without its oldest objects that have only records before `cutoff`.
-    pub async fn start_by_time(&self, tier: &Tier, cutoff: TimestampMs) -> Result<Offset, TierError> {
-        self.start_at(tier, Wanted { written_at: cutoff, ..Wanted::offset(tier.start) }).await
+    /// Returns the start of the tier without its oldest objects that have only records before `cutoff`. If an object's
+    /// greatest timestamp is missing or after `now`, the time of its upload counts.
+    pub async fn start_by_time(&self, tier: &Tier, cutoff: TimestampMs, now: TimestampMs) -> Result<Offset, TierError> {
+        self.start_at(tier, Wanted { retained_from: cutoff, now, ..Wanted::offset(tier.start) }).await
     }
 
     /// Returns the start of the tier without as many of its oldest objects as leave at least `bytes` of batches.
@@ -179,8 +180,8 @@ impl TierReader {
     }
 
     /// Returns the latest cutoff for which [`start_by_time`](Self::start_by_time) keeps all objects.
-    pub async fn oldest_written_at(&self, tier: &Tier) -> Result<TimestampMs, TierError> {
-        Ok(self.find_block(tier, tier.start).await?.0.run().written_at)
+    pub async fn oldest_written_at(&self, tier: &Tier, now: TimestampMs) -> Result<TimestampMs, TierError> {
+        Ok(self.find_block(tier, tier.start).await?.0.run().retained_from(now))
     }
 
     async fn start_at(&self, tier: &Tier, first_kept: Wanted) -> Result<Offset, TierError> {
@@ -225,7 +226,7 @@ impl TierReader {
             } else if wanted.may_be_in(&footer.run()) {
                 return Ok(Some(footer));
             } else {
-                // The run has got its greatest timestamp from an object before the offset.
+                // The run has got its greatest timestamp from an object before the offset, or from one in the future.
                 (wanted.offset, object) = (footer.end(), tier.newest.clone());
             }
         }

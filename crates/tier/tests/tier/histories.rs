@@ -133,7 +133,8 @@ async fn check_retention(partition: &Partition, reader: &TierReader) {
         let is_kept = |footer: &&&Footer| {
             partition.batches(footer.start()..footer.end()).iter().any(|batch| batch.timestamp >= cutoff)
         };
-        assert_eq!(reader.start_by_time(&tier, cutoff).await.unwrap(), start_of(objects.iter().find(is_kept)));
+        let now = TimestampMs::new(10_000);
+        assert_eq!(reader.start_by_time(&tier, cutoff, now).await.unwrap(), start_of(objects.iter().find(is_kept)));
     }
 }
 

@@ -75,10 +75,33 @@ async fn records_without_a_usable_timestamp_expire_by_the_time_of_their_upload()
         partition.append(2, 5, timestamp);
         partition.upload(1).await;
         for (cutoff, start) in [(10_000, 0), (10_001, 2)] {
-            let found = new_reader(&partition).start_by_time(&partition.tier(), TimestampMs::new(cutoff)).await;
-            assert_eq!(found, Ok(Offset::new(start)));
+            assert_eq!(start_by_time(&partition, cutoff, 20_000).await, Offset::new(start));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_that_were_uploaded_by_a_slow_clock_expire_by_their_timestamps() {
+    // All objects are uploaded at 10,000. The first 32 are one entry in the list of the newest one.
+    let (_, mut partition) = simulated();
+    for object in 0..40 {
+        let timestamp = if object == 3 {
+            i64::MAX / 2
+        } else if object == 35 {
+            50_000
+        } else {
+            0
+        };
+        partition.append(1, 5, timestamp);
+        partition.upload(1).await;
+    }
+    assert_eq!(start_by_time(&partition, 40_000, 60_000).await, Offset::new(35));
+    assert_eq!(start_by_time(&partition, 55_000, 60_000).await, Offset::new(40));
+}
+
+async fn start_by_time(partition: &Partition, cutoff: i64, now: i64) -> Offset {
+    let [cutoff, now] = [cutoff, now].map(TimestampMs::new);
+    new_reader(partition).start_by_time(&partition.tier(), cutoff, now).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
