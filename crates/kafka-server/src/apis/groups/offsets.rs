@@ -106,7 +106,7 @@ impl OffsetsToCommit {
         topic: &TopicName,
         partitions: impl Iterator<Item = RequestedOffset<'a>>,
     ) {
-        let software = call.client.software.get().map(|(name, _)| &**name);
+        let software = call.client.software.get().map(|(name, version)| (&**name, &**version));
         let add = |it: RequestedOffset<'_>| {
             let partition = find_partition(call, image, Operation::Read, topic, it.index).and_then(|tp| {
                 let commit = it.to_commit(tp);
