@@ -43,8 +43,8 @@ use highwater_metrics::Histogram;
 use highwater_replication_core::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
-    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, OpenedDataDir, finish_interrupted_copies,
-    give_clones_new_ids, run_on,
+    CacheBudget, DataDir, DataDirError, Disk, Flusher, LockedDataDir, LogConfig, OpenedDataDir,
+    finish_interrupted_copies, give_clones_new_ids, run_on,
 };
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, DataDirId, MetadataVersion, PartitionId, TopicId, TopicPartition};
@@ -61,7 +61,7 @@ pub(crate) use read_backs::ReadBack;
 
 use assignment::assignment;
 use known_metadata::MetadataMemory;
-use last_run::{open_error, reject_unclean_clones};
+use last_run::{open_error, reject_mixed_clusters, reject_unclean_clones};
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
@@ -105,7 +105,7 @@ struct DirWithFlusher {
 
 impl Partitions {
     /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used or may be a stale
-    /// copy of another one, or if they belong to different clusters.
+    /// copy of another one, or if they belong to different clusters. Such a start leaves the clean-shutdown markers.
     pub(crate) async fn open(
         settings: &BrokerSettings,
         disk: &Arc<dyn Disk>,
@@ -119,11 +119,13 @@ impl Partitions {
         let opener = Arc::clone(&disk);
         let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirsError> {
             let new_id = || DataDirId::from_u128(entropy.next_u128());
-            let open =
-                |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, new_id(), reserve);
-            let opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>();
-            let mut opened = opened.map_err(|error| open_error(&*opener, &paths, error))?;
-            reject_unclean_clones(&opened)?;
+            let lock = |path: &PathBuf| LockedDataDir::lock(Arc::clone(&opener).with_own_threads(), path, id);
+            let locked = paths.iter().map(lock).collect::<Result<Vec<_>, _>>();
+            let locked = locked.map_err(|error| open_error(&*opener, &paths, error))?;
+            reject_mixed_clusters(&locked)?;
+            reject_unclean_clones(&locked)?;
+            let open = |dir| DataDir::open_locked(dir, new_id(), reserve);
+            let mut opened = locked.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
             give_clones_new_ids(&opened, new_id)?;
             finish_interrupted_copies(&mut opened)?;
             Ok(opened)
@@ -131,7 +133,7 @@ impl Partitions {
         let opened = run_on(&*disk, open_all).await;
         let first = || settings.data_dirs.first().cloned().unwrap_or_default();
         let opened = opened.map_err(|source| DataDirError::Io { path: first(), source })??;
-        let mut last_run = LastRun::read(&opened)?;
+        let mut last_run = LastRun::read(&opened);
         let data_dirs = opened.iter().map(|(data_dir, _)| Arc::clone(data_dir)).collect();
         let (known_metadata, known) = MetadataMemory::open(data_dirs).await;
         last_run.known_metadata = known;

@@ -33,7 +33,7 @@ use crate::node::{Node, NodeFailure, NodeSetup};
 use crate::readiness::Readiness;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
-use crate::watchdog::{RuntimeHealth, watch_runtimes};
+use crate::watchdog::{RuntimeHealth, Workers, build_watched_runtime, watch_runtimes};
 use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
@@ -50,13 +50,14 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     log_configuration_file(file);
     let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
-    let runtime = new_runtime("highwater", config.node.worker_threads)?;
+    let (runtime, workers) = new_runtime("highwater", config.node.worker_threads)?;
     let controller =
         config.node.roles.controller().then(|| new_runtime("controller", CONTROLLER_THREADS)).transpose()?;
+    let (controller, controller_workers) = controller.unzip();
     let outcome = Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
         let mut end = EndSignal::new()?;
         let health = RuntimeHealth::default();
-        tokio::spawn(watch_runtimes(runtime.metrics(), controller.as_ref().map(Runtime::metrics), health.clone()));
+        tokio::spawn(watch_runtimes(workers, controller_workers, health.clone()));
         let controller = controller.as_ref().map(|runtime| runtime.handle().clone());
         let node = move |stop| serve(config, dev, log_level, shares, health, controller, stop);
         supervise(runtime, async || end.wait().await, node).await
@@ -67,8 +68,8 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     outcome
 }
 
-fn new_runtime(name: &str, threads: usize) -> Result<Runtime, ServerError> {
-    Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build().map_err(cant_start)
+fn new_runtime(name: &str, threads: usize) -> Result<(Runtime, Workers), ServerError> {
+    build_watched_runtime(Builder::new_multi_thread().thread_name(name).enable_all(), threads).map_err(cant_start)
 }
 
 /// Chooses the settings whose defaults depend on the machine. The simulation does not come here, so it runs alike on all.

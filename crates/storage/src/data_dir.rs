@@ -6,7 +6,7 @@
 //! - It says in which runs of that broker it was unfenced (`runs`, see [`ServiceRun`]).
 //! - It lists the logs that were created in it (`created-logs`, see [`CreatedLogs`]).
 //! - It has a [`Journal`] only until its logs are closed.
-//! - Its clean-shutdown marker is removed durably before anything else changes.
+//! - Its clean-shutdown marker is removed durably before any log changes, but not by a start that is rejected ([`locked`]).
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
 //! - A partition that moves between two data dirs is there once after a crash ([`copies`]).
 //! - A partition's directory without a log is removed at the start. So a log that replaces lost files always has the
@@ -16,6 +16,7 @@
 mod copies;
 mod directories;
 mod journal;
+mod locked;
 mod meta;
 mod new_logs;
 mod page_cache;
@@ -50,6 +51,7 @@ use service::Runs;
 
 pub use copies::finish_interrupted_copies;
 pub(crate) use copies::{AdoptError, remove_directory};
+pub use locked::LockedDataDir;
 pub use meta::give_clones_new_ids;
 pub use new_logs::NewLog;
 pub use scrub::ScrubProgress;
@@ -139,9 +141,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens or creates the data dir for `broker`, and removes its clean-shutdown marker. If it has no id yet, it gets
-    /// `new_id`, which must be random. Appends are rejected while less than `reserve_bytes` are free. Blocks, so call it
-    /// at start-up.
+    /// Locks and opens a single data dir: see [`LockedDataDir::lock`] and [`DataDir::open_locked`].
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -149,20 +149,23 @@ impl DataDir {
         new_id: DataDirId,
         reserve_bytes: u64,
     ) -> Result<(Arc<Self>, OpenedDataDir), DataDirError> {
+        Self::open_locked(LockedDataDir::lock(disk, path, broker)?, new_id, reserve_bytes)
+    }
+
+    /// Opens or creates the data dir, and removes its clean-shutdown marker. If it has no id yet, it gets `new_id`, which
+    /// must be random. Appends are rejected while less than `reserve_bytes` are free. Blocks, so call it at start-up.
+    pub fn open_locked(
+        locked: LockedDataDir,
+        new_id: DataDirId,
+        reserve_bytes: u64,
+    ) -> Result<(Arc<Self>, OpenedDataDir), DataDirError> {
+        let LockedDataDir { disk, path, broker, lock, meta, runs, was_clean } = locked;
+        let path = path.as_path();
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
-        create_dir_all_durably(&*disk, path).map_err(io)?;
-        let lock = disk.lock(&path.join(LOCK_FILE)).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => DataDirError::Locked { path: path.to_owned() },
-            _ => io(error),
-        })?;
         let file_id = disk.file_id(path).map_err(io)?;
-        let found = DataDirMeta::load(&*disk, path, broker)?;
-        let created = found.is_none();
-        let meta = found.map_or_else(|| DataDirMeta::create(&*disk, path, broker, new_id), Ok)?;
-        let (runs_file, runs) = SlotFile::open(&*disk, &path.join(RUNS_FILE)).map_err(io)?;
-        // An unreadable marker does not prove a clean shutdown.
+        let created = meta.is_none();
+        let meta = meta.map_or_else(|| DataDirMeta::create(&*disk, path, broker, new_id), Ok)?;
         let marker_path = path.join(CLEAN_FILE);
-        let marker: Option<CleanShutdown> = read_json(&*disk, &marker_path).ok().flatten();
         if disk.exists(&marker_path) {
             disk.remove_file(&marker_path).map_err(io)?;
             disk.sync_dir_blocking(path).map_err(io)?;
@@ -174,9 +177,6 @@ impl DataDir {
         // A log that has moved here is used before its new name is durable.
         let journal = Journal::new(Arc::clone(&status), previous_journal, partitions.iter().chain(&copied).copied());
         let kept_page_cache = page_cache::run_with_same_page_cache(&*disk, path);
-        let was_clean = marker.map(|marker| marker.broker_epoch);
-        // An unreadable file proves nothing, so the data dir counts as one that was never in use.
-        let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
         let this = Self {
             created_logs: Arc::default(),
             created_logs_at_start: Mutex::new(CreatedLogs::load(&*disk, path)),
@@ -190,7 +190,7 @@ impl DataDir {
             reserve_bytes,
             was_clean: was_clean.is_some(),
             file_id,
-            runs: Mutex::new((runs_file, runs)),
+            runs: Mutex::new(runs),
             current_run: OnceLock::new(),
             set_aside: Mutex::new(set_aside),
             origins_at_start: origins,

@@ -59,11 +59,11 @@ pub use compaction::{
 pub use config::{CompactionConfig, LogConfig};
 pub use created_logs::{CreatedLogs, CreatedLogsFile};
 pub use data_dir::{
-    DataDir, DataDirError, NewLog, OpenedDataDir, ScrubProgress, ServiceRun, finish_interrupted_copies,
+    DataDir, DataDirError, LockedDataDir, NewLog, OpenedDataDir, ScrubProgress, ServiceRun, finish_interrupted_copies,
     give_clones_new_ids,
 };
 pub use disk::{
-    DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode, RealDisk, is_disk_full,
+    DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileCalls, FileId, OpenMode, RealDisk, is_disk_full,
     is_out_of_descriptors, is_shortage, read_small_file, replace_file, run_on, sim,
 };
 pub use error::{AppendError, CorruptRange, GiveUpError, HealError, LogError, OpenError, ReadError};

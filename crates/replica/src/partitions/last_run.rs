@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use highwater_metadata::MetadataHistory;
-use highwater_storage::{DataDir, DataDirError, Disk, OpenedDataDir};
+use highwater_storage::{DataDir, DataDirError, Disk, LockedDataDir, OpenedDataDir};
 use highwater_types::BrokerEpoch;
 
 /// Why the data dirs of a broker can't be opened.
@@ -21,11 +21,18 @@ pub enum DataDirsError {
     #[error("the data dirs belong to different clusters: {0}")]
     MixedClusters(String),
     #[error(
-        "one of the data dirs {first} and {second} is a copy of the other, and they were not both shut down cleanly. \
-         So the copy may lack acknowledged records: remove it from broker.data_dirs",
+        "the data dir {copy} is a copy of {original}, and only {original} was shut down cleanly. So the copy may lack \
+         acknowledged records: remove {copy} from broker.data_dirs",
+        copy = copy.display(), original = original.display()
+    )]
+    UncleanClone { copy: PathBuf, original: PathBuf },
+    #[error(
+        "one of the data dirs {first} and {second} is a copy of the other, and neither was shut down cleanly. The copy \
+         may lack acknowledged records: keep the one that the broker last ran with, and remove the other from \
+         broker.data_dirs",
         first = first.display(), second = second.display()
     )]
-    UncleanClone { first: PathBuf, second: PathBuf },
+    UncleanClones { first: PathBuf, second: PathBuf },
 }
 
 /// Explains why one of the data dirs `paths` can't be opened. This process may hold its lock under another path.
@@ -40,17 +47,28 @@ pub(super) fn open_error(disk: &dyn Disk, paths: &[PathBuf], error: DataDirError
     }
 }
 
+/// Fails if the data dirs belong to more than one cluster.
+pub(super) fn reject_mixed_clusters(dirs: &[LockedDataDir]) -> Result<(), DataDirsError> {
+    let ids: BTreeSet<&str> = dirs.iter().filter_map(LockedDataDir::cluster_id).collect();
+    if ids.len() > 1 {
+        return Err(DataDirsError::MixedClusters(ids.into_iter().collect::<Vec<_>>().join(", ")));
+    }
+    Ok(())
+}
+
 /// Fails if two data dirs have the same id and the same last run, unless that run has closed both. Nothing else would
 /// tell a copy that was made while the broker ran from its original, which has more records.
-pub(super) fn reject_unclean_clones(opened: &[(Arc<DataDir>, OpenedDataDir)]) -> Result<(), DataDirsError> {
-    let last_run = |dir: &DataDir| dir.last_in_use(BrokerEpoch::new(i64::MAX)).broker_epoch;
-    for (index, (second, second_found)) in opened.iter().enumerate() {
-        for (first, first_found) in &opened[..index] {
-            let run = last_run(first);
-            let is_clone = first.id() == second.id() && run == last_run(second) && run != BrokerEpoch::NONE;
-            if is_clone && [first_found, second_found].iter().any(|found| found.was_clean != Some(run)) {
-                let (first, second) = (first.path().to_owned(), second.path().to_owned());
-                return Err(DataDirsError::UncleanClone { first, second });
+pub(super) fn reject_unclean_clones(dirs: &[LockedDataDir]) -> Result<(), DataDirsError> {
+    let identity = |dir: &LockedDataDir| dir.id().zip(Some(dir.latest_run()).filter(|run| *run != BrokerEpoch::NONE));
+    for (index, second) in dirs.iter().enumerate().filter(|(_, dir)| identity(dir).is_some()) {
+        for first in dirs[..index].iter().filter(|first| identity(first) == identity(second)) {
+            let are_clean = (first.is_closed_by_latest_run(), second.is_closed_by_latest_run());
+            let (first, second) = (first.path().to_owned(), second.path().to_owned());
+            match are_clean {
+                (true, true) => {}
+                (true, false) => return Err(DataDirsError::UncleanClone { copy: second, original: first }),
+                (false, true) => return Err(DataDirsError::UncleanClone { copy: first, original: second }),
+                (false, false) => return Err(DataDirsError::UncleanClones { first, second }),
             }
         }
     }
@@ -75,24 +93,20 @@ pub struct LastRun {
 
 impl LastRun {
     /// Compares what the data dirs say of the previous run.
-    pub(super) fn read(opened: &[(Arc<DataDir>, OpenedDataDir)]) -> Result<Self, DataDirsError> {
-        let ids: BTreeSet<String> = opened.iter().filter_map(|(dir, _)| dir.cluster_id()).collect();
-        if ids.len() > 1 {
-            return Err(DataDirsError::MixedClusters(ids.into_iter().collect::<Vec<_>>().join(", ")));
-        }
+    pub(super) fn read(opened: &[(Arc<DataDir>, OpenedDataDir)]) -> Self {
         // The run counts as clean only if all data dirs were closed in order, in the same run. New data dirs are left
         // out: if records are missing there, they are reported as lost.
         let of_all = |run: fn(&OpenedDataDir) -> Option<BrokerEpoch>| {
             let mut runs = opened.iter().filter(|(_, found)| !found.created).map(|(_, found)| run(found));
             runs.next()?.filter(|first| runs.all(|other| other == Some(*first)))
         };
-        Ok(Self {
-            cluster_id: ids.into_iter().next(),
+        Self {
+            cluster_id: opened.iter().find_map(|(dir, _)| dir.cluster_id()),
             clean_shutdown: of_all(|found| found.was_clean),
             kept_page_cache: of_all(|found| found.kept_page_cache),
             data_dir_lock: opened.first().and_then(|(dir, _)| dir.lock_identity()),
             known_metadata: Vec::new(),
-        })
+        }
     }
 }
 
@@ -109,37 +123,64 @@ mod tests {
     use crate::partition::Acks;
     use crate::testing::{ME, TestReplicas, batch, broker, eventually, partition_of, settings};
 
-    /// Returns why a broker does not start with these data dirs.
-    async fn start_error(disk: &SimDisk, paths: [&str; 2]) -> Option<DataDirsError> {
-        let settings = BrokerSettings { data_dirs: paths.map(PathBuf::from).to_vec(), ..settings(ME) };
-        Replicas::open(&settings, &Default::default(), None, &Env::real(), &disk.mount()).await.err()
+    const RUN: BrokerEpoch = BrokerEpoch::new(5);
+
+    /// Starts a broker with these data dirs, and kills it.
+    async fn start(disk: &SimDisk, paths: &[&str]) -> Result<LastRun, DataDirsError> {
+        let settings = BrokerSettings { data_dirs: paths.iter().map(PathBuf::from).collect(), ..settings(ME) };
+        let opened = Replicas::open(&settings, &Default::default(), None, &Env::real(), &disk.mount()).await;
+        disk.crash(Crash::PowerLosingAll);
+        opened.map(|(_, last_run, _)| last_run)
+    }
+
+    /// Leaves a data dir of `cluster` as the run `broker_epoch` does. All such data dirs have the same id.
+    fn leave_data_dir(disk: &SimDisk, path: &str, cluster: &str, broker_epoch: BrokerEpoch, is_clean: bool) {
+        let (dir, _) = DataDir::open(disk.mount(), path.as_ref(), broker(ME), DataDirId::from_u128(7), 0).unwrap();
+        dir.bind_cluster(cluster).unwrap();
+        dir.begin_run(ServiceRun { broker_epoch, data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+        if is_clean {
+            dir.write_clean_marker(broker_epoch).unwrap();
+        }
+        disk.crash(Crash::Process);
     }
 
     #[tokio::test]
     async fn a_broker_does_not_start_with_a_data_dir_and_a_copy_that_was_made_during_its_last_run() {
-        for (copied_in, is_copy_clean, is_rejected) in [(5, false, true), (5, true, false), (4, false, false)] {
-            let disk = SimDisk::new(1);
-            let mount = disk.mount();
-            for (path, run, is_clean) in [("/copy", copied_in, is_copy_clean), ("/data", 5, true)] {
-                let id = DataDirId::from_u128(7);
-                let (dir, _) = DataDir::open(Arc::clone(&mount), path.as_ref(), broker(ME), id, 0).unwrap();
-                let broker_epoch = BrokerEpoch::new(run);
-                dir.begin_run(ServiceRun { broker_epoch, data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
-                if is_clean {
-                    dir.write_clean_marker(broker_epoch).unwrap();
+        let cases = [
+            (RUN, false, true, Some("remove /copy from")),
+            (RUN, false, false, Some("neither was shut down cleanly")),
+            (RUN, true, true, None),
+            (BrokerEpoch::new(4), false, true, None),
+        ];
+        for (copied_in, is_copy_clean, is_original_clean, advice) in cases {
+            for paths in [["/copy", "/data"], ["/data", "/copy"]] {
+                let disk = SimDisk::new(1);
+                leave_data_dir(&disk, "/copy", "c", copied_in, is_copy_clean);
+                leave_data_dir(&disk, "/data", "c", RUN, is_original_clean);
+                match start(&disk, &paths).await {
+                    Err(error) => assert!(advice.is_some_and(|advice| error.to_string().contains(advice)), "{error}"),
+                    Ok(_) => assert_eq!(advice, None),
                 }
-            }
-            disk.crash(Crash::Process);
-            match start_error(&disk, ["/copy", "/data"]).await {
-                Some(error) => assert!(is_rejected && matches!(error, DataDirsError::UncleanClone { .. }), "{error}"),
-                None => assert!(!is_rejected),
             }
         }
     }
 
     #[tokio::test]
+    async fn only_a_start_that_is_not_rejected_uses_up_a_clean_shutdown() {
+        for mistake in ["/copy", "/foreign", "/data"] {
+            let disk = SimDisk::new(1);
+            leave_data_dir(&disk, "/data", "c", RUN, true);
+            leave_data_dir(&disk, "/copy", "c", RUN, false);
+            leave_data_dir(&disk, "/foreign", "other", BrokerEpoch::new(4), true);
+            start(&disk, &["/data", "/new", mistake]).await.unwrap_err();
+            assert_eq!(start(&disk, &["/data", "/new"]).await.unwrap().clean_shutdown, Some(RUN), "{mistake}");
+            assert_eq!(start(&disk, &["/data"]).await.unwrap().clean_shutdown, None);
+        }
+    }
+
+    #[tokio::test]
     async fn a_data_dir_that_is_listed_twice_is_not_blamed_on_another_process() {
-        let error = start_error(&SimDisk::new(1), ["/data", "/data"]).await.unwrap();
+        let error = start(&SimDisk::new(1), &["/data", "/data"]).await.unwrap_err();
         assert!(matches!(error, DataDirsError::ListedTwice { .. }), "{error}");
     }
 

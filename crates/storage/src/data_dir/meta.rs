@@ -23,7 +23,7 @@ pub(super) struct DataDirMeta {
     pub(super) format_version: FormatVersion,
     broker_id: BrokerId,
     /// The id of the cluster. It is known once the broker has registered for the first time.
-    cluster_id: Option<String>,
+    pub(super) cluster_id: Option<String>,
     /// A file of version 0.4.0 or older has none. [`DataDir::open`] adds it.
     #[serde(default)]
     pub(super) data_dir_id: DataDirId,

@@ -5,6 +5,7 @@
 //! disk's own threads. The simulated disk runs it inline, after simulated time, so that a simulation stays
 //! deterministic.
 
+mod file_calls;
 mod memory_file;
 mod platform;
 mod read_ahead;
@@ -13,6 +14,7 @@ mod removal;
 pub mod sim;
 mod threads;
 
+pub use file_calls::FileCalls;
 pub(crate) use memory_file::MemoryFile;
 pub(crate) use read_ahead::READ_AHEAD_BYTES;
 pub use real::RealDisk;
