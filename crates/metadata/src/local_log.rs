@@ -9,6 +9,7 @@
 //!   leader has confirmed that all in-sync replicas have fsynced them, and only while none of these is unusable.
 //! - The absence of a report of corruption proves nothing: nobody may have read the records, or their broker has
 //!   restarted since. So if the leader is the only in-sync replica, its copy of the records is *read back* first.
+//!   That includes the records that the leader has only in the bucket, because a new replica does not copy them.
 //! - A log with records that an unclean election gave up without truncating them is never deleted, only renamed.
 //!   Neither is one whose records the read-back finds replaced by empty batches.
 //!
@@ -40,6 +41,8 @@ pub struct LogExtent {
 pub struct RetiredLog {
     pub partition: TopicPartition,
     pub extent: LogExtent,
+    /// The log start offset. [`Offset::ZERO`] if the log can't be opened.
+    pub start: Offset,
     /// The log has fsynced all records below this offset. [`Offset::MAX`] if it can't be opened.
     pub durable: Offset,
     pub cause: Retirement,
@@ -51,10 +54,11 @@ pub struct RetiredLog {
 pub enum LeaderCopy {
     Unread,
     /// A leader was unusable. It may have given up corrupt records since, and its followers have copied the gap.
+    /// Or the bucket has lost an object, whose records the current replicas may never have had.
     Suspect,
     /// The leader of this epoch has sent all the records, and their checksums were right.
     Intact(LeaderEpoch),
-    /// The leader has empty batches in the place of some of the records.
+    /// The leader has empty batches in the place of records that the retired log has.
     Incomplete,
 }
 
@@ -76,7 +80,8 @@ pub enum Fate {
     Keep,
     /// The metadata says that other replicas have the records. The log stays until their leader confirms that.
     AskLeader,
-    /// The log has records that an unclean election or a corrupt leader may have given up. Only an operator deletes it.
+    /// The log has records that an unclean election or a corrupt leader may have given up. It stays until an operator
+    /// deletes it or its topic.
     SetAside,
     Delete,
 }
@@ -100,12 +105,27 @@ impl RetiredLog {
         }
     }
 
-    /// Takes note of a leader that is unusable in `image`. Call it with each image.
+    /// Takes note of a leader that is unusable in `image`, and of a lost object that may have records of this log.
+    /// Call it with each image.
     pub fn observe_leader(&mut self, image: &ClusterImage) {
         let is_unusable = image.partition(self.partition).is_some_and(PartitionState::has_unusable_leader);
-        if is_unusable && self.leader_copy != LeaderCopy::Incomplete {
+        let lost = image.tier(self.partition).and_then(|tier| tier.scrub.as_ref()?.lost.as_ref());
+        let is_suspect = match self.leader_copy {
+            LeaderCopy::Unread => is_unusable || lost.is_some_and(|lost| self.start < lost.end),
+            // A loss stays in the metadata for long, and must not undo each read-back.
+            LeaderCopy::Intact(_) => is_unusable,
+            LeaderCopy::Suspect | LeaderCopy::Incomplete => false,
+        };
+        if is_suspect {
             self.leader_copy = LeaderCopy::Suspect;
         }
+    }
+
+    /// Returns whether the leader's copy is [incomplete](LeaderCopy::Incomplete) if it has an empty batch where this
+    /// log has records. Compaction removes records too, so in a compacted topic that needs a suspect leader.
+    pub fn counts_missing_records(&self, image: &ClusterImage) -> bool {
+        let topic = image.topic(self.partition.topic);
+        self.leader_copy == LeaderCopy::Suspect || !topic.is_some_and(|topic| topic.config().cleanup_policy.compacts())
     }
 
     /// Returns whether the leader's copy of the records has to be read before this log can be deleted. With two
@@ -188,11 +208,12 @@ impl PartitionState {
 
 #[cfg(test)]
 mod tests {
-    use highwater_types::{PartitionId, TopicId};
+    use highwater_types::{PartitionId, TimestampMs, TopicId};
 
     use super::*;
     use crate::partition_state::ReplicaLogEnd;
     use crate::replica_condition::Availability;
+    use crate::{TierScrub, TierState, TopicTiers};
 
     /// The conditions of [`RetiredLog::fate_in`]. Each is one bit of a state.
     const CONDITIONS: u32 = 10;
@@ -227,7 +248,8 @@ mod tests {
             let last_record_epoch = if is_empty || !is_open { LeaderEpoch::NONE } else { epoch(4) };
             let extent = LogExtent { latest_epoch: epoch(4), last_record_epoch, end: is_open.then_some(end) };
             let partition = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
-            let log = RetiredLog { partition, extent, durable: extent.end.unwrap_or(Offset::MAX), cause, leader_copy };
+            let durable = extent.end.unwrap_or(Offset::MAX);
+            let log = RetiredLog { partition, extent, start: Offset::ZERO, durable, cause, leader_copy };
 
             let replicas = if is_alone { vec![broker] } else { vec![broker, BrokerId::new(3)] };
             let mut state = PartitionState::new(replicas.clone(), if has_leader { replicas } else { Vec::new() });
@@ -255,6 +277,32 @@ mod tests {
             assert_eq!(fate == Fate::SetAside, is_succeeded && is_lost, "{case:?}");
             assert_eq!(fate == Fate::Keep, !is_succeeded, "{case:?}");
         }
+    }
+
+    #[test]
+    fn a_lost_object_with_records_of_the_log_requires_one_read_back() {
+        let partition = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
+        let lost = Some(Offset::new(10)..Offset::new(20));
+        let never = TimestampMs::NONE;
+        let scrub = Some(TierScrub { began_at: never, remaining: None, verified_at: never, lost, unreadable: None });
+        let partitions = [(partition.partition, TierState { scrub, ..TierState::EMPTY })].into();
+        let mut image = ClusterImage::default();
+        let tiers = TopicTiers { since: image.version, partitions, inherited: Vec::new() };
+        image.tiers.topics.insert(partition.topic, tiers.into());
+        let replicas = vec![BrokerId::new(2), BrokerId::new(3)];
+        let state = PartitionState::new(replicas.clone(), replicas);
+        let needs_read_back = |start, leader_copy| {
+            let epoch = LeaderEpoch::FIRST;
+            let durable = Offset::new(30);
+            let extent = LogExtent { latest_epoch: epoch, last_record_epoch: epoch, end: Some(durable) };
+            let cause = Retirement::MovedAway;
+            let mut log = RetiredLog { partition, extent, start: Offset::new(start), durable, cause, leader_copy };
+            log.observe_leader(&image);
+            log.needs_read_back(&state)
+        };
+        assert!(needs_read_back(19, LeaderCopy::Unread));
+        assert!(!needs_read_back(20, LeaderCopy::Unread));
+        assert!(!needs_read_back(19, LeaderCopy::Intact(state.leader_epoch)));
     }
 
     #[test]

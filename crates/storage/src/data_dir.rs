@@ -21,6 +21,7 @@ mod meta;
 mod new_logs;
 mod page_cache;
 mod removal;
+mod retired;
 mod scrub;
 mod service;
 

@@ -45,7 +45,7 @@ pub(super) enum Disposal {
 /// The renamed directory of an outdated log, until the leader has confirmed that it has the records.
 pub(super) struct ReplacedLog {
     pub(super) log: RetiredLog,
-    dir: Arc<DataDir>,
+    pub(super) dir: Arc<DataDir>,
     pub(super) path: PathBuf,
 }
 
@@ -81,10 +81,12 @@ impl Disposal {
 }
 
 pub(super) fn retired_log(partition: &Partition, cause: Retirement) -> RetiredLog {
-    let durable = partition.positions().map_or(Offset::MAX, |(offsets, _)| offsets.durable);
+    let (start, durable) =
+        partition.positions().map_or((Offset::ZERO, Offset::MAX), |(offsets, _)| (offsets.start, offsets.durable));
     RetiredLog {
         partition: partition.tp(),
         extent: partition.extent(),
+        start,
         durable,
         cause,
         leader_copy: LeaderCopy::Unread,
@@ -137,7 +139,7 @@ impl Partitions {
         open().await.partition
     }
 
-    /// Deletes the outdated logs that need no confirmation any more: those of deleted topics. Call it regularly.
+    /// Deletes the renamed logs of deleted topics, also those that were set aside for good. Call it regularly.
     pub(crate) fn delete_replaced_logs(&self) {
         let image = self.image();
         let mut unneeded = Vec::new();
@@ -145,18 +147,26 @@ impl Partitions {
             unneeded.extend(replica.replaced.extract_if(.., |old| old.log.fate(&image, None) == Fate::Delete));
         });
         self.delete_renamed_directories(unneeded);
+        for dir in self.data_dirs().filter(|dir| dir.status().offline_reason().is_none()) {
+            for (tp, path) in dir.set_aside_logs().into_iter().filter(|(tp, _)| image.was_deleted(tp.topic)) {
+                self.delete_renamed_directory(tp, Arc::clone(dir), path);
+            }
+        }
     }
 
     pub(super) fn delete_renamed_directories(&self, logs: Vec<ReplacedLog>) {
         for ReplacedLog { log, dir, path } in logs {
-            self.directory_work.spawn(async move {
-                if let Err(error) = dir.delete_set_aside(path.clone()).await {
-                    let partition = log.partition;
-                    let path = path.display();
-                    tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it by hand");
-                }
-            });
+            self.delete_renamed_directory(log.partition, dir, path);
         }
+    }
+
+    fn delete_renamed_directory(&self, partition: TopicPartition, dir: Arc<DataDir>, path: PathBuf) {
+        self.directory_work.spawn(async move {
+            if let Err(error) = dir.delete_set_aside(path.clone()).await {
+                let path = path.display();
+                tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it by hand");
+            }
+        });
     }
 
     /// Ends these partitions, and removes their directories in the background.

@@ -5,9 +5,11 @@
 //! 1. Broker 2 leads, and confirms that it has fsynced the records. Nobody has read them from its disk.
 //! 2. Broker 1 reads them back. Broker 2 finds the corruption in that read, and reports its replica as unusable.
 //! 3. If broker 2 restarts and forgets the corruption, it leads in a new epoch, and the read-back begins again.
-//! 4. If broker 2 gives up the corrupt records, the next read-back finds empty batches. Broker 1 sets its log aside.
+//! 4. If broker 2 gives up the corrupt records, the next read-back finds empty batches where broker 1 has records.
+//!    Broker 1 sets its log aside.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, Fate, LeaderConfirmation, LeaderCopy, RetiredLog};
@@ -59,7 +61,7 @@ impl Partitions {
         let plan = |log: RetiredLog| {
             let leader = leader_to_read(&log, image, leader_epoch)?;
             let end = log.extent.end.unwrap_or(Offset::MAX).min(high_watermark.max(durable));
-            Some(ReadBack { log, leader, leader_epoch, next: Offset::ZERO, end })
+            Some(ReadBack { log, leader, leader_epoch, next: log.start, end })
         };
         if let Some(read_back) = self.update_local(tp, |replica| replica.retired_logs().find_map(|log| plan(*log))) {
             self.read_backs.running.lock().entry(tp).or_insert(read_back);
@@ -72,6 +74,19 @@ impl Partitions {
         let ReadBack { log, leader_epoch, .. } = *read_back;
         leader_to_read(&log, image, leader_epoch).is_some()
             && self.update_local(log.partition, |replica| replica.retired_logs().any(|retired| *retired == log))
+    }
+
+    /// Returns whether the files of a retired log may have records at any of these ascending offsets.
+    pub(crate) async fn may_have_records(&self, log: &RetiredLog, ranges: Vec<Range<Offset>>) -> Result<bool, String> {
+        let tp = log.partition;
+        let (kept, replaced) = self.read_local(tp, |replica| {
+            let kept = replica.kept().filter(|kept| kept.log == *log).map(|kept| Arc::clone(&kept.partition));
+            let replaced = replica.replaced.iter().find(|replaced| replaced.log == *log);
+            (kept, replaced.map(|replaced| (Arc::clone(&replaced.dir), replaced.path.clone())))
+        });
+        let kept = kept.map(|partition| (partition.dir(), partition.dir().partition_path(tp)));
+        let (dir, path) = kept.or(replaced).ok_or("the state of this broker's log has changed")?;
+        dir.may_have_records(path, ranges).await.map_err(|error| format!("can't read this broker's log: {error}"))
     }
 
     /// Ends a read-back with its result. A log whose records the leader has given up is set aside for good.

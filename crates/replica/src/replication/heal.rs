@@ -240,7 +240,7 @@ async fn heal_range(
         let read = move |offset| async move {
             // A comparison holds the lock of the log's files, for which a deletion waits.
             partition.next_corruption_to_heal(Offset::ZERO).ok_or("the log needs no repair any more")?;
-            read_peer(context, tp, (peer, leader_epoch), offset).await
+            read_peer(context, tp, (peer, leader_epoch), offset, 0).await
         };
         let why = match read(range.start).await {
             Ok(PeerRead::Batches(batches)) => {

@@ -14,6 +14,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_AT_ONCE: u32 = 4 << 20;
 
 /// Reads the log of `peer` at `offset`, also above its high watermark. Fails unless the peer is in `leader_epoch`.
+/// The peer waits up to `max_wait_ms` for records, such as those that it has to download from the bucket.
 ///
 /// A peer that runs 0.4.0 responds only as the leader. Its corruption is an error, because it does not say where that
 /// ends. Neither does any peer in the read that first finds it.
@@ -22,6 +23,7 @@ pub(super) async fn read_peer(
     tp: TopicPartition,
     (peer, leader_epoch): (BrokerId, LeaderEpoch),
     offset: Offset,
+    max_wait_ms: u32,
 ) -> Result<PeerRead, String> {
     let image = context.partitions.image();
     let broker = image.broker(peer).ok_or("the metadata does not say where the broker listens")?;
@@ -29,7 +31,7 @@ pub(super) async fn read_peer(
     let mut client = DataClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
     let request = v1::FetchRequest {
         request_id: 1,
-        max_wait_ms: 0,
+        max_wait_ms,
         max_bytes: BYTES_AT_ONCE,
         partitions: vec![v1::FetchPartition {
             topic_id: topic_id_bytes(tp.topic),

@@ -1,17 +1,22 @@
 //! Reads a leader's copy of the records that this broker is about to delete (`partitions/read_backs.rs`).
 //!
 //! The reads are those of a repair, so a leader that runs 0.4.0 serves them too. It checks the CRC of each batch that
-//! it reads from a file, and notes the corruption that it finds.
+//! it reads from a file, and notes the corruption that it finds. It reads the records before its local log from the
+//! bucket, so a lost object fails a read-back as it fails a consumer.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::LeaderCopy;
 use highwater_storage::PeerRead;
+use highwater_types::Offset;
 
 use super::context::FollowerContext;
 use super::peer_read::read_peer;
 use crate::partitions::ReadBack;
+
+/// The time for which a leader waits for the bucket. The download continues after it, for the next attempt.
+const DOWNLOAD_WAIT_MS: u32 = 2_000;
 
 /// Runs read-backs until the broker stops. They take turns, so that a large log does not hold up small ones. If all of
 /// them fail, the next confirmation of a leader starts the next attempt.
@@ -32,49 +37,62 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
 /// Reads the next batches of a read-back, or ends it. Returns whether it has progressed, and has not ended.
 async fn advance(context: &FollowerContext, mut read_back: ReadBack) -> bool {
     let partitions = &context.partitions;
-    let ReadBack { log, leader, leader_epoch, end, .. } = read_back;
+    let ReadBack { log, leader, next: from, .. } = read_back;
     let tp = log.partition;
-    let image = partitions.image();
-    if !partitions.awaits_read_back(&read_back, &image) {
+    if !partitions.awaits_read_back(&read_back, &partitions.image()) {
         partitions.read_backs.running.lock().remove(&tp);
         return false;
     }
-    // The bucket has another copy of the uploaded records.
-    let from = image.tier(tp).map_or(read_back.next, |tier| tier.end().max(read_back.next));
-    if from >= end {
-        partitions.end_read_back(&read_back, LeaderCopy::Intact(leader_epoch));
-        return false;
+    match verify_next(context, &read_back).await {
+        Ok(Step::Ended(found)) => partitions.end_read_back(&read_back, found),
+        Ok(Step::Verified { next, bytes }) => {
+            read_back.next = next;
+            partitions.read_backs.running.lock().insert(tp, read_back);
+            let seconds = bytes as f64 / partitions.read_backs.bytes_per_second_max as f64;
+            tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
+        }
+        Err(why) => tracing::warn!(
+            partition = %tp, %leader, offset = %from, why,
+            "can't verify the leader's copy of a log that this broker no longer uses; the log stays for now"
+        ),
     }
-    let mut bytes = 0;
-    read_back.next = match read_peer(context, tp, (leader, leader_epoch), from).await {
-        Ok(PeerRead::Batches(batches)) => {
-            let headers = || batches.iter().map(|batch| batch.header());
-            // Compaction leaves empty batches too. So there they count only if a leader may have given up records.
-            let is_compacted = || image.topic(tp.topic).is_some_and(|topic| topic.config().cleanup_policy.compacts());
-            if headers().any(|header| header.is_filler() && header.base_offset < end)
-                && (log.leader_copy == LeaderCopy::Suspect || !is_compacted())
-            {
-                partitions.end_read_back(&read_back, LeaderCopy::Incomplete);
-                return false;
-            }
-            bytes = headers().map(|header| header.total_len()).sum::<usize>();
-            batches.last().map_or(from, |batch| batch.header().next_offset())
-        }
-        Ok(PeerRead::Deleted { start }) => start,
-        Ok(PeerRead::Corrupt { .. }) => {
-            partitions.end_read_back(&read_back, LeaderCopy::Suspect);
-            return false;
-        }
-        Ok(PeerRead::End) => from,
-        Err(why) => {
-            tracing::warn!(
-                partition = %tp, %leader, offset = %from, why,
-                "can't verify the leader's copy of a log that this broker no longer uses; the log stays for now"
-            );
-            from
-        }
-    };
-    partitions.read_backs.running.lock().insert(tp, read_back);
-    tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / partitions.read_backs.bytes_per_second_max as f64)).await;
     read_back.next > from
+}
+
+/// The result of one read of the leader's copy.
+enum Step {
+    /// The leader has sent `bytes`, and lacks no record below `next` that it should have.
+    Verified {
+        next: Offset,
+        bytes: usize,
+    },
+    Ended(LeaderCopy),
+}
+
+async fn verify_next(context: &FollowerContext, read_back: &ReadBack) -> Result<Step, String> {
+    let partitions = &context.partitions;
+    let ReadBack { log, leader, leader_epoch, next: from, end } = *read_back;
+    if from >= end {
+        return Ok(Step::Ended(LeaderCopy::Intact(leader_epoch)));
+    }
+    let batches = match read_peer(context, log.partition, (leader, leader_epoch), from, DOWNLOAD_WAIT_MS).await? {
+        PeerRead::Batches(batches) => batches,
+        PeerRead::Deleted { start } => return Ok(Step::Verified { next: start, bytes: 0 }),
+        PeerRead::Corrupt { .. } => return Ok(Step::Ended(LeaderCopy::Suspect)),
+        PeerRead::End => return Ok(Step::Verified { next: from, bytes: 0 }),
+    };
+    let headers = || batches.iter().map(|batch| batch.header());
+    let gaps: Vec<_> = headers()
+        .filter(|header| header.is_filler())
+        .map(|header| header.base_offset.max(from)..header.next_offset().min(end))
+        .filter(|gap| !gap.is_empty())
+        .collect();
+    if !gaps.is_empty()
+        && log.counts_missing_records(&partitions.image())
+        && partitions.may_have_records(&log, gaps).await?
+    {
+        return Ok(Step::Ended(LeaderCopy::Incomplete));
+    }
+    let next = batches.last().map_or(from, |batch| batch.header().next_offset());
+    Ok(Step::Verified { next, bytes: headers().map(|header| header.total_len()).sum() })
 }

@@ -132,6 +132,7 @@ impl Broker {
         RetiredLog {
             partition: metadata.partition,
             extent: log.extent(),
+            start: offset(0),
             durable,
             cause,
             leader_copy: LeaderCopy::Unread,

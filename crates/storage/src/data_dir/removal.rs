@@ -8,6 +8,7 @@ use highwater_types::TopicPartition;
 
 use super::{ASIDE_SUFFIX, DELETED_SUFFIX, DataDir, DataDirError, remove_directory};
 use crate::disk::{self, Disk};
+use crate::log_directory::parse_partition;
 
 impl DataDir {
     /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
@@ -37,13 +38,27 @@ impl DataDir {
         Ok(())
     }
 
-    /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
+    /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned. Only the first call for a
+    /// path has an effect. After an error, the next start finds the directory again.
     pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
+        if !self.set_aside.lock().remove(&path) {
+            return Ok(());
+        }
         let disk = self.disk.clone();
-        let aside = path.clone();
-        disk::run_on(&*self.disk, move || disk.remove_dir_all(&aside)).await??;
-        self.set_aside.lock().remove(&path);
-        Ok(())
+        match disk::run_on(&*self.disk, move || disk.remove_dir_all(&path)).await? {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Returns the logs that were set aside, except those to which an operator has given another suffix.
+    pub fn set_aside_logs(&self) -> Vec<(TopicPartition, PathBuf)> {
+        let parse = |path: &PathBuf| {
+            let (name, rest) = path.file_name()?.to_str()?.split_once(ASIDE_SUFFIX)?;
+            let is_own = rest.is_empty() || rest.strip_prefix('-').is_some_and(|number| number.parse::<u16>().is_ok());
+            Some((parse_partition(name).filter(|_| is_own)?, path.clone()))
+        };
+        self.set_aside.lock().iter().filter_map(parse).collect()
     }
 
     /// Returns the number of logs that were set aside. One that is removed by hand counts until the next start.

@@ -5,17 +5,22 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{Admin, BrokerId, BrokerStatus, ErrorCode, ReplicaMove};
+use tokio::time::Instant;
 
 use super::execute::{ConcurrencyArgs, MoveGoal, execute_moves};
 use super::moves::plan_table;
 use super::removal_plan::{find_broker, find_drained_broker, plan_removal, replan_removal};
 use super::space::check_space;
+use super::stalls::PROGRESS_TIMEOUT;
 use crate::args::{ConfirmArgs, ConnectArgs};
-use crate::failure::Outcome;
-use crate::output::print_line;
+use crate::failure::{Failure, Outcome};
+use crate::output::{format_duration, print_line, print_message};
 
 /// The interval at which a removal checks whether its broker has stopped.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A removal explains its wait for a broker's logs after this time. Logs that need no read-back are gone sooner.
+const LOGS_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// Spread replicas and leaders over racks, disks and brokers, without waiting for the cluster to do so by itself.
 #[derive(Debug, Args)]
@@ -49,7 +54,7 @@ pub struct RemoveBroker {
     /// Only show the plan.
     #[arg(long)]
     dry_run: bool,
-    /// End after the moves if the broker still runs. Once it has stopped, run the command again to remove it.
+    /// End as soon as the broker can be stopped. Once it has stopped, run the command again to remove it.
     #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
     #[command(flatten)]
@@ -120,7 +125,7 @@ impl RemoveBroker {
 
     /// Waits until the broker has stopped, and removes it from the list of brokers.
     async fn unregister_once_stopped(&self, admin: &Admin, broker: BrokerId) -> Outcome {
-        let mut progress = find_progress(admin, broker).await?;
+        let mut progress = self.wait_until_logs_are_deleted(admin, broker).await?;
         if progress == RemovalProgress::Running {
             let next = if self.no_wait {
                 "after that, run this command again to remove it from the list of brokers"
@@ -149,6 +154,45 @@ impl RemoveBroker {
         print_line(format!("broker {broker} is removed from the cluster"))
     }
 
+    /// Waits until the broker has no logs, or does not run any more. A broker keeps the log of a former replica until
+    /// it has verified the new copy, so such a log may be the last intact one.
+    async fn wait_until_logs_are_deleted(&self, admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgress> {
+        let mut fewest = u64::MAX;
+        let mut progressed_at = Instant::now();
+        let mut has_explained = false;
+        loop {
+            let progress = find_progress(admin, broker).await?;
+            if progress != RemovalProgress::Running {
+                return Ok(progress);
+            }
+            // A broker that is just stopping does not respond.
+            let dirs = admin.data_dirs(broker).await;
+            let obstacle = match dirs.map(|dirs| dirs.iter().map(|dir| dir.log_count).sum::<u64>()) {
+                Ok(0) => return Ok(progress),
+                Ok(count) => {
+                    if count < fewest {
+                        (fewest, progressed_at) = (count, Instant::now());
+                    }
+                    describe_remaining_logs(broker, count)
+                }
+                Err(error) => format!("broker {broker} may still have logs: {}", error.message),
+            };
+            if self.no_wait && progressed_at.elapsed() >= PROGRESS_TIMEOUT {
+                let timeout = format_duration(PROGRESS_TIMEOUT);
+                return Err(Failure::failed(format!(
+                    "{obstacle}. None was deleted in {timeout}; run this command again"
+                )));
+            }
+            if !has_explained && progressed_at.elapsed() >= LOGS_NOTICE_DELAY {
+                has_explained = true;
+                print_message(format!("{obstacle}. Waiting"));
+            }
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
+            // A client may have placed replicas on the broker since.
+            self.move_all_away(admin, broker, replan_removal(admin, broker).await?).await?;
+        }
+    }
+
     /// Carries out `moves`, and further plans until the broker has no replicas.
     async fn move_all_away(&self, admin: &Admin, broker: BrokerId, moves: Vec<ReplicaMove>) -> Outcome {
         let count = execute_moves(admin, MoveGoal::Remove(broker), moves, self.limit).await?;
@@ -157,6 +201,15 @@ impl RemoveBroker {
         }
         print_line(format!("{count} partition(s) moved away from broker {broker}"))
     }
+}
+
+fn describe_remaining_logs(broker: BrokerId, count: u64) -> String {
+    format!(
+        "broker {broker} still has {count} log(s), which may be the last intact copies of their records. It deletes \
+         each one once it has verified the new copy. It never deletes a log that it has set aside, or whose new copy is \
+         corrupt: its warnings and `highwater explain` name those. Stop it earlier only if you keep its disks, or if \
+         nobody needs these logs"
+    )
 }
 
 /// The state of a broker whose replicas have moved away.

@@ -1,7 +1,7 @@
 //! A former replica reads the copy of a single leader back before it deletes its own.
 
-use highwater_metadata::LeaderConfirmation;
-use highwater_types::{BrokerId, Offset, TopicPartition};
+use highwater_metadata::{LeaderConfirmation, Record};
+use highwater_types::{BrokerId, Offset, TimestampMs, TopicPartition};
 
 use super::cluster::*;
 
@@ -25,20 +25,29 @@ async fn moved(policy: &str, is_corrupt: bool) -> (Cluster, TopicPartition) {
         logs.sort();
         disk.flip_bit(&logs[1], 8_000, 3).unwrap();
     }
-    let successor = BrokerId::new(2);
+    leave_to(&cluster, tp, 2).await;
+    (cluster, tp)
+}
+
+/// Ends a move: `successor` becomes the only replica.
+async fn leave_to(cluster: &Cluster, tp: TopicPartition, successor: u32) {
+    let successor = BrokerId::new(successor);
     cluster
         .change(tp, |state| {
             (state.replicas, state.isr, state.leader) = (vec![successor], vec![successor], Some(successor))
         })
         .await;
-    (cluster, tp)
 }
 
 /// Tells broker 1 that the leader has fsynced all records. Returns the names of broker 1's directories with a log.
 fn confirm(cluster: &Cluster, tp: TopicPartition) -> Vec<String> {
+    confirm_to(cluster, tp, 1)
+}
+
+fn confirm_to(cluster: &Cluster, tp: TopicPartition, former: u32) -> Vec<String> {
     let leader_epoch = cluster.image.lock().partition(tp).unwrap().leader_epoch;
     let end = Offset::new(RECORDS);
-    let former = &cluster.nodes[&1];
+    let former = &cluster.nodes[&former];
     former
         .replicas
         .partitions
@@ -70,4 +79,23 @@ async fn a_log_stays_if_its_single_successor_has_corruption_that_nobody_has_noti
 async fn a_log_is_set_aside_if_its_successor_has_given_up_corrupt_records() {
     let (cluster, tp) = moved("proactive", true).await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
+}
+
+#[tokio::test]
+async fn a_log_is_deleted_if_it_has_the_same_gap_as_its_successor() {
+    let (cluster, tp) = moved("proactive", true).await;
+    eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
+    cluster.change(tp, |state| state.replicas.push(BrokerId::new(1))).await;
+    eventually(|| cluster.image.lock().partition(tp).unwrap().isr.len() == 2).await;
+    eventually(|| cluster.durable(1, tp) == RECORDS).await;
+    leave_to(&cluster, tp, 1).await;
+    eventually(|| confirm_to(&cluster, tp, 2).is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_log_that_was_set_aside_is_deleted_with_its_topic() {
+    let (cluster, tp) = moved("proactive", true).await;
+    eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
+    cluster.decide(Record::TopicDeleted { topic: tp.topic, at: TimestampMs::NONE }).await;
+    eventually(|| !cluster.nodes[&1].disk.files().iter().any(|path| path.ends_with("topic-id"))).await;
 }
