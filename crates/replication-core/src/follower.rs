@@ -85,6 +85,8 @@ pub struct Follower {
     high_watermark: Offset,
     /// The leader's high watermark in its last response. The log of this follower may end before it.
     leader_high_watermark: Offset,
+    /// The log has not been seen empty in this leader epoch, so its first records may be from another leader.
+    has_earlier_records: bool,
 }
 
 impl Follower {
@@ -95,7 +97,8 @@ impl Follower {
     /// would reject them.
     pub fn new(me: BrokerId, view: &PartitionView, log: LogOffsets, high_watermark: Offset) -> Self {
         let high_watermark = high_watermark.clamp(log.start, log.end);
-        Self { me, view: view.clone(), high_watermark, leader_high_watermark: high_watermark }
+        let has_earlier_records = !log.is_empty();
+        Self { me, view: view.clone(), high_watermark, leader_high_watermark: high_watermark, has_earlier_records }
     }
 
     pub const fn view(&self) -> &PartitionView {
@@ -164,6 +167,56 @@ impl Follower {
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
+        self.apply_response(response, response.high_watermark, log, epochs)
+    }
+
+    /// Does the same as [`Follower::on_response`], for a compacted topic. `lacks_records`: some offsets of the response's
+    /// batches have no record.
+    ///
+    /// Tombstones and markers are removed only while all replicas have them. That does not protect a log which was
+    /// empty since, so such a log must not combine what two leaders have kept.
+    ///
+    /// **Example**: offset 1 has `k=secret`, and offset 50 its tombstone. Broker 1 has both, and broker 2 has removed
+    /// both. A new replica copies offsets 0 to 9 from broker 1. Then broker 2 leads, and sends a filler for offset 50.
+    /// The replica would keep `k=secret` forever, so it truncates its log and copies all of it from broker 2.
+    ///
+    /// Such a replica adopts no high watermark until it has reached the leader's. So its checkpoint tells after a
+    /// restart that the copy is unfinished. It truncates only if it lacks committed records, and so can't be eligible.
+    /// It keeps its records while the leader is unusable, because they may be the only intact ones.
+    pub fn on_compacted_response(
+        &mut self,
+        response: &LeaderResponse,
+        lacks_records: bool,
+        log: LogOffsets,
+        epochs: &EpochHistory,
+    ) -> Vec<FollowerEffect> {
+        self.has_earlier_records &= !log.is_empty();
+        let PartitionView { isr, elr, unusable, leader, leader_epoch, .. } = &self.view;
+        let is_unfinished_copy = self.high_watermark <= log.start
+            && log.end < response.high_watermark
+            && !isr.contains(&self.me)
+            && !elr.contains(&self.me);
+        if !is_unfinished_copy || response.position.leader_epoch != *leader_epoch || response.diverging.is_some() {
+            return self.on_response(response, log, epochs);
+        }
+        let end = self.end_after_append(response, log, epochs);
+        let is_leader_usable = leader.is_some_and(|leader| !unusable.contains(&leader));
+        if end.is_some() && lacks_records && self.has_earlier_records && is_leader_usable {
+            self.leader_high_watermark = response.high_watermark;
+            return vec![FollowerEffect::TruncateTo(log.start)];
+        }
+        let is_finished = end.is_some_and(|end| end >= response.high_watermark);
+        self.apply_response(response, if is_finished { response.high_watermark } else { log.start }, log, epochs)
+    }
+
+    /// Returns the changes that a response asks for, with a high watermark of at most `committed`, or the log's start.
+    fn apply_response(
+        &mut self,
+        response: &LeaderResponse,
+        committed: Offset,
+        log: LogOffsets,
+        epochs: &EpochHistory,
+    ) -> Vec<FollowerEffect> {
         self.checked(|follower| {
             if response.position.leader_epoch != follower.view.leader_epoch {
                 return Vec::new();
@@ -182,14 +235,8 @@ impl Follower {
             }
             let mut effects = Vec::with_capacity(3);
             let mut log = log;
-            if let Some((base, next)) = response.records
-                && (base == log.end || base < log.end && follower.log_still_ends_at(&response.position, log, epochs))
-                && next > log.end
-            {
-                // Usually the records begin at the end of this log. They may begin before it: compaction at the leader
-                // has merged several batches into one, and the log appends the part that it lacks. All other records
-                // are the response to a fetch from before a truncation, and are ignored.
-                log.end = next;
+            if let Some(end) = follower.end_after_append(response, log, epochs) {
+                log.end = end;
                 effects.push(FollowerEffect::Append);
             }
             let start = response.log_start_offset.min(log.end);
@@ -197,13 +244,24 @@ impl Follower {
                 effects.push(FollowerEffect::AdvanceStart(start));
                 log.start = start;
             }
-            let high_watermark = response.high_watermark.min(log.end).max(log.start);
+            let high_watermark = committed.min(log.end).max(log.start);
             if high_watermark > follower.high_watermark {
                 follower.high_watermark = high_watermark;
                 effects.push(FollowerEffect::AdoptHighWatermark(high_watermark));
             }
             effects
         })
+    }
+
+    /// Returns where the log ends with the records of `response`. `None` if there are none to append.
+    ///
+    /// Usually the records begin at the end of this log. They may begin before it: compaction at the leader has merged
+    /// several batches into one, and the log appends the part that it lacks. All other records are the response to a
+    /// fetch from before a truncation, and are ignored.
+    fn end_after_append(&self, response: &LeaderResponse, log: LogOffsets, epochs: &EpochHistory) -> Option<Offset> {
+        let (base, next) = response.records?;
+        let continues = base == log.end || base < log.end && self.log_still_ends_at(&response.position, log, epochs);
+        (continues && next > log.end).then_some(next)
     }
 
     /// Returns what to do after an error. An error from another leader epoch changes nothing: the next fetch states the

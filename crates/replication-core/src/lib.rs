@@ -11,7 +11,8 @@
 //! - A fetch is the only acknowledgement. It counts only in the leader's current epoch, from the current run of the
 //!   follower's broker, and if the follower's log does not diverge from the leader's.
 //! - A follower truncates its log where the leader epochs diverge, never by high watermark. It does so before it uses
-//!   anything else of the same response.
+//!   anything else of the same response. An unfinished copy of a compacted log may also have to begin again
+//!   ([`Follower::on_compacted_response`]).
 //! - A leader makes one ISR proposal at a time. Until the outcome is known, the proposed members count as in sync.
 
 mod ack_queue;

@@ -19,14 +19,18 @@ impl Partition {
         (need.is_overdue || need.dirty_millionths() >= u64::from(config.dirty_millionths_min)).then_some(need)
     }
 
-    /// See [`highwater_storage::Log::begin_compaction`].
-    pub(crate) fn begin_compaction(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionJob> {
+    /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass.
+    pub(crate) fn begin_compaction(
+        &self,
+        now: TimestampMs,
+        keys_max: usize,
+    ) -> Option<(CompactionJob, CompactionLimits)> {
         let mut state = self.lock();
         if !state.may_compact() {
             return None;
         }
         let limits = state.compaction_limits(now, keys_max);
-        state.log.get_mut().ok()?.begin_compaction(limits)
+        Some((state.log.get_mut().ok()?.begin_compaction(limits)?, limits))
     }
 
     /// Returns `None` if a running pass is in the way of the log's deletion or repair, or of anybody who waits for its files.
@@ -42,9 +46,16 @@ impl Partition {
     }
 
     /// See [`highwater_storage::Log::swap_compacted`]. The segment is also rejected while compaction is paused.
-    pub(crate) fn swap_compacted(&self, rewritten: Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError> {
+    ///
+    /// So is a segment of a pass whose `limits` let it remove tombstones and markers, unless all replicas are still in
+    /// sync. A new replica may have copied their records before the pass removed these.
+    pub(crate) fn swap_compacted(
+        &self,
+        rewritten: Rewritten,
+        limits: &CompactionLimits,
+    ) -> Result<Result<Arc<Settlement>, Rewritten>, LogError> {
         let mut state = self.lock();
-        if state.snapshot.pauses_compaction() {
+        if state.snapshot.pauses_compaction() || (limits.all_in_sync && !state.are_all_in_sync()) {
             return Ok(Err(rewritten));
         }
         match state.log.open_mut() {
@@ -71,15 +82,11 @@ impl LockedState {
         !self.awaits_configs && !self.snapshot.pauses_compaction()
     }
 
+    fn are_all_in_sync(&self) -> bool {
+        self.role.view().is_some_and(|view| view.replicas.iter().all(|replica| view.isr.contains(replica)))
+    }
+
     pub(super) fn compaction_limits(&self, now: TimestampMs, keys_max: usize) -> CompactionLimits {
-        let in_sync = |view: &highwater_replication_core::PartitionView| {
-            view.replicas.iter().all(|replica| view.isr.contains(replica))
-        };
-        CompactionLimits {
-            high_watermark: self.high_watermark(),
-            now,
-            all_in_sync: self.role.view().is_some_and(in_sync),
-            keys_max,
-        }
+        CompactionLimits { high_watermark: self.high_watermark(), now, all_in_sync: self.are_all_in_sync(), keys_max }
     }
 }

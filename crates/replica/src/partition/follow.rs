@@ -1,6 +1,7 @@
 //! Replication of one partition. As leader, responds to the fetches of followers. As follower, applies the leader's
 //! responses.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use highwater_record::Batch;
@@ -167,8 +168,24 @@ impl Partition {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Err(state.not_leader_error(self.context.me, response.position.leader_epoch));
             };
-            let effects = follower.on_response(response, log_offsets(log), log.epochs());
-            let applied = state.apply_follower_effects(&effects, batches, deleted_batches, wakeups)?;
+            let effects = if state.config.cleanup_policy.compacts() {
+                let mut headers = batches.iter().map(Batch::header);
+                let lacks_records = headers.any(|header| header.record_count <= header.last_offset_delta);
+                follower.on_compacted_response(response, lacks_records, log_offsets(log), log.epochs())
+            } else {
+                follower.on_response(response, log_offsets(log), log.epochs())
+            };
+            let mut deleted_batches = Cow::Borrowed(deleted_batches);
+            if let [FollowerEffect::TruncateTo(offset)] = effects[..] {
+                let why = if response.diverging.is_some() {
+                    "its last records are not in the leader's log"
+                } else {
+                    deleted_batches = Cow::Owned(log.batches_before(offset));
+                    "it is an unfinished copy, and this leader may have compacted more than the previous one"
+                };
+                tracing::info!(partition = %self.tp, %offset, end = %log.end_offset(), "truncating the log: {why}");
+            }
+            let applied = state.apply_follower_effects(&effects, batches, &deleted_batches, wakeups)?;
             if applied.appended {
                 let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
                 self.context.metrics.replica_bytes_in.add(bytes);
@@ -231,10 +248,6 @@ impl LockedState {
             let done = match *effect {
                 FollowerEffect::TruncateTo(offset) => {
                     applied.truncated = true;
-                    tracing::info!(
-                        partition = %log.partition(), %offset, end = %log.end_offset(),
-                        "truncating the log: its last records are not in the leader's log"
-                    );
                     log.truncate_to(offset)
                         .map(|()| log.adopt_deleted_batches(deleted_batches))
                         .map_err(PartitionError::from)
@@ -289,5 +302,87 @@ impl LockedState {
             wakeups.request_flush();
         }
         Ok(applied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_metadata::{Availability, PartitionState, Record};
+    use highwater_record::{filler, split, stamp};
+    use highwater_types::TopicPartition;
+
+    use super::*;
+    use crate::testing::{ME, TestReplicas, batch, broker, partition_of, settings};
+
+    /// Returns a replica outside the ISR that has got offsets 0 and 1 from broker 2, with this high watermark.
+    async fn begin_copy(high_watermark: i64) -> (TestReplicas, TopicPartition) {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(1, &[2, 3, ME], &[("cleanup.policy", "compact")]).await, 0);
+        test.change(tp, |state| state.isr = vec![broker(2), broker(3)]).await;
+        send(&test, tp, Some("deleted"), high_watermark);
+        assert_eq!(send(&test, tp, None, high_watermark), 2);
+        (test, tp)
+    }
+
+    /// Responds to the replica's fetch with one record, or with a filler. Returns the end of its log.
+    fn send(test: &TestReplicas, tp: TopicPartition, value: Option<&str>, high_watermark: i64) -> i64 {
+        let partition = test.partition(tp);
+        let (_, fetch) = partition.follower_fetch(BrokerEpoch::new(11)).unwrap();
+        let (base, next) = (fetch.fetch_offset, fetch.fetch_offset.next());
+        let mut bytes = value.map_or_else(|| filler(base, next, LeaderEpoch::new(0)), |value| batch(&[value])).to_vec();
+        stamp(&mut bytes, base, LeaderEpoch::new(0));
+        let response = LeaderResponse {
+            position: (&fetch).into(),
+            high_watermark: Offset::new(high_watermark),
+            log_start_offset: Offset::ZERO,
+            diverging: None,
+            records: Some((base, next)),
+        };
+        partition.on_leader_response(&response, &split(bytes.into()).unwrap(), &[]).unwrap().log_end.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unfinished_copy_begins_again_where_another_leader_has_removed_records() {
+        let (mut test, tp) = begin_copy(4).await;
+        test.change(tp, |state| state.leader = Some(broker(3))).await;
+        assert_eq!(send(&test, tp, Some("live"), 4), 3);
+        assert_eq!([(); 5].map(|()| send(&test, tp, None, 4)), [0, 1, 2, 3, 4]);
+        assert_eq!(test.high_watermark(tp), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restart_tells_an_unfinished_copy_from_a_log_that_has_fallen_behind() {
+        for (high_watermark, end) in [(9, 0), (2, 3)] {
+            let (test, tp) = begin_copy(high_watermark).await;
+            let mut image = test.image.clone();
+            let disk = test.shut_down(11).await;
+            let mut state = image.partition(tp).unwrap().clone();
+            state.leader = Some(broker(3));
+            state.leader_epoch = state.leader_epoch.next();
+            state.partition_epoch = state.partition_epoch.next();
+            image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
+            let test = TestReplicas::start_with(disk, image, &settings(ME)).await;
+            assert_eq!(test.log_end(tp), 2);
+            assert_eq!(send(&test, tp, None, 9), end);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_keeps_records_that_make_it_eligible_or_that_its_leader_may_have_lost() {
+        let changes: [fn(&mut PartitionState); 3] = [
+            |state| state.isr.push(broker(ME)),
+            |state| state.elr.push(broker(ME)),
+            |state| state.update_condition(broker(3), |condition| condition.availability = Availability::Unusable),
+        ];
+        for change in changes {
+            let (mut test, tp) = begin_copy(9).await;
+            test.change(tp, |state| {
+                state.leader = Some(broker(3));
+                state.isr = vec![broker(3)];
+                change(state);
+            })
+            .await;
+            assert_eq!(send(&test, tp, None, 9), 3);
+        }
     }
 }

@@ -62,7 +62,7 @@ async fn compact(
     throttles: &Throttles,
 ) -> bool {
     let Some(_files) = partition.try_lock_files() else { return false };
-    let Some(job) = partition.begin_compaction(clock.expiry_time(), keys_max) else {
+    let Some((job, limits)) = partition.begin_compaction(clock.expiry_time(), keys_max) else {
         return false;
     };
     let pace = |bytes| async move {
@@ -85,7 +85,7 @@ async fn compact(
         }
         partition.log_start_for_compaction()
     };
-    let result = job.run(|rewritten| partition.swap_compacted(rewritten), pace).await;
+    let result = job.run(|rewritten| partition.swap_compacted(rewritten, &limits), pace).await;
     partition.finish_compaction(&result);
     let tp = partition.tp();
     match result {
@@ -114,14 +114,14 @@ async fn compact(
 #[cfg(test)]
 mod tests {
     use highwater_settings::BrokerSettings;
-    use highwater_storage::CorruptRange;
     use highwater_storage::sim::SimDisk;
+    use highwater_storage::{CompactionJob, CompactionLimits, CorruptRange};
     use highwater_types::Offset;
     use tokio::time::sleep;
 
     use super::*;
     use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings, soon, three_brokers};
+    use crate::testing::{ME, TestReplicas, batch, broker, eventually, partition_of, settings, soon, three_brokers};
 
     /// Returns a partition in the middle of a pass that takes most of an hour.
     async fn begin_throttled_pass() -> (TestReplicas, Arc<Partition>) {
@@ -153,6 +153,22 @@ mod tests {
     async fn a_throttled_pass_yields_to_whoever_waits_for_the_files() {
         let (_test, partition) = begin_throttled_pass().await;
         drop(soon(partition.lock_files()).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pass_that_may_remove_tombstones_replaces_nothing_once_a_replica_is_added() {
+        let (mut test, partition) = begin_throttled_pass().await;
+        // This ends the task's pass, and keeps it from beginning another one.
+        let _files = soon(partition.lock_files()).await;
+        let begin = || partition.begin_compaction(TimestampMs::new(2_000), 100).unwrap();
+        let replaces = async |(job, limits): (CompactionJob, CompactionLimits)| {
+            let swap = |rewritten| partition.swap_compacted(rewritten, &limits);
+            job.run(swap, |_| std::future::ready(Some(Offset::ZERO))).await.unwrap().is_whole
+        };
+        let pass = begin();
+        test.change(partition.tp(), |state| state.replicas.push(broker(2))).await;
+        assert!(!replaces(pass).await);
+        assert!(replaces(begin()).await, "a pass that keeps tombstones completes");
     }
 
     #[tokio::test(start_paused = true)]
