@@ -24,7 +24,8 @@ const AGED_BYTES_PER_MS: u64 = 1000;
 /// The state of a log's compaction.
 #[derive(Default)]
 pub(super) struct CompactionState {
-    /// A compaction pass has completed, in this run of the process or an earlier one.
+    /// A compaction pass has completed, or the log was healed from a compacted one, in this run of the process or an
+    /// earlier one.
     has_run: bool,
     /// No key has two values below this offset, as far as is known.
     cleaned_to: Offset,
@@ -281,6 +282,11 @@ impl Log {
     pub(super) fn note_healed_from(&mut self, start: Offset) {
         self.compaction.mark_dirty_from(start);
         self.note_replaced_from(start);
+    }
+
+    /// Notes that a heal job has brought the results of a peer's compaction into this log. The job has stored that.
+    pub(super) fn note_compacted_by_peer(&mut self) {
+        self.compaction.has_run = true;
     }
 
     #[cfg(test)]

@@ -3,6 +3,9 @@
 //! If the corrupt bytes prove that the peer's batches are the lost ones, they are simply written. Otherwise the job reads
 //! the peer's log before and after the range, and applies the rules of [`Removals`] and [`Additions`].
 //!
+//! A topic may have been compacted before its policy changed, and a replica that ran no pass does not know that. Its log
+//! is compared if the range shows signs of compaction ([`Likeness::Compacted`]). Other logs are spared that cost.
+//!
 //! **Invariants**
 //! - Only records that the peer or this log has removed by compaction are removed. Nothing else is fetched again, so a
 //!   job that fails half way has given up no copy.
@@ -16,6 +19,7 @@ use std::sync::Arc;
 use highwater_record::{Batch, BatchError};
 use highwater_types::{LeaderEpoch, Offset};
 
+use super::lost_bytes::Likeness;
 use super::producers::{Walked, walk_segment};
 use super::{HealJob, Healed, Log};
 use crate::compaction::{self, Additions, Cleaned, OffsetSet, Pruned, Removals, lacks_records};
@@ -51,9 +55,11 @@ pub struct PeerLog<F> {
     pub is_last_resort: bool,
 }
 
-/// The state of a compacted log when a heal job begins.
+/// The state of a log, which may be compacted, when a heal job begins.
 #[derive(Clone)]
 pub(super) struct CompactedLog {
+    /// The topic's policy or the log's own history says that it may be compacted.
+    is_known_as_compacted: bool,
     segments: Vec<SealedSegment>,
     corruption: Vec<CorruptRange>,
     /// The aborted transactions that reach into the job's segment.
@@ -61,7 +67,7 @@ pub(super) struct CompactedLog {
 }
 
 impl HealJob {
-    /// Does the same as [`HealJob::run`] with `batches` from `peer`, and may read all of that peer's log if this one is
+    /// Does the same as [`HealJob::run`] with `batches` from `peer`, and may read all of that peer's log if either is
     /// compacted. `swap` must lock the log and call [`Log::swap_pruned`]. No compaction pass may be running.
     pub async fn run_from_peer<R: Future<Output = Result<PeerRead, String>>>(
         mut self,
@@ -71,7 +77,8 @@ impl HealJob {
     ) -> Result<Healed, HealError> {
         let Some(log) = self.compacted.take() else { return self.run(batches).await };
         let mut bytes = 0;
-        while let Some(next) = end_of(&batches).filter(|next| *next < self.range.end && bytes < REPLACEMENT_BYTES)
+        while log.is_known_as_compacted
+            && let Some(next) = end_of(&batches).filter(|next| *next < self.range.end && bytes < REPLACEMENT_BYTES)
             && let PeerRead::Batches(more) = (peer.read)(next).await.map_err(HealError::Peer)?
         {
             bytes += more.iter().map(|batch| batch.bytes().len()).sum::<usize>();
@@ -81,20 +88,22 @@ impl HealJob {
             }
             batches.extend(more);
         }
-        let (batches, is_same) = self.on_disk(move |job| job.compare_with_lost(&batches)).await??;
-        if is_same {
+        let (batches, likeness) = self.on_disk(move |job| job.compare_with_lost(&batches)).await??;
+        if likeness == Likeness::Same || (likeness == Likeness::Unknown && !log.is_known_as_compacted) {
             return self.run(batches).await;
         }
         let filtered = self.filter_additions(&log, batches.clone(), &mut peer).await?;
-        if batches.iter().any(|batch| lacks_records(batch.header())) {
-            self.prune_before(&log, &batches, &mut peer, &mut swap).await?;
-        }
-        // The next pass must read the keys of the added records, also after a restart.
+        // Also after a restart, the log must count as compacted, and the next pass must read the keys of the added records.
         let dirty = Cleaned { to: Offset::ZERO, epoch: LeaderEpoch::NONE, expires_at: None };
         self.on_disk(move |job| compaction::save_cleaned(&*job.disk, job.sealed.segment.dir(), dirty))
             .await?
             .map_err(|source| self.io_error(source))?;
-        self.run(filtered).await
+        if batches.iter().any(|batch| lacks_records(batch.header())) {
+            self.prune_before(&log, &batches, &mut peer, &mut swap).await?;
+        }
+        let mut healed = self.run(filtered).await?;
+        healed.is_compared = true;
+        Ok(healed)
     }
 
     /// Runs `work` on a thread of the disk.
@@ -293,13 +302,14 @@ impl OwnPart {
 }
 
 impl Log {
-    /// Returns the state for a job that heals `sealed`. `None` if the log was never compacted.
-    pub(super) fn compacted_log(&self, sealed: &SealedSegment) -> Option<CompactedLog> {
-        self.may_be_compacted().then(|| CompactedLog {
+    /// Returns the state for a job that heals `sealed`.
+    pub(super) fn compacted_log(&self, sealed: &SealedSegment) -> CompactedLog {
+        CompactedLog {
+            is_known_as_compacted: self.may_be_compacted(),
             segments: self.sealed.iter().cloned().chain([self.segment_at(self.end_offset())]).collect(),
             corruption: self.corruption.clone(),
             aborted: self.aborted_in(sealed.base(), sealed.end),
-        })
+        }
     }
 
     /// Replaces a segment by the one that the running heal job has rewritten. This renames files, without an fsync.
@@ -319,6 +329,7 @@ impl Log {
                 }
             }
             log.note_replaced_from(new.base());
+            log.note_compacted_by_peer();
             log.sealed[index] = new;
             Ok(true)
         })

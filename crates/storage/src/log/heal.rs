@@ -15,10 +15,10 @@
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use highwater_record::{Batch, EpochHistory, filler};
+use highwater_record::{Batch, EpochHistory, HEADER_LEN, filler};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs};
 
@@ -33,8 +33,6 @@ use crate::segment::{Indexer, SealedSegment, Segment, locate_batch};
 use crate::time_index;
 
 const COPY_BYTES: usize = 1 << 20;
-/// The position of the CRC in a batch. It covers all that follows it.
-const CRC_BYTES: Range<usize> = 17..21;
 
 /// The heal job that is running: the base offset of its segment, and whether it may still write.
 pub(super) struct RunningHeal {
@@ -52,6 +50,7 @@ pub struct HealJob {
     pub(super) log_start: Offset,
     pub(super) epochs: Arc<EpochHistory>,
     pub(super) index_interval_bytes: u32,
+    /// The state for a comparison with a peer's log. [`HealJob::run_from_peer`] takes it.
     pub(super) compacted: Option<CompactedLog>,
     may_write: Arc<Mutex<bool>>,
 }
@@ -62,6 +61,8 @@ pub struct Healed {
     base: Offset,
     /// The new state of the segment, if the length of its file has changed or the file was rewritten.
     changed: Option<SealedSegment>,
+    /// The logs were compared, so this one may have got the results of the peer's compaction.
+    pub(super) is_compared: bool,
 }
 
 impl Healed {
@@ -72,13 +73,13 @@ impl Healed {
 }
 
 /// The corrupt region in a segment's file: positions `start..end`, offsets `first..end_offset`.
-struct CorruptionLocation {
-    start: u64,
-    end: u64,
+pub(super) struct CorruptionLocation {
+    pub(super) start: u64,
+    pub(super) end: u64,
     first: Offset,
-    end_offset: Offset,
+    pub(super) end_offset: Offset,
     /// No good batch follows in the segment.
-    is_tail: bool,
+    pub(super) is_tail: bool,
 }
 
 impl HealJob {
@@ -101,7 +102,7 @@ impl HealJob {
     }
 
     /// Finds the corrupt region, and returns it with the batches that go there.
-    fn place_batches(
+    pub(super) fn place_batches(
         &self,
         file: &dyn DiskFile,
         batches: &[Batch],
@@ -111,25 +112,6 @@ impl HealJob {
         let batches = self.extend_to_corruption_start(batches, &place)?;
         let batches = self.check_batches(&batches, &place)?.to_vec();
         Ok((place, batches))
-    }
-
-    /// Returns the batches that go into the corrupt region, and whether they are certainly the lost ones. That is so if
-    /// each of them finds its CRC in its place, or all bytes that the CRC covers.
-    pub(super) fn compare_with_lost(&self, batches: &[Batch]) -> Result<(Vec<Batch>, bool), HealError> {
-        let io = |source| self.io_error(source);
-        let file = self.disk.open(&self.sealed.segment.log_path(), OpenMode::Read).map_err(io)?;
-        let (place, batches) = self.place_batches(&*file, batches)?;
-        let mut position = place.start;
-        for batch in &batches {
-            let bytes = batch.bytes();
-            let lost = file.read_at(position, bytes.len()).map_err(io)?;
-            position += bytes.len() as u64;
-            let is_same = |part: Range<usize>| lost.get(part.clone()) == bytes.get(part);
-            if position > place.end || !(is_same(CRC_BYTES) || is_same(CRC_BYTES.end..bytes.len())) {
-                return Ok((batches, false));
-            }
-        }
-        Ok((batches, true))
     }
 
     fn heal(&self, batches: &[Batch]) -> Result<Healed, HealError> {
@@ -166,9 +148,10 @@ impl HealJob {
             }
         } else {
             reach::mark(Mark::HealRewritesSegment);
-            changed = Some(self.rewrite_segment(&*file, &place, batches).map_err(io)?);
+            changed = Some(self.rewrite_segment(&*file, &place, batches, end).map_err(io)?);
         }
-        Ok(Healed { range: CorruptRange { start: self.range.start, end }, base: segment.base, changed })
+        let range = CorruptRange { start: self.range.start, end };
+        Ok(Healed { range, base: segment.base, changed, is_compared: false })
     }
 
     /// Runs `write`, and holds off truncations meanwhile. Fails if the log was truncated before.
@@ -255,13 +238,14 @@ impl HealJob {
         }
     }
 
-    /// Writes the segment to a new file: the part before the corruption, then `batches`, then the part after the
-    /// corruption.
+    /// Writes the segment to a new file: the part before the corruption, then `batches`, which end at offset `end`,
+    /// then the part after the corruption.
     fn rewrite_segment(
         &self,
         old: &dyn DiskFile,
         place: &CorruptionLocation,
         batches: &[Batch],
+        end: Offset,
     ) -> io::Result<SealedSegment> {
         let segment = &self.sealed.segment;
         let path = segment.log_path();
@@ -270,6 +254,14 @@ impl HealJob {
         file.truncate(0)?;
         copy_range(old, 0, place.start, &*file, 0)?;
         let mut len = place.start + write_batches(&*file, place.start, batches)?;
+        if end < place.end_offset {
+            // An invalid header stands for the offsets that are still corrupt. Without it, a scanner would take the next
+            // good batch for the corrupt one. Its base offset confirms the batch before it.
+            let mut invalid = end.get().to_be_bytes().to_vec();
+            invalid.resize(HEADER_LEN, 0);
+            file.write_at(len, &[IoSlice::new(&invalid)])?;
+            len += HEADER_LEN as u64;
+        }
         copy_range(old, place.end, self.sealed.len, &*file, len)?;
         len += self.sealed.len - place.end;
         file.sync_blocking()?;
@@ -387,7 +379,7 @@ impl Log {
             log.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
             Ok(HealJob {
                 disk: log.disk.clone(),
-                compacted: log.compacted_log(&sealed),
+                compacted: Some(log.compacted_log(&sealed)),
                 sealed,
                 range,
                 log_start: log.start,
@@ -416,6 +408,9 @@ impl Log {
             let start = healed.range.start;
             let end = healed.range.end;
             log.note_healed_from(start);
+            if healed.is_compared {
+                log.note_compacted_by_peer();
+            }
             if log.may_be_compacted() {
                 // The cache may have aborted records whose marker is gone now, so that readers are not told to skip them.
                 log.cache.forget_before(end);

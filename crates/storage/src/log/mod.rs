@@ -23,6 +23,7 @@ mod give_up;
 mod heal;
 mod invariants;
 mod journaling;
+mod lost_bytes;
 mod newest;
 mod producers;
 mod read;

@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::compaction::{end_of, fixture, from, put, shown_to_clients};
-use super::giving_up::{corrupt, restart_without_snapshots};
+use super::giving_up::{corrupt, corrupt_bytes, restart_without_snapshots};
 use super::*;
 use crate::{PeerLog, PeerRead};
+
+/// Bytes of a batch to corrupt. With the second choice, which includes the CRC, nothing proves what the batch was.
+const FLIPS: [&[u64]; 2] = [&[30], &[18, 30]];
 
 /// Returns the newest value of each key, as a `read_committed` consumer finds it.
 fn table(f: &Fixture) -> BTreeMap<Bytes, Bytes> {
@@ -25,7 +28,15 @@ fn log_of(batches: Vec<Batch>) -> Fixture {
 
 /// Returns a new replica of `leader`, after so many passes. The second one removes tombstones, and the third the last markers.
 fn replica_of(leader: &Fixture, passes: i64) -> Fixture {
-    let mut f = fixture(400);
+    copy_into(fixture(400), leader, passes)
+}
+
+/// Returns a replica of `leader` that was created after the topic's policy had changed to `delete`.
+fn uncompacted_replica_of(leader: &Fixture) -> Fixture {
+    copy_into(Fixture::with(|config| (config.segment_bytes, config.index_interval_bytes) = (400, 100)), leader, 0)
+}
+
+fn copy_into(mut f: Fixture, leader: &Fixture, passes: i64) -> Fixture {
     leader.all().into_iter().for_each(|batch| _ = f.log.append_follower(&[batch]).unwrap());
     f.roll_and_commit();
     (0..passes).for_each(|pass| _ = f.compact(pass * 10_000).map(Result::unwrap));
@@ -102,16 +113,17 @@ fn each_batch_is_healed_from_a_peer_that_has_compacted_more_or_less() {
     for (own_passes, peer_passes) in (0..4).flat_map(|own| (0..4).map(move |peer| (own, peer))) {
         let peer = replica_of(&original, peer_passes);
         // A replica that copies a compacted log lacks records without having run a pass.
-        for is_copy in [false, true] {
-            let build = || {
-                let compacted = replica_of(&original, own_passes);
-                if is_copy { replica_of(&compacted, 0) } else { compacted }
+        for kind in ["original", "copy", "copy with the policy delete"] {
+            let build = || match (kind, replica_of(&original, own_passes)) {
+                ("original", compacted) => compacted,
+                ("copy", compacted) => replica_of(&compacted, 0),
+                (_, compacted) => uncompacted_replica_of(&compacted),
             };
-            for lost in build().offsets() {
+            for (lost, flips) in build().offsets().into_iter().flat_map(|lost| FLIPS.map(|flips| (lost, flips))) {
                 let mut f = build();
-                corrupt(&mut f, |at| at == lost);
+                corrupt_bytes(&mut f, flips, |at| at == lost);
                 heal_all(&mut f, &peer);
-                check(f, &expected, &format!("{own_passes} and {peer_passes} passes, copy: {is_copy}, offset {lost}"));
+                check(f, &expected, &format!("{own_passes} and {peer_passes} passes, {kind}, {flips:?} of {lost}"));
             }
         }
     }
@@ -124,6 +136,49 @@ fn the_lost_batch_itself_is_written_without_a_comparison() {
     corrupt(&mut f, |at| at == 2);
     assert_eq!(heal(&mut f, &peer, range(2, 3), false).unwrap(), 0);
     assert_eq!(f.all(), peer.all());
+}
+
+#[test]
+fn logs_without_signs_of_compaction_are_not_compared() {
+    let peer = history();
+    let mut f = uncompacted_replica_of(&peer);
+    corrupt_bytes(&mut f, FLIPS[1], |at| at == 2);
+    assert_eq!(heal(&mut f, &peer, range(2, 3), false).unwrap(), 0);
+    assert_eq!(f.all(), peer.all());
+}
+
+#[test]
+fn a_corrupt_filler_does_not_bring_back_an_aborted_record_whose_outcome_the_peer_can_not_show() {
+    let original = history();
+    // The filler has the offsets 2 to 7. The peer has the aborted record at 2, and its marker at 3.
+    for byte in 0..highwater_record::HEADER_LEN as u64 {
+        let mut f = replica_of(&original, 3);
+        let mut peer = replica_of(&original, 0);
+        let before = f.all();
+        corrupt_bytes(&mut f, &[byte], |at| at == 2);
+        corrupt(&mut peer, |at| at == 3);
+        let lost = f.log.corruption().unwrap();
+        heal(&mut f, &peer, lost, true).unwrap();
+        assert_eq!(f.log.corruption(), None, "byte {byte}");
+        assert_eq!(f.all(), before, "byte {byte}");
+        heal_all(&mut peer, &f);
+        check(peer, &table(&original), "the peer");
+    }
+}
+
+#[test]
+fn a_partial_heal_leaves_the_next_batch_intact() {
+    let original = log_of(["a", "a", "precious", "a"].map(|key| put(&[(key, "1")])).into());
+    let mut f = replica_of(&original, 1);
+    let mut peer = replica_of(&original, 0);
+    corrupt_bytes(&mut f, FLIPS[1], |at| at == 0);
+    corrupt(&mut peer, |at| at == 1);
+    heal(&mut f, &peer, range(0, 2), true).unwrap();
+    assert_eq!(f.log.corrupt_ranges(), [range(1, 2)]);
+    restart_without_snapshots(&mut f);
+    assert_eq!(f.log.corrupt_ranges(), [range(1, 2)]);
+    heal_all(&mut f, &original);
+    check(f, &table(&original), "healed in two parts");
 }
 
 #[test]
@@ -182,7 +237,7 @@ fn aborted_records_stay_hidden_if_they_are_corrupt_on_one_replica_and_their_mark
     let mut f = replica_of(&original, 0);
     let mut peer = replica_of(&original, 3);
     corrupt(&mut f, |at| at == 3);
-    corrupt(&mut peer, |at| at == 1);
+    corrupt_bytes(&mut peer, FLIPS[1], |at| at == 1);
     assert!(matches!(heal(&mut peer, &f, range(1, 2), true), Err(HealError::PeerCorrupt(_))));
     heal(&mut f, &peer, range(3, 4), true).unwrap();
     heal_all(&mut peer, &f);
@@ -221,11 +276,16 @@ proptest! {
         passes in prop::array::uniform3(0..4i64),
         lost in any::<[u64; 2]>(),
         restarts in any::<bool>(),
+        flips in prop::sample::select(&FLIPS[..]),
+        has_policy_delete in any::<bool>(),
     ) {
         let original = random_history(&steps);
         let mut f = replica_of(&original, passes[0]);
+        if has_policy_delete {
+            f = uncompacted_replica_of(&f);
+        }
         for (lost, passes) in lost.into_iter().zip(&passes[1..]) {
-            corrupt(&mut f, |at| (lost & (lost >> 1)) >> at & 1 == 1);
+            corrupt_bytes(&mut f, flips, |at| (lost & (lost >> 1)) >> at & 1 == 1);
             if restarts {
                 restart_without_snapshots(&mut f);
             }

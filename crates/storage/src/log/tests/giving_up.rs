@@ -24,13 +24,20 @@ fn record_of(id: i64, epoch: i16) -> Batch {
 
 /// Flips a bit in each batch whose base offset `is_lost`.
 pub(super) fn corrupt(f: &mut Fixture, is_lost: impl Fn(i64) -> bool) {
+    corrupt_bytes(f, &[30], is_lost);
+}
+
+/// Flips a bit in each of these `bytes` of each batch whose base offset `is_lost`.
+pub(super) fn corrupt_bytes(f: &mut Fixture, bytes: &[u64], is_lost: impl Fn(i64) -> bool) {
     let segments = f.segments();
     let mut position = 0;
     for header in f.all().iter().map(|batch| *batch.header()) {
         let segment = *segments.iter().filter(|base| **base <= header.base_offset.get()).max().unwrap();
         position = if segment == header.base_offset.get() { 0 } else { position };
         if is_lost(header.base_offset.get()) {
-            f.hardware.flip_bit(&f.path(segment, "log"), position + 30, 3).unwrap();
+            for byte in bytes {
+                f.hardware.flip_bit(&f.path(segment, "log"), position + byte, 3).unwrap();
+            }
             f.log.note_corruption(CorruptRange { start: header.base_offset, end: header.next_offset() });
         }
         position += header.total_len() as u64;
