@@ -141,9 +141,13 @@ impl Splitter<'_> {
             | Event::Committed { partition, began, .. }
             | Event::Starts { partition, asked: began, .. }
             | Event::FoundByTime { partition, asked: began, .. } => self.locate(partition, *began, at),
+            // A reader of the whole partition has learned these offsets during its read, and others at any earlier time.
+            Event::OutOfRange { reader, partition, .. } => {
+                let began = self.whole_reads.get(&(*reader, &*partition)).copied().filter(|began| *began <= at);
+                self.locate(partition, began.unwrap_or_default(), at)
+            }
             // A client may have learned these offsets at any earlier time.
-            Event::OutOfRange { partition, .. }
-            | Event::Reset { partition, .. }
+            Event::Reset { partition, .. }
             | Event::DivergenceMissed { partition, .. }
             | Event::Deleted { partition, .. } => self.locate(partition, Duration::ZERO, at),
             Event::Sought { partition, to, .. } => {
@@ -252,6 +256,7 @@ mod tests {
     use super::super::Anomaly;
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
+    use crate::history::Removal;
 
     fn recreate(history: HistoryBuilder) -> HistoryBuilder {
         history.event(Event::TopicGone { topic: "t".into() }).event(Event::TopicRecreated { topic: "t".into() })
@@ -283,6 +288,19 @@ mod tests {
         let began = history.now();
         let whole = Event::ReadWhole { reader: 7, partition: partition(), from, to, began };
         assert_eq!(history.read_by(7, id(1, 1), 0).event(whole).anomalies(), [Anomaly::Foreign]);
+    }
+
+    #[test]
+    fn retention_may_overtake_the_read_of_a_successor() {
+        let history = recreate(HistoryBuilder::default().topic(true, Removal::Retention)).stored(id(1, 1), 0);
+        let began = history.now();
+        let (offset, start) = (Offset::ZERO, Offset::new(1));
+        let told = |reader| {
+            let out_of_range = Event::OutOfRange { reader, partition: partition(), offset, start, end: start };
+            history.clone().event(out_of_range).whole_at(7, partition(), 0, 1, began).anomalies()
+        };
+        assert_eq!(told(7), []);
+        assert!(told(8).contains(&Anomaly::Lost), "another reader may have been told that by the deleted topic");
     }
 
     #[test]
