@@ -167,7 +167,7 @@ impl Follower {
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
-        self.apply_response(response, response.high_watermark, log, epochs)
+        self.checked(|follower| follower.apply_response(response, response.high_watermark, log, epochs))
     }
 
     /// Does the same as [`Follower::on_response`], for a compacted topic. `lacks_records`: some offsets of the response's
@@ -190,23 +190,30 @@ impl Follower {
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
-        self.has_earlier_records &= !log.is_empty();
-        let PartitionView { isr, elr, unusable, leader, leader_epoch, .. } = &self.view;
-        let is_unfinished_copy = self.high_watermark <= log.start
-            && log.end < response.high_watermark
-            && !isr.contains(&self.me)
-            && !elr.contains(&self.me);
-        if !is_unfinished_copy || response.position.leader_epoch != *leader_epoch || response.diverging.is_some() {
-            return self.on_response(response, log, epochs);
-        }
-        let end = self.end_after_append(response, log, epochs);
-        let is_leader_usable = leader.is_some_and(|leader| !unusable.contains(&leader));
-        if end.is_some() && lacks_records && self.has_earlier_records && is_leader_usable {
-            self.leader_high_watermark = response.high_watermark;
-            return vec![FollowerEffect::TruncateTo(log.start)];
-        }
-        let is_finished = end.is_some_and(|end| end >= response.high_watermark);
-        self.apply_response(response, if is_finished { response.high_watermark } else { log.start }, log, epochs)
+        self.checked(|follower| {
+            follower.has_earlier_records &= !log.is_empty();
+            let PartitionView { isr, elr, unusable, leader, leader_epoch, .. } = &follower.view;
+            let is_unfinished_copy = follower.high_watermark <= log.start
+                && log.end < response.high_watermark
+                && !isr.contains(&follower.me)
+                && !elr.contains(&follower.me);
+            if !is_unfinished_copy || response.position.leader_epoch != *leader_epoch || response.diverging.is_some() {
+                return follower.apply_response(response, response.high_watermark, log, epochs);
+            }
+            let end = follower.end_after_append(response, log, epochs);
+            let is_leader_usable = leader.is_some_and(|leader| !unusable.contains(&leader));
+            if end.is_some() && lacks_records && follower.has_earlier_records && is_leader_usable {
+                follower.leader_high_watermark = response.high_watermark;
+                return vec![FollowerEffect::TruncateTo(log.start)];
+            }
+            let is_finished = end.is_some_and(|end| end >= response.high_watermark);
+            follower.apply_response(
+                response,
+                if is_finished { response.high_watermark } else { log.start },
+                log,
+                epochs,
+            )
+        })
     }
 
     /// Returns the changes that a response asks for, with a high watermark of at most `committed`, or the log's start.
@@ -217,40 +224,38 @@ impl Follower {
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
-        self.checked(|follower| {
-            if response.position.leader_epoch != follower.view.leader_epoch {
+        if response.position.leader_epoch != self.view.leader_epoch {
+            return Vec::new();
+        }
+        self.leader_high_watermark = response.high_watermark;
+        if let Some(diverging) = response.diverging {
+            if !self.log_still_ends_at(&response.position, log, epochs) {
+                reach::mark(Mark::LateTruncationIgnored);
                 return Vec::new();
             }
-            follower.leader_high_watermark = response.high_watermark;
-            if let Some(diverging) = response.diverging {
-                if !follower.log_still_ends_at(&response.position, log, epochs) {
-                    reach::mark(Mark::LateTruncationIgnored);
-                    return Vec::new();
-                }
-                let effect = follower.choose_truncation(diverging, response.log_start_offset, log, epochs);
-                follower.move_high_watermark_with_log(effect, log);
-                // T4: the follower adopts nothing else of this response, above all not its high watermark. After this
-                // truncation the log may still diverge (T2), also below the leader's high watermark.
-                return vec![effect];
-            }
-            let mut effects = Vec::with_capacity(3);
-            let mut log = log;
-            if let Some(end) = follower.end_after_append(response, log, epochs) {
-                log.end = end;
-                effects.push(FollowerEffect::Append);
-            }
-            let start = response.log_start_offset.min(log.end);
-            if start > log.start {
-                effects.push(FollowerEffect::AdvanceStart(start));
-                log.start = start;
-            }
-            let high_watermark = committed.min(log.end).max(log.start);
-            if high_watermark > follower.high_watermark {
-                follower.high_watermark = high_watermark;
-                effects.push(FollowerEffect::AdoptHighWatermark(high_watermark));
-            }
-            effects
-        })
+            let effect = self.choose_truncation(diverging, response.log_start_offset, log, epochs);
+            self.move_high_watermark_with_log(effect, log);
+            // T4: the follower adopts nothing else of this response, above all not its high watermark. After this
+            // truncation the log may still diverge (T2), also below the leader's high watermark.
+            return vec![effect];
+        }
+        let mut effects = Vec::with_capacity(3);
+        let mut log = log;
+        if let Some(end) = self.end_after_append(response, log, epochs) {
+            log.end = end;
+            effects.push(FollowerEffect::Append);
+        }
+        let start = response.log_start_offset.min(log.end);
+        if start > log.start {
+            effects.push(FollowerEffect::AdvanceStart(start));
+            log.start = start;
+        }
+        let high_watermark = committed.min(log.end).max(log.start);
+        if high_watermark > self.high_watermark {
+            self.high_watermark = high_watermark;
+            effects.push(FollowerEffect::AdoptHighWatermark(high_watermark));
+        }
+        effects
     }
 
     /// Returns where the log ends with the records of `response`. `None` if there are none to append.
