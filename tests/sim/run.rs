@@ -171,7 +171,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     event_log.add_at(sim.elapsed(), "everything works again, and all records were read back");
     watch.borrow_mut().check_replicas(world.swarm.scrubs);
     if let Some(restore) = restore {
-        run_restore(&mut sim, progress, restore, &world, &watch);
+        run_restore(&mut sim, progress, restore, &world, &watch, &mut injector);
     }
     let expectations = progress.expectations.get_or_init(|| {
         Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(RECOVERY, work.signals())
@@ -188,6 +188,7 @@ fn run_restore(
     restore: Restore,
     world: &World,
     watch: &SharedDiskWatch,
+    injector: &mut FaultInjector,
 ) {
     let history = &progress.history;
     let deadline = sim.elapsed() + RECOVERY;
@@ -199,6 +200,10 @@ fn run_restore(
         let Some(missing) = watch.borrow().tier_behind(&log_ends).or_else(lacks_backup) else { break };
         if sim.elapsed() > deadline {
             give_up_recovery(progress, sim.elapsed(), &missing);
+        }
+        // Brokers may only now notice a restore of the metadata, after which they stop and must be started again.
+        for reported in injector.advance(sim) {
+            progress.event_log.add_at(sim.elapsed(), reported);
         }
         step(sim, progress, history);
     }
