@@ -82,8 +82,12 @@ impl Rescuer {
     /// Returns whether a leader with corrupt records waits for another replica's disk, which the faults have destroyed. The
     /// broker can't tell that from a disk that is not mounted, and its log asks the operator to change the policy.
     fn waits_for_destroyed_disk(&self, topic: &TopicState) -> bool {
+        let image = self.metadata.newest();
         let waits = |state: &PartitionState| {
-            state.leader.is_some_and(|leader| state.is_unusable(leader)) && !state.missing_replicas().is_empty()
+            // All brokers in use are back, so a fenced one is gone for good.
+            let is_destroyed =
+                !state.missing_replicas().is_empty() || state.removing.iter().any(|broker| !image.is_active(*broker));
+            state.leader.is_some_and(|leader| state.is_unusable(leader)) && is_destroyed
         };
         topic.config().unclean_election != UncleanElection::Proactive
             && topic.iter().any(|(partition, state)| waits(state) && self.watch.borrow().has_given_up(partition))

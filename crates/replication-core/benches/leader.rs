@@ -29,6 +29,7 @@ impl Bench {
         let view = PartitionView {
             replicas: ids.clone(),
             replication_factor: ids.len(),
+            removing: Vec::new(),
             isr: ids.clone(),
             elr: Vec::new(),
             leader: Some(ids[0]),

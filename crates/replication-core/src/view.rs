@@ -10,6 +10,8 @@ pub struct PartitionView {
     /// The number of replicas by which `min.insync.replicas` is bounded. While replicas are being moved, it is smaller
     /// than the length of `replicas`.
     pub replication_factor: usize,
+    /// Replicas that the current move takes away.
+    pub removing: Vec<BrokerId>,
     pub isr: Vec<BrokerId>,
     /// Eligible leader replicas (KIP-966): they are outside the ISR, and have every committed record.
     pub elr: Vec<BrokerId>,

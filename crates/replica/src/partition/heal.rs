@@ -54,7 +54,8 @@ impl Partition {
     ///
     /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
     /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
-    /// A single replica needs `proactive` too, because a former replica may still have its log.
+    /// A single replica needs `proactive` too, because a former replica may still have its log. So does a leader
+    /// whose other replica is fenced, and is being moved away.
     pub fn has_only_copy(
         &self,
         range: CorruptRange,

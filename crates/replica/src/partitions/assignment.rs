@@ -39,6 +39,7 @@ fn partition_view(state: &PartitionState) -> PartitionView {
     PartitionView {
         replicas: state.replicas.clone(),
         replication_factor: state.replication_factor(),
+        removing: state.removing.clone(),
         isr: state.isr.clone(),
         elr: state.elr.clone(),
         unusable: state.unusable_replicas(),

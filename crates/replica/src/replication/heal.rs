@@ -119,7 +119,7 @@ async fn give_up_lost_range(
                 partition = %tp, %range,
                 "these records are corrupt on the leader, and are given up if no other replica has them. A replica's \
                  missing data dir is waited for, and a single replica waits for a former one: if no such copy exists, \
-                 set unclean.leader.election to proactive"
+                 set unclean.leader.election to proactive, and remove brokers that are gone for good"
             );
             noted.insert(tp, NotedCorruption { start: range.start, epoch, since: now, retry_at: began });
             return;

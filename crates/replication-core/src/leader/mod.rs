@@ -397,6 +397,9 @@ impl Leader {
     ///
     /// With `waits_for_disks`, a single replica is never certain. A broker from which the partition has moved may still
     /// have its log, and deletes it once this leader is usable.
+    ///
+    /// Without `waits_for_disks`, a fenced replica that a move takes away is ignored. Its broker may be gone for good,
+    /// and the move can't end while the new replicas are stalled at `offset`.
     pub fn is_only_copy_from(
         &self,
         offset: Offset,
@@ -409,7 +412,11 @@ impl Leader {
                 && !(waits_for_disks && self.view.missing.contains(broker))
                 && (lacking.contains(broker) || progress.has_nothing_from(offset, since))
         };
-        !(waits_for_disks && self.followers.is_empty()) && self.followers.iter().all(has_no_copy)
+        let is_abandoned = |broker: &BrokerId| {
+            !waits_for_disks && self.view.removing.contains(broker) && !self.alive.contains_key(broker)
+        };
+        let mut awaited = self.followers.iter().filter(|(broker, _)| !is_abandoned(broker));
+        !(waits_for_disks && self.followers.is_empty()) && awaited.all(has_no_copy)
     }
     /// Returns the progress of each replica, this leader included.
     pub fn progress(&self) -> Vec<ReplicaProgress> {

@@ -36,6 +36,7 @@ pub(super) fn view(isr: &[u32], partition_epoch: i32) -> PartitionView {
     PartitionView {
         replicas: vec![b(1), b(2), b(3)],
         replication_factor: 3,
+        removing: Vec::new(),
         isr: isr.iter().map(|id| b(*id)).collect(),
         elr: Vec::new(),
         leader: Some(b(1)),
@@ -88,6 +89,20 @@ fn an_empty_log_does_not_prove_that_a_missing_data_dir_has_no_copy() {
     assert!(test.leader.is_only_copy_from(o(0), ms(0), &[], false));
     let _ = test.on_view(&view(&[1], 10), &[1, 2, 3]);
     assert!(test.leader.is_only_copy_from(o(0), ms(0), &[], true));
+}
+
+#[test]
+fn a_proactive_leader_does_not_wait_for_a_fenced_replica_that_is_moved_away() {
+    let mut test = TestLeader::replicated(&[1], 2);
+    let _ = test.at(ms(10)).fetch(2, 0);
+    let _ = test.on_view(&view(&[1], 8), &[1, 2]);
+    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], false), "3 may only be restarting");
+    let moving = |epoch| PartitionView { removing: vec![b(3)], ..view(&[1], epoch) };
+    let _ = test.on_view(&moving(9), &[1, 2]);
+    assert!(test.leader.is_only_copy_from(o(0), ms(0), &[], false));
+    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], true));
+    let _ = test.on_view(&moving(10), &[1, 2, 3]);
+    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], false), "3 runs, and has not fetched yet");
 }
 
 pub(super) fn config(min_insync: usize, durability: Durability) -> LeaderConfig {

@@ -40,6 +40,7 @@ impl Metadata {
         let view = PartitionView {
             replicas: state.replicas.clone(),
             replication_factor: state.replication_factor(),
+            removing: state.removing.clone(),
             isr: state.isr.clone(),
             elr: state.elr.clone(),
             unusable: state.unusable_replicas(),
