@@ -25,6 +25,8 @@ use crate::world::World;
 
 /// After the last fault everything must work again within this time.
 const RECOVERY: Duration = Duration::from_secs(30);
+/// Running brokers notice a restore of the metadata, and stop, within this time. Until then, the cluster only seems to work.
+const RESTORE_NOTICED_WITHIN: Duration = Duration::from_secs(3);
 /// More simulated time than any run needs after its load.
 const REST_MAX: Duration = Duration::from_secs(600);
 
@@ -122,6 +124,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let mut agenda = schedule.agenda(task.only.as_ref());
     let mut is_over = false;
     let mut last_fault = start;
+    let mut load_end = start + task.plan.lasts;
     loop {
         let now = sim.elapsed();
         let change = world.metadata.record_changes(&history, now);
@@ -140,6 +143,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             record_fault(&history, &world.swarm.clients(), now, &fault);
             if let Fault::Crash { host, .. } = &fault {
                 work.on_crash(host, now);
+            } else if fault == Fault::RestoreMetadata {
+                load_end = load_end.max(now + RESTORE_NOTICED_WITHIN);
             }
             operator.enqueue(&fault);
             administrator.iter().for_each(|administrator| administrator.enqueue(&fault));
@@ -152,7 +157,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             event_log.add_at(sim.elapsed(), reported);
         }
         // Some faults end after the load should. The checks of recovery begin only after the last fault.
-        if !is_over && sim.elapsed() >= start + task.plan.lasts && agenda.is_empty() {
+        if !is_over && sim.elapsed() >= load_end && agenda.is_empty() {
             operator.end_faults();
             is_over = administrator.as_ref().is_none_or(|administrator| administrator.is_done(now, last_fault));
             if is_over {
@@ -160,7 +165,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
                 work.stop();
                 // The checks of recovery begin now, so their time counts from here.
                 history.record_at(now, Event::Healed);
-            } else if now > last_fault.max(start + task.plan.lasts) + 2 * RECOVERY {
+            } else if now > last_fault.max(load_end) + 2 * RECOVERY {
                 give_up_recovery(progress, now, "the administrator can't complete a change of a topic");
             }
         }
