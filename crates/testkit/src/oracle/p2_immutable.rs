@@ -117,6 +117,7 @@ impl<'a> Readers<'a> {
             let since = facts.sent_at(&was).min(at);
             let until = was.committed_at.unwrap_or(was.at).max(at);
             let may_be_gone = passed < known.start
+                || (next < known.start && resets_to_latest(facts, reader))
                 || facts.removal(&partition.topic) == Removal::Compaction
                 || facts.excuses.covers_record(partition, passed, since..=until)
                 || may_lack_marker(facts, partition, reader, since.min(facts.reached_at(partition, next)), until);
@@ -130,6 +131,13 @@ impl<'a> Readers<'a> {
             }
         }
     }
+}
+
+/// Returns whether `reader` continues at the log end offset once its position is deleted, and so skips existing records.
+fn resets_to_latest(facts: &Facts<'_>, reader: u32) -> bool {
+    facts.events.iter().any(|timed| {
+        matches!(&timed.event, Event::GroupStops(group) if group.starts_at_latest && group.readers.contains(&reader))
+    })
 }
 
 /// Returns whether `reader` reads committed records, and a marker may be lost in this time. Its transaction may then end
@@ -288,6 +296,7 @@ fn check_log_starts(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 mod tests {
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
+    use crate::history::Subscription;
 
     fn read_as(reader: u32, offset: i64, id: Option<crate::RecordId>, checksum: u32) -> Event {
         Event::Read { reader, partition: partition(), offset: Offset::new(offset), id, checksum, timestamp_ms: None }
@@ -348,6 +357,21 @@ mod tests {
         assert_eq!(gap().anomalies(), [Anomaly::Skipped]);
         let topic = Event::Topic { topic: "t".into(), synced: true, removal: Removal::OnRequest, dense: false };
         assert_eq!(HistoryBuilder::default().event(topic).then(gap()).anomalies(), []);
+    }
+
+    #[test]
+    fn only_a_member_that_resets_to_latest_may_skip_existing_records_after_a_deletion() {
+        let has_disappeared = |before, starts_at_latest| {
+            let stored = (0..4_u32)
+                .fold(HistoryBuilder::default(), |history, n| history.stored(id(1, (n + 1).into()), n.into()));
+            let deletion = Event::DeleteRecords { partition: partition(), before: Offset::new(before) };
+            let group = Subscription { group: "g".into(), topic: "t".into(), readers: 7..8, starts_at_latest };
+            let read = stored.read_by(7, id(1, 1), 0).event(deletion).read_by(7, id(1, 4), 3);
+            read.event(Event::GroupStops(group)).anomalies().contains(&Anomaly::Disappeared)
+        };
+        assert!(!has_disappeared(2, true));
+        assert!(has_disappeared(2, false));
+        assert!(has_disappeared(1, true), "its position still exists");
     }
 
     #[test]
