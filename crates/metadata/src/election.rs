@@ -428,10 +428,28 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
     reach::mark_if(!ends.is_empty() && every_log_is_gone(offline), Mark::EveryLogGone);
     // If logs are equal, the first in the order of the replicas is chosen.
     let chosen = ends.into_iter().reduce(|best, end| if rank(end) > rank(best) { end } else { best })?;
+    if policy == UncleanElection::None && may_be_outdone(offline, chosen) {
+        return None;
+    }
     let others = offline.log_ends.iter().copied().filter(|end| end.broker != chosen.broker).collect();
     let copies = offline.elr.iter().chain(&offline.last_known_elr).chain(offline.unheard_brokers()).copied();
     let not_heard = copies.filter(|b| end_of(*b).is_none()).collect();
     Some(UncleanReport { leader_epoch: offline.leader_epoch, chosen, others, not_heard })
+}
+
+/// Returns whether `chosen` is unusable, and a replica that is not a candidate may have a log that goes further.
+///
+/// Recovery may have truncated fsynced records of a corrupt log. A replica that left the ISR earlier can still have them,
+/// and would have to truncate them too. With the policy `none`, only an operator decides that.
+fn may_be_outdone(offline: &PartitionState, chosen: ReplicaLogEnd) -> bool {
+    let rank = |end| log_end_rank(end, offline.leader_epoch);
+    let may_go_further = |b: &BrokerId| {
+        let end = offline.log_ends.iter().find(|end| end.broker == *b);
+        offline.lost_storage(*b).is_none()
+            && !offline.is_expendable(*b)
+            && end.is_none_or(|end| rank(*end) > rank(chosen))
+    };
+    offline.is_unusable(chosen.broker) && offline.log_search.is_none() && offline.replicas.iter().any(may_go_further)
 }
 
 /// Returns the replicas that an unclean election may choose from.

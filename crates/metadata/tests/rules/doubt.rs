@@ -66,6 +66,22 @@ fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the
 }
 
 #[test]
+fn a_corrupt_replica_in_doubt_does_not_lead_if_one_that_was_not_eligible_has_more() {
+    for (end_of_3, leader) in [(20, Some(1)), (22, None)] {
+        let mut cluster = after_power_loss(&[]);
+        cluster.register(1, None, true).unwrap();
+        cluster.report_copy(1, true, false, true);
+        cluster.unfence(1);
+        cluster.restart_lost(2);
+        cluster.report_end(1, 0, 20);
+        assert_eq!(cluster.leader(), None, "3 may have more, and is not there yet");
+        cluster.restart_unclean(3);
+        cluster.report_end(3, 0, end_of_3);
+        assert_eq!(cluster.leader(), leader);
+    }
+}
+
+#[test]
 fn a_leader_epoch_that_never_existed_does_not_win_an_election() {
     let mut cluster = after_power_loss(&[]);
     cluster.restart_in_doubt(1);
