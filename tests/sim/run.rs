@@ -25,6 +25,9 @@ use crate::world::World;
 
 /// After the last fault everything must work again within this time.
 const RECOVERY: Duration = Duration::from_secs(30);
+/// The additional time for stock clients after a broker has died for good. An idle client notices that only when a request on
+/// its old connection times out. That happens to the consumer of a pipeline, and then to its producer.
+const STALE_CONNECTION_TIMEOUTS: Duration = Duration::from_secs(20);
 /// Running brokers notice a restore of the metadata, and stop, within this time. Until then, the cluster only seems to work.
 const RESTORE_NOTICED_WITHIN: Duration = Duration::from_secs(3);
 /// More simulated time than any run needs after its load.
@@ -39,6 +42,15 @@ pub struct RunConfig {
     pub timing_seed: u64,
     /// If set, only the episodes with these numbers are injected.
     pub only: Option<BTreeSet<usize>>,
+}
+
+impl RunConfig {
+    /// The time after the last fault within which all workloads must work again.
+    fn recovery(&self) -> Duration {
+        let pipelines = [Workload::KafkaClassicPipeline, Workload::KafkaConsumerPipeline];
+        let has_stock_pipeline = pipelines.iter().any(|workload| self.plan.swarm.mix.contains(workload));
+        if has_stock_pipeline && self.schedule.loses_broker() { RECOVERY + STALE_CONNECTION_TIMEOUTS } else { RECOVERY }
+    }
 }
 
 pub struct Outcome {
@@ -179,7 +191,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         run_restore(&mut sim, progress, restore, &world, &watch, &mut injector);
     }
     let expectations = progress.expectations.get_or_init(|| {
-        Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(RECOVERY, work.signals())
+        Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(task.recovery(), work.signals())
     });
     let mut report = history.assert_keeps(expectations);
     report.suppressed.merge(&progress.suppressed.lock());

@@ -349,6 +349,11 @@ impl Schedule {
         self.0.iter().flatten().any(|(_, fault)| matches!(fault, Fault::Broker { .. } | Fault::Balance))
     }
 
+    /// Returns whether a broker dies for good, without closing its connections.
+    pub fn loses_broker(&self) -> bool {
+        self.0.iter().flatten().any(|(_, fault)| matches!(fault, Fault::Broker { change: BrokerChange::Lose, .. }))
+    }
+
     /// The episodes whose numbers are in `only`, or all of them, each with its number.
     pub fn chosen<'a>(&'a self, only: Option<&'a BTreeSet<usize>>) -> impl Iterator<Item = (usize, &'a Episode)> {
         self.0.iter().enumerate().filter(move |(number, _)| only.is_none_or(|only| only.contains(number)))
