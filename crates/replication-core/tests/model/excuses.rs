@@ -104,10 +104,11 @@ impl Excuses {
     }
 
     /// Returns whether the faults may have left no replica that certainly has all committed records. A forced
-    /// election may have chosen a log on an empty mount point, which is hidden once the disk is mounted again.
+    /// election leaves a single copy, which one fault can take. That copy may also be on an empty mount point, and is
+    /// hidden once the disk is mounted again.
     pub fn allow_operator(&self) -> bool {
-        self.taken_from.iter().flatten().count() >= self.copies
-            || (self.is_election_forced && self.has_hidden_mount_point)
+        let hit = self.taken_from.iter().flatten().count();
+        hit >= self.copies || (self.is_election_forced && (hit > 0 || self.has_hidden_mount_point))
     }
 
     pub fn allow_unclean_election(&self) -> bool {

@@ -148,3 +148,12 @@ fn a_disk_that_is_mounted_over_a_forcibly_elected_log_excuses_an_operator() {
         assert_passes(&setup(2, 2, durability), &steps, State::OperatorNeeded, 1);
     }
 }
+
+/// The operator elects a replica that a move has just added, and its disk is lost before another one is in sync.
+#[test]
+fn the_loss_of_a_forcibly_elected_log_excuses_an_operator() {
+    let mut steps = vec![Step::Fence(0), Step::Fence(1), Step::Shutdown(0), Step::Shutdown(1)];
+    steps.extend([Step::Move { brokers: 0b1101 }, Step::ElectUncleanly, Step::Calm { rounds: 1 }]);
+    steps.extend([Step::Disk { brokers: 0b100, fault: DiskFault::Lose, restart: true }, Step::Recover]);
+    assert_passes(&Setup { replicas: 2, ..setup(5, 2, Durability::Sync) }, &steps, State::OperatorNeeded, 1);
+}
