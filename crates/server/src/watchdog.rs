@@ -68,7 +68,7 @@ impl RuntimeHealth {
     }
 }
 
-/// What one worker counts while it runs. It has a cache line of its own, so that workers do not slow each other down.
+/// The counters of one worker. They have a cache line of their own, so that workers do not slow each other down.
 #[derive(Default)]
 #[repr(align(128))]
 struct WorkerCounters {

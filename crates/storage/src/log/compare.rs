@@ -93,7 +93,7 @@ impl HealJob {
             return self.run(batches).await;
         }
         let filtered = self.filter_additions(&log, batches.clone(), &mut peer).await?;
-        // Also after a restart, the log must count as compacted, and the next pass must read the keys of the added records.
+        // The log must count as compacted even after a restart, and the next pass must read the keys of the added records.
         let dirty = Cleaned { to: Offset::ZERO, epoch: LeaderEpoch::NONE, expires_at: None };
         self.on_disk(move |job| compaction::save_cleaned(&*job.disk, job.sealed.segment.dir(), dirty))
             .await?

@@ -17,12 +17,12 @@ use crate::error::HealError;
 /// The position of the CRC in a batch. It covers all that follows it.
 const CRC_BYTES: Range<usize> = 17..21;
 
-/// How the batches for a corrupt range relate to the lost ones.
+/// The result of comparing the batches for a corrupt range with the lost ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Likeness {
-    /// They are the lost ones.
+    /// The batches are the lost ones.
     Same,
-    /// They may be other ones, and either they or the lost ones show signs of compaction.
+    /// The batches may differ from the lost ones, and one side shows signs of compaction.
     Compacted,
     /// Too little is left of the lost ones, and nothing shows signs of compaction.
     Unknown,
