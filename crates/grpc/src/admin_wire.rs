@@ -89,6 +89,7 @@ pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
         is_full: it.is_full,
         is_cordoned: it.is_cordoned,
         log_count: it.log_count,
+        offsets_to_read_back: it.offsets_to_read_back,
     }
 }
 
@@ -108,6 +109,7 @@ pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
         is_full: it.is_full,
         is_cordoned: it.is_cordoned,
         log_count: it.log_count,
+        offsets_to_read_back: it.offsets_to_read_back,
         replicas: it.replicas.into_iter().filter_map(replica).collect(),
     }
 }

@@ -40,6 +40,8 @@ pub struct LogDir {
     pub is_cordoned: bool,
     /// The number of logs that are here or on their way here. Unlike `replicas`, it includes logs that are not open.
     pub log_count: u64,
+    /// The number of offsets that are left to read back from leaders, before logs here are deleted.
+    pub offsets_to_read_back: u64,
     pub replicas: Vec<LogDirReplica>,
 }
 

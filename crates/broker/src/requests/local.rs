@@ -53,6 +53,7 @@ impl LocalPartitions for Partitions {
                 is_full: status.is_full(),
                 is_cordoned: self.is_cordoned(&image, dir),
                 log_count: self.count_logs(dir) as u64,
+                offsets_to_read_back: self.offsets_to_read_back(dir),
                 replicas: in_dir.map(|(_, replica)| *replica).collect(),
                 error,
             }

@@ -32,6 +32,8 @@ pub struct DataDirContents {
     pub state: DataDirCheck,
     /// The number of logs that are here or on their way here. It includes logs that are not open, which the maps lack.
     pub log_count: u64,
+    /// The number of offsets that the broker still has to read back from leaders, before it deletes logs here.
+    pub offsets_to_read_back: u64,
     /// The logs that are in use here, with their sizes in bytes.
     pub logs: BTreeMap<TopicPartition, u64>,
     /// The logs that are being copied here from another data dir, with the bytes that have been copied.
@@ -44,7 +46,13 @@ impl From<v1::LogDir> for DataDirContents {
             let replicas = wire.replicas.iter().filter(|replica| replica.is_future == is_future);
             replicas.filter_map(|replica| Some((partition_of(replica)?, replica.size_bytes))).collect()
         };
-        Self { log_count: wire.log_count, logs: sizes(false), future_logs: sizes(true), state: wire.into() }
+        Self {
+            log_count: wire.log_count,
+            offsets_to_read_back: wire.offsets_to_read_back,
+            logs: sizes(false),
+            future_logs: sizes(true),
+            state: wire.into(),
+        }
     }
 }
 

@@ -41,6 +41,7 @@ impl From<DataDirCheck> for v1::LogDir {
             error: dir.error.map(|why| v1::Error::new(ErrorCode::StorageOffline, why)),
             replicas: Vec::new(),
             log_count: 0,
+            offsets_to_read_back: 0,
             id: dir.id.map(|id| id.as_bytes().to_vec().into()).unwrap_or_default(),
         }
     }

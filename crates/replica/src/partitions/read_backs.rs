@@ -10,9 +10,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, Fate, LeaderConfirmation, LeaderCopy, RetiredLog};
+use highwater_storage::DataDir;
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -76,17 +78,29 @@ impl Partitions {
             && self.update_local(log.partition, |replica| replica.retired_logs().any(|retired| *retired == log))
     }
 
+    /// Returns the number of offsets that the running read-backs of the logs in `dir` have left to read.
+    pub fn offsets_to_read_back(&self, dir: &Arc<DataDir>) -> u64 {
+        let running: Vec<ReadBack> = self.read_backs.running.lock().values().copied().collect();
+        let is_in_dir = |log: &RetiredLog| self.locate_retired(log).is_some_and(|(at, _)| Arc::ptr_eq(&at, dir));
+        let left = running.iter().filter(|read_back| is_in_dir(&read_back.log));
+        left.map(|read_back| read_back.end.distance_from(read_back.next)).sum()
+    }
+
     /// Returns whether the files of a retired log may have records at any of these ascending offsets.
     pub(crate) async fn may_have_records(&self, log: &RetiredLog, ranges: Vec<Range<Offset>>) -> Result<bool, String> {
+        let (dir, path) = self.locate_retired(log).ok_or("the state of this broker's log has changed")?;
+        dir.may_have_records(path, ranges).await.map_err(|error| format!("can't read this broker's log: {error}"))
+    }
+
+    /// Returns the data dir and the directory of a retired log, unless its state has changed.
+    fn locate_retired(&self, log: &RetiredLog) -> Option<(Arc<DataDir>, PathBuf)> {
         let tp = log.partition;
         let (kept, replaced) = self.read_local(tp, |replica| {
             let kept = replica.kept().filter(|kept| kept.log == *log).map(|kept| Arc::clone(&kept.partition));
             let replaced = replica.replaced.iter().find(|replaced| replaced.log == *log);
             (kept, replaced.map(|replaced| (Arc::clone(&replaced.dir), replaced.path.clone())))
         });
-        let kept = kept.map(|partition| (partition.dir(), partition.dir().partition_path(tp)));
-        let (dir, path) = kept.or(replaced).ok_or("the state of this broker's log has changed")?;
-        dir.may_have_records(path, ranges).await.map_err(|error| format!("can't read this broker's log: {error}"))
+        kept.map(|partition| (partition.dir(), partition.dir().partition_path(tp))).or(replaced)
     }
 
     /// Ends a read-back with its result. A log whose records the leader has given up is set aside for good.

@@ -157,8 +157,9 @@ impl RemoveBroker {
     /// Waits until the broker has no logs, or does not run any more. A broker keeps the log of a former replica until
     /// it has verified the new copy, so such a log may be the last intact one.
     async fn wait_until_logs_are_deleted(&self, admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgress> {
-        let mut fewest = u64::MAX;
-        let mut progressed_at = Instant::now();
+        let mut remaining = None;
+        let began = Instant::now();
+        let mut progressed_at = began;
         let mut has_explained = false;
         loop {
             let progress = find_progress(admin, broker).await?;
@@ -166,12 +167,15 @@ impl RemoveBroker {
                 return Ok(progress);
             }
             // A broker that is just stopping does not respond.
-            let dirs = admin.data_dirs(broker).await;
-            let obstacle = match dirs.map(|dirs| dirs.iter().map(|dir| dir.log_count).sum::<u64>()) {
-                Ok(0) => return Ok(progress),
-                Ok(count) => {
-                    if count < fewest {
-                        (fewest, progressed_at) = (count, Instant::now());
+            let obstacle = match admin.data_dirs(broker).await {
+                Ok(dirs) => {
+                    let count: u64 = dirs.iter().map(|dir| dir.log_count).sum();
+                    if count == 0 {
+                        return Ok(progress);
+                    }
+                    let now = (count, dirs.iter().map(|dir| dir.offsets_to_read_back).sum::<u64>());
+                    if remaining.replace(now).is_some_and(|before| now < before) {
+                        progressed_at = Instant::now();
                     }
                     describe_remaining_logs(broker, count)
                 }
@@ -180,10 +184,10 @@ impl RemoveBroker {
             if self.no_wait && progressed_at.elapsed() >= PROGRESS_TIMEOUT {
                 let timeout = format_duration(PROGRESS_TIMEOUT);
                 return Err(Failure::failed(format!(
-                    "{obstacle}. None was deleted in {timeout}; run this command again"
+                    "{obstacle}. It has made no progress in {timeout}; run this command again"
                 )));
             }
-            if !has_explained && progressed_at.elapsed() >= LOGS_NOTICE_DELAY {
+            if !has_explained && began.elapsed() >= LOGS_NOTICE_DELAY {
                 has_explained = true;
                 print_message(format!("{obstacle}. Waiting"));
             }

@@ -222,6 +222,7 @@ mod tests {
                 id: None,
             },
             log_count: sizes.len() as u64,
+            offsets_to_read_back: 0,
             logs: (0..).map(partition).zip(sizes.iter().copied()).collect(),
             future_logs: BTreeMap::new(),
         }

@@ -59,7 +59,11 @@ fn confirm_to(cluster: &Cluster, tp: TopicPartition, former: u32) -> Vec<String>
 #[tokio::test]
 async fn a_log_is_deleted_once_the_copy_of_its_single_successor_was_read_back() {
     let (cluster, tp) = moved("none", false).await;
+    let former = &cluster.nodes[&1].replicas.partitions;
+    let offsets_left = || former.data_dirs().map(|dir| former.offsets_to_read_back(dir)).sum::<u64>();
+    eventually(|| !confirm(&cluster, tp).is_empty() && offsets_left() == RECORDS as u64).await;
     eventually(|| confirm(&cluster, tp).is_empty()).await;
+    assert_eq!(offsets_left(), 0);
 }
 
 #[tokio::test]
