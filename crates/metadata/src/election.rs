@@ -145,7 +145,7 @@ fn end_log_search(next: &mut PartitionState, config: &TopicConfig) {
     let end_of = |broker| next.log_ends.iter().find(|end| end.broker == broker);
     let can_continue = |broker| match (end_of(broker), next.leader.and_then(end_of)) {
         (Some(own), Some(leader)) => {
-            let may_lack_tombstones = config.cleanup_policy.compacts() && own.log_end_offset < leader.log_end_offset;
+            let may_lack_tombstones = config.may_be_compacted() && own.log_end_offset < leader.log_end_offset;
             own.last_epoch == leader.last_epoch && !may_lack_tombstones
         }
         (own, leader) => own.is_none() && leader.is_none(),
@@ -180,6 +180,7 @@ fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId]) {
     next.update_conditions(|broker, condition| {
         if isr.contains(&broker) {
             condition.lost = None;
+            condition.returned_from = None;
             condition.doubtful = false;
             condition.may_diverge = false;
             condition.new_since = None;

@@ -152,6 +152,9 @@ pub struct TopicState {
     /// The keys in `configs` whose values are [defaults of the cluster](crate::ClusterConfigs).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub defaulted: BTreeSet<String>,
+    /// The topic's `cleanup.policy` has changed from one that compacts to `delete`. Up to version 0.4.0, that was not noted.
+    #[serde(default, skip_serializing_if = "crate::replica_condition::is_default")]
+    pub was_compacted: bool,
 }
 
 impl TopicState {
@@ -162,18 +165,19 @@ impl TopicState {
         partitions: Vec<PartitionState>,
         configs: BTreeMap<String, String>,
     ) -> Self {
-        Self { id, name, partitions, configs, defaulted: BTreeSet::new() }
+        Self { id, name, partitions, configs, defaulted: BTreeSet::new(), was_compacted: false }
     }
 
     /// Returns the effective configuration. An override that this version of the program does not know is ignored.
     pub fn config(&self) -> TopicConfig {
-        TopicConfig::from_overrides(&self.configs).unwrap_or_else(|_| {
+        let config = TopicConfig::from_overrides(&self.configs).unwrap_or_else(|_| {
             let known = |(key, value): &(&String, &String)| {
                 TopicConfig::from_overrides(&BTreeMap::from([((*key).clone(), (*value).clone())])).is_ok()
             };
             let valid = self.configs.iter().filter(known).map(|(k, v)| (k.clone(), v.clone())).collect();
             TopicConfig::from_overrides(&valid).unwrap_or_default()
-        })
+        });
+        TopicConfig { was_compacted: self.was_compacted, ..config }
     }
 
     pub fn partition(&self, partition: PartitionId) -> Option<&PartitionState> {

@@ -288,8 +288,11 @@ impl ClusterImage {
             Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
             Record::ClusterConfigured { configs } => self.cluster_configs.clone_from(configs),
             Record::TopicConfigured { topic, configs, defaulted } => {
-                self.topic_mut(*topic)?.defaulted.clone_from(defaulted);
-                let before = std::mem::replace(&mut self.topic_mut(*topic)?.configs, configs.clone());
+                let state = self.topic_mut(*topic)?;
+                let compacted = state.config().cleanup_policy.compacts();
+                state.defaulted.clone_from(defaulted);
+                let before = std::mem::replace(&mut state.configs, configs.clone());
+                state.was_compacted |= compacted && !state.config().cleanup_policy.compacts();
                 self.backups.note_changed_configs(*topic, &before, configs);
             }
             Record::PartitionsAdded { topic, partitions } => {

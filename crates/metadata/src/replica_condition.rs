@@ -45,6 +45,11 @@ pub struct ReplicaCondition {
     /// The replica's storage is missing or lost. This ends when it rejoins the ISR, or the storage is back.
     #[serde(skip_serializing_if = "is_default")]
     pub lost: Option<LostStorage>,
+    /// The loss that the broker's current process has ended, because the data dir is back. The loss counts again if
+    /// that process is never unfenced: the next one is compared with the last unfenced run, which lacked the data dir.
+    /// This ends when the replica rejoins the ISR, or the next process registers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub returned_from: Option<LostStorage>,
     /// The partition's leader epoch in which a move added the replica. This ends when it joins the ISR.
     ///
     /// A new replica starts with an empty log, even if its broker still has one from an earlier time as a replica. Each

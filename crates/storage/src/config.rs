@@ -21,6 +21,8 @@ pub struct LogConfig {
     pub retention_bytes: Option<u64>,
     /// `None`: the topic is not compacted.
     pub compaction: Option<CompactionConfig>,
+    /// The topic was compacted under an earlier policy.
+    pub was_compacted: bool,
     /// Records are acknowledged only after a sync (`durability=sync`).
     pub fsyncs_appends: bool,
     /// The most bytes of recent appends that this log keeps in memory.
@@ -64,6 +66,7 @@ impl LogConfig {
             self.retention_ms = topic.tier.local_retention_ms;
             self.retention_bytes = topic.tier.local_retention_bytes;
         }
+        self.was_compacted = topic.was_compacted;
         self.compaction = topic.cleanup_policy.compacts().then_some(CompactionConfig {
             delete_retention_ms: topic.delete_retention_ms,
             lag_min_ms: topic.compaction_lag_ms_min,
@@ -83,6 +86,7 @@ impl Default for LogConfig {
             retention_ms: None,
             retention_bytes: None,
             compaction: None,
+            was_compacted: false,
             fsyncs_appends: true,
             cache_bytes: 8 << 20,
             cache_budget: Arc::new(CacheBudget::new(128 << 20)),

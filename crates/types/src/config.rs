@@ -112,6 +112,8 @@ pub struct TopicConfig {
     /// The size of a partition in bytes above which its oldest segments are deleted. `None`: no limit.
     pub retention_bytes: Option<u64>,
     pub cleanup_policy: CleanupPolicy,
+    /// An earlier `cleanup.policy` of the topic has compacted it. No config sets this: the metadata remembers it.
+    pub was_compacted: bool,
     /// How long compaction keeps tombstones, in milliseconds, so that readers can see that a key was deleted.
     pub delete_retention_ms: u64,
     /// Compaction leaves records alone that are younger than this, in milliseconds.
@@ -145,6 +147,7 @@ impl Default for TopicConfig {
             retention_ms: Some(7 * 24 * 3600 * 1000),
             retention_bytes: None,
             cleanup_policy: CleanupPolicy::Delete,
+            was_compacted: false,
             delete_retention_ms: 24 * 3600 * 1000,
             compaction_lag_ms_min: 0,
             compaction_lag_ms_max: None,
@@ -243,6 +246,11 @@ topic_config_keys! {
 }
 
 impl TopicConfig {
+    /// Returns whether compaction may have removed different records from the logs of the topic's replicas.
+    pub fn may_be_compacted(&self) -> bool {
+        self.was_compacted || self.cleanup_policy.compacts()
+    }
+
     /// Returns the configs of tiering that are set and have no effect, each with the reason. They are accepted, because tools
     /// set one config at a time.
     pub fn ineffective_tier_configs(&self) -> Vec<(&'static str, &'static str)> {

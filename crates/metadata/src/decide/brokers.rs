@@ -46,6 +46,7 @@ pub(super) fn allocate_producer_ids(
 /// - The replicas of the broker stay eligible to lead only if they certainly still have what they acknowledged (T17).
 ///   With `durability=sync` the disk has it. With `replicated` it takes a clean shutdown, or a page cache that has
 ///   outlived the process. New disks have nothing.
+/// - A copy that has returned in a run that was never unfenced counts as lost again, until the new process finds it too.
 /// - A new process has to support the cluster's feature level.
 pub(super) fn register_broker(image: &ClusterImage, registration: &Registration) -> Result<Decision, CommandError> {
     let broker = registration.broker;
@@ -98,6 +99,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     let is_last_run = |run| known.is_some_and(|known| (known.served_epoch..=known.broker_epoch).contains(&run));
     let was_clean = !storage_is_new && registration.clean_shutdown && is_last_run(registration.previous_broker_epoch);
     let has_all_writes = was_clean || registration.kept_page_cache.is_some_and(is_last_run);
+    let is_after_aborted_run = known.is_some_and(|known| known.served_epoch != known.broker_epoch);
     let mut records = restored.as_ref().map_or_else(Vec::new, |found| found.records(image));
     records.push(Record::BrokerRegistered { broker: state.clone() });
     let to_search = restored::brokers_to_search(image, registration, restored.is_some());
@@ -110,8 +112,11 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
             return is_searching.then_some(CopyChanges::NONE);
         }
         let is_synced = topic.config().durability == Durability::Sync && !next.condition(broker).unsynced;
-        let kept = !storage_is_new && (has_all_writes || is_synced);
+        let lost_again = next.condition(broker).returned_from.filter(|_| is_after_aborted_run);
+        let kept = !storage_is_new && lost_again.is_none() && (has_all_writes || is_synced);
         next.update_condition(broker, |condition| {
+            condition.returned_from = None;
+            condition.lost = condition.lost.or(lost_again);
             condition.unsynced &= !was_clean;
             if storage_is_new && condition.lost.is_none() {
                 condition.lost = Some(LostStorage { kind: state.served_epoch.into(), found_in: state.broker_epoch });

@@ -218,7 +218,7 @@ pub(super) fn report_replicas(
                 let kind = if may_return { state.served_epoch.into() } else { LossKind::Gone };
                 condition.lost = Some(LostStorage { kind, found_in: broker_epoch });
             } else if returns {
-                condition.lost = None;
+                condition.returned_from = condition.lost.take();
             }
         });
         reach::mark_if(is_newly_doubtful, Mark::DoubtfulCopyLeavesElr);

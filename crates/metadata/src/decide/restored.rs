@@ -183,6 +183,7 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> CopyChanges {
         condition.doubtful = true;
         // A loss is from the time of the copy. A replica without a log reports that again, or reports an empty log.
         condition.lost = None;
+        condition.returned_from = None;
         // A replica that was new in the copy may have caught up since, and have the only log after the move has ended.
         condition.new_since = None;
     });

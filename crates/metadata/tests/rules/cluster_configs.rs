@@ -32,6 +32,21 @@ fn a_default_reaches_old_and_new_topics_unless_they_set_it_or_are_internal() {
 }
 
 #[test]
+fn a_topic_remembers_that_its_own_policy_or_a_default_has_compacted_it() {
+    let mut cluster = Cluster::with_topic(3, &[("cleanup.policy", "compact")]);
+    cluster.place("old", 1, 1).unwrap();
+    cluster.run(&change("log.cleanup.policy", Some("compact"), true)).unwrap();
+    cluster.alter(&[("cleanup.policy", "delete")], 0).unwrap();
+    cluster.run(&change("log.cleanup.policy", None, true)).unwrap();
+    cluster.place("new", 1, 1).unwrap();
+    cluster.run(&change("log.roll.ms", Some("5"), false)).unwrap();
+    let image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+    let configs = ["t", "old", "new"].map(|name| image.topic_by_name(name).unwrap().config());
+    assert!(configs.iter().all(|config| !config.cleanup_policy.compacts()));
+    assert_eq!(configs.map(|config| config.may_be_compacted()), [true, true, false]);
+}
+
+#[test]
 fn only_a_change_that_can_delete_records_needs_consent() {
     let mut cluster = Cluster::with_topic(3, &[]);
     for (key, value, deletes) in [

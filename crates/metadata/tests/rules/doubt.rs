@@ -359,6 +359,32 @@ fn a_disk_that_was_missing_in_an_unclean_election_returns_as_a_copy_only_after_i
     assert_eq!(cluster.partition().elr, ids(&[2]));
 }
 
+/// The next process may have either disk. If it has the mount point again, nothing shows it that its log is the wrong one.
+#[test]
+fn a_return_outlasts_its_process_only_if_that_was_unfenced() {
+    for is_unfenced in [false, true] {
+        let mut cluster = Cluster::with_topic(2, &[]);
+        cluster.fence(2);
+        cluster.register(2, None, true).unwrap();
+        cluster.report_data_dir(2, true);
+        cluster.unfence(2);
+        let lost = cluster.partition().lost_storage(b(2));
+        assert!(lost.is_some());
+        cluster.fence(2);
+        cluster.register(2, None, true).unwrap();
+        cluster.report_data_dir(2, false);
+        assert_eq!(cluster.partition().elr, ids(&[2]));
+        if is_unfenced {
+            cluster.unfence(2);
+            cluster.fence(2);
+        }
+        cluster.register(2, None, true).unwrap();
+        let state = cluster.partition();
+        let expected = if is_unfenced { (ids(&[2]), ids(&[]), None) } else { (ids(&[]), ids(&[2]), lost) };
+        assert_eq!((state.elr.clone(), state.last_known_elr.clone(), state.lost_storage(b(2))), expected);
+    }
+}
+
 /// A broker that skips the metadata with its loss goes on reporting it.
 #[test]
 fn a_loss_that_is_reported_again_after_a_fencing_does_not_count_twice() {

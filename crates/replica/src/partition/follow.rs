@@ -168,7 +168,7 @@ impl Partition {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Err(state.not_leader_error(self.context.me, response.position.leader_epoch));
             };
-            let effects = if state.config.cleanup_policy.compacts() {
+            let effects = if state.config.may_be_compacted() {
                 let mut headers = batches.iter().map(Batch::header);
                 let lacks_records = headers.any(|header| header.record_count <= header.last_offset_delta);
                 follower.on_compacted_response(response, lacks_records, log_offsets(log), log.epochs())

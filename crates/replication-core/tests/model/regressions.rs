@@ -129,6 +129,16 @@ fn interrupted_starts_do_not_make_a_page_cache_count_as_lost() {
     assert_passes(&setup(1, 1, Durability::Replicated), &steps, State::ElectionFromElr, 1);
 }
 
+/// The only replica runs once without its disk. The next process reports that the disk is back, and stops before it is
+/// unfenced. The one after it must count the log as returned too.
+#[test]
+fn a_disk_that_returns_in_an_interrupted_start_returns_again() {
+    let toggle_mount = |restart| Step::Disk { brokers: 1, fault: DiskFault::ToggleMount, restart };
+    let mut steps = vec![append(2), toggle_mount(true), Step::Calm { rounds: 2 }, toggle_mount(false)];
+    steps.extend([Step::Start { choice: 0, ready: false }, hear_metadata(0), Step::Shutdown(0), Step::Recover]);
+    assert_passes(&setup(1, 1, Durability::Sync), &steps, State::LogReturned, 2);
+}
+
 /// The exception that P1 documents: broker 2 has an uncommitted record of a later leader epoch, and wins the election
 /// after a restore of the metadata. If this history loses no record any more, remove the exception and its excuse.
 #[test]

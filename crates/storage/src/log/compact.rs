@@ -250,7 +250,7 @@ impl Log {
 
     /// Returns whether compaction may have removed records or markers from the middle of the log.
     pub(super) fn may_be_compacted(&self) -> bool {
-        self.compaction.has_run || self.config.compaction.is_some()
+        self.compaction.has_run || self.config.was_compacted || self.config.compaction.is_some()
     }
 
     /// The offset up to which the log is clean: below it no key has two values.

@@ -3,8 +3,9 @@
 //! If the corrupt bytes prove that the peer's batches are the lost ones, they are simply written. Otherwise the job reads
 //! the peer's log before and after the range, and applies the rules of [`Removals`] and [`Additions`].
 //!
-//! A topic may have been compacted before its policy changed, and a replica that ran no pass does not know that. Its log
-//! is compared if the range shows signs of compaction ([`Likeness::Compacted`]). Other logs are spared that cost.
+//! That also holds for a topic that is not compacted any more. If version 0.4.0 or older has changed its policy, a replica
+//! that ran no pass does not know that. So any log is compared if the range shows signs of compaction
+//! ([`Likeness::Compacted`]). Other logs are spared that cost.
 //!
 //! **Invariants**
 //! - Only records that the peer or this log has removed by compaction are removed. Nothing else is fetched again, so a

@@ -31,7 +31,8 @@ fn replica_of(leader: &Fixture, passes: i64) -> Fixture {
     copy_into(fixture(400), leader, passes)
 }
 
-/// Returns a replica of `leader` that was created after the topic's policy had changed to `delete`.
+/// Returns a replica of `leader` that was created after the topic's policy had changed to `delete`, and does not know
+/// of that change.
 fn uncompacted_replica_of(leader: &Fixture) -> Fixture {
     copy_into(Fixture::with(|config| (config.segment_bytes, config.index_interval_bytes) = (400, 100)), leader, 0)
 }
@@ -145,6 +146,18 @@ fn logs_without_signs_of_compaction_are_not_compared() {
     corrupt_bytes(&mut f, FLIPS[1], |at| at == 2);
     assert_eq!(heal(&mut f, &peer, range(2, 3), false).unwrap(), 0);
     assert_eq!(f.all(), peer.all());
+}
+
+#[test]
+fn a_log_of_a_formerly_compacted_topic_is_compared_without_signs_of_compaction() {
+    let peer = history();
+    let formerly_compacted = Fixture::with(|config| {
+        (config.segment_bytes, config.index_interval_bytes, config.was_compacted) = (400, 100, true);
+    });
+    let mut f = copy_into(formerly_compacted, &peer, 0);
+    corrupt_bytes(&mut f, FLIPS[1], |at| at == 2);
+    assert!(heal(&mut f, &peer, range(2, 3), false).unwrap() > 0);
+    assert_eq!(table(&f), table(&peer));
 }
 
 #[test]
