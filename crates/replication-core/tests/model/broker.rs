@@ -31,7 +31,7 @@ pub struct DataDir {
     clean_shutdown: Option<BrokerEpoch>,
     /// The last run that began with this data dir, if the page cache is still that of this run.
     pub page_cache_of: Option<BrokerEpoch>,
-    known_metadata: Option<MetadataHistory>,
+    pub known_metadata: Option<MetadataHistory>,
 }
 
 impl DataDir {

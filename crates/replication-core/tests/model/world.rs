@@ -185,6 +185,9 @@ impl World {
             self.coverage.count(if old.isr.contains(&leader) { State::Election } else { State::ElectionFromElr });
             return;
         }
+        if self.is_restore_unproven() {
+            return;
+        }
         // The election can't know of a fault that has changed the log since the report.
         let at = position(leader);
         let elected = if self.excuses.is_unreported(at) { &self.reported_logs[at] } else { &self.brokers[at].dir.log };
@@ -192,6 +195,14 @@ impl World {
         self.coverage.count(State::UncleanElection);
         self.coverage.count_if(kept < self.committed.end(), State::LossExcused);
         self.committed.give_up(kept, new.leader_epoch);
+    }
+
+    /// Returns whether the metadata was restored, and no broker has registered since. No broker acts on an election in
+    /// that time, and the first registration annuls it.
+    fn is_restore_unproven(&self) -> bool {
+        let image = &self.controller.image;
+        let knows_more = |broker: &Broker| broker.dir.known_metadata.iter().any(|known| image.fork(known).is_some());
+        image.restored_at.is_empty() && self.brokers.iter().any(knows_more)
     }
 
     /// Starts a process, which registers. The last one is fenced first, unless the new one proves that it is gone.
