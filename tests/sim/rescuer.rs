@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use highwater_client::{Admin, AdminError, HangingTransaction, TopicAlteration};
-use highwater_metadata::{PartitionState, TopicState};
+use highwater_metadata::{PartitionState, TierState, TopicState};
 use highwater_testkit::oracle::Excuse;
 use highwater_types::{TRANSACTIONS_TOPIC, TopicPartition, UncleanElection};
 
@@ -63,6 +63,24 @@ impl Rescuer {
                 self.watch.borrow().count(Excuse::HangingTransaction);
                 admin.abort_hanging_transaction(&hanging).await?;
                 self.event_log.add(format!("done: a hanging transaction in {} is aborted", hanging.topic));
+            }
+        }
+        self.repeat_forgotten_deletions(admin).await
+    }
+
+    /// Deletes records again if a tier now ends before a start that the controllers have once committed. Only a restore of
+    /// the metadata can cause that. The leader can't tell such a gap from lost objects, and asks for this.
+    async fn repeat_forgotten_deletions(&self, admin: &Admin) -> Result<(), AdminError> {
+        let image = self.metadata.newest();
+        let tiers = self.watch.borrow().tiers();
+        for (tp, committed) in tiers {
+            let Some((topic, state)) = image.topic(tp.topic).zip(image.partition(tp)) else { continue };
+            let is_before_gap =
+                |tier: &TierState| !tier.is_in_doubt(state.leader_epoch) && tier.end() < committed.start;
+            if image.restorations > 0 && image.tier(tp).is_some_and(is_before_gap) {
+                self.watch.borrow().count(Excuse::ForgottenDeletion);
+                admin.delete_records(topic.name.as_str(), tp.partition, Some(committed.start)).await?;
+                self.event_log.add(format!("done: records of {} are deleted again", topic.name));
             }
         }
         Ok(())

@@ -121,6 +121,8 @@ pub struct Facts<'a> {
     pub events: &'a [Timed],
     pub expectations: &'a Expectations,
     writers: BTreeMap<u32, (AckedBy, bool)>,
+    /// The transactional id and the group of each [`Event::Publisher`].
+    publishers: BTreeMap<u32, (&'a str, &'a str)>,
     topics: BTreeMap<&'a Arc<str>, TopicFacts>,
     pub kept: BTreeMap<&'a Arc<str>, RetentionRule>,
     committed_readers: BTreeSet<u32>,
@@ -144,6 +146,7 @@ impl<'a> Facts<'a> {
             events,
             expectations,
             writers: BTreeMap::new(),
+            publishers: BTreeMap::new(),
             topics: BTreeMap::new(),
             kept: BTreeMap::new(),
             committed_readers: BTreeSet::new(),
@@ -178,6 +181,9 @@ impl<'a> Facts<'a> {
     fn add(&mut self, timed: &'a Timed) {
         let at = timed.at;
         match &timed.event {
+            Event::Publisher { writer, transactional_id, group } => {
+                self.publishers.insert(*writer, (transactional_id, group));
+            }
             Event::Writer { writer, acks, idempotent } => _ = self.writers.insert(*writer, (*acks, *idempotent)),
             Event::Topic { topic, removal, dense, .. } => {
                 self.topics.insert(topic, TopicFacts { removal: *removal, dense: *dense });
@@ -326,6 +332,25 @@ impl<'a> Facts<'a> {
         let mut written = transaction.records.iter().filter_map(|id| self.location_of(*id));
         self.excuses.covers_transactional_id(transaction.producer.map(|(id, _)| &**id), seen_at)
             || written.any(|location| self.excuses.covers_transaction_in(location, transaction.began_at..=seen_at))
+    }
+
+    /// Does the same as [`Self::may_be_broken`], for the transaction in which a broker has stored a publisher's record.
+    pub fn may_be_published_in_broken_transaction(&self, id: RecordId, seen_at: Duration) -> bool {
+        let Some(((transactional_id, _), outcome)) = self.publishers.get(&id.writer).zip(self.outcomes.get(&id)) else {
+            return false;
+        };
+        let is_hit = |location| self.excuses.covers_transaction_in(location, outcome.sent_at..=seen_at);
+        self.excuses.covers_transactional_id(Some(transactional_id), seen_at)
+            || self.location_of(id).is_some_and(is_hit)
+    }
+
+    /// Returns whether brokers may have forgotten that they have stored a publisher's record, so that they store its retry.
+    pub fn may_be_published_again(&self, id: RecordId, seen_at: Duration) -> bool {
+        let Some(((_, group), outcome)) = self.publishers.get(&id.writer).zip(self.outcomes.get(&id)) else {
+            return false;
+        };
+        self.excuses.covers_group(group, outcome.sent_at..=seen_at)
+            || self.may_be_published_in_broken_transaction(id, seen_at)
     }
 
     /// Returns whether, at `seen_at`, the coordinator of `group` may have forgotten what a client learned at `told_at`. The

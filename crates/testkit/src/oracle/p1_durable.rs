@@ -57,7 +57,11 @@ fn must_survive(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, wh
     match facts.acks(id.writer) {
         AckedBy::Nobody => false,
         AckedBy::Leader => facts.faults.iter().all(|fault| *fault + facts.expectations.settle < outcome.sent_at),
-        AckedBy::All => !facts.is_ack_void(outcome, whole.at),
+        AckedBy::All => {
+            let may_be_hidden =
+                || facts.reads_committed(whole.reader) && facts.may_be_published_in_broken_transaction(id, whole.at);
+            !facts.is_ack_void(outcome, whole.at) && !may_be_hidden()
+        }
     }
 }
 

@@ -26,7 +26,10 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             !facts.excuses.covers_record(partition, *offset, outcome.sent_at..=last_seen)
         };
         let partitions: &Vec<_> = &partitions.iter().copied().filter(is_kept).collect();
-        if facts.copies_of(*id, partitions) > 1 && !is_duplicate_allowed(facts, *id, outcome) {
+        if facts.copies_of(*id, partitions) > 1
+            && !is_duplicate_allowed(facts, *id, outcome)
+            && !facts.may_be_published_again(*id, last_seen)
+        {
             let mut what = format!("{id} is at");
             partitions.iter().for_each(|(partition, offset)| what.push_str(&format!(" {partition}@{offset}")));
             violations.push(Violation::new(Anomaly::Duplicated, seen_at(facts, partitions), what));

@@ -51,6 +51,8 @@ pub enum Excuse {
     AwaitedDisk,
     /// The operator aborts a transaction, because its partition or a coordinator has lost records.
     HangingTransaction,
+    /// The operator has repeated a delete-records request that a restore of the metadata had undone.
+    ForgottenDeletion,
 }
 
 /// The number of checks that each [`Excuse`] has suppressed, by its name. It prints as one line, without zeros.

@@ -8,7 +8,7 @@ use futures::stream;
 use highwater_env::{Net, channel};
 use highwater_proto::error_from_status;
 use highwater_proto::v1::{self, records_client::RecordsClient};
-use highwater_types::Offset;
+use highwater_types::{Offset, PUBLISHER_PREFIX};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -55,6 +55,15 @@ impl Publisher {
                     acks: AckedBy::All,
                     idempotent: self.has_ids,
                 });
+                if self.has_ids {
+                    let group = format!("{PUBLISHER_PREFIX}{}", self.publisher_id());
+                    let transactional_id = format!("{group}/{}", self.topic).into();
+                    self.history.record(Event::Publisher {
+                        writer: self.writer,
+                        transactional_id,
+                        group: group.into(),
+                    });
+                }
             }
             let count = if self.has_ids { self.rng.pick(&[1, 1, 3, 5]) } else { 1 };
             let requests = (next..next + count).map(|number| (number, self.request(number))).collect();
@@ -65,6 +74,10 @@ impl Publisher {
                 (self.writer, next) = (self.writer + 1, 1);
             }
         }
+    }
+
+    fn publisher_id(&self) -> String {
+        if self.has_ids { format!("press-{}", self.writer) } else { String::new() }
     }
 
     fn ids(&self, request: u64) -> impl Iterator<Item = RecordId> {
@@ -82,7 +95,7 @@ impl Publisher {
             records: records.collect(),
             acks: v1::Acks::All.into(),
             correlation_id: number,
-            publisher_id: if self.has_ids { format!("press-{}", self.writer) } else { String::new() },
+            publisher_id: self.publisher_id(),
             sequence: if self.has_ids { number } else { 0 },
         }
     }

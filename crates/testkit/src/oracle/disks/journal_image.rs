@@ -11,6 +11,9 @@ const PAGE_BYTES: usize = 4096;
 
 /// Returns the batches that the journal keeps for a log, whose file `topic-id` has the text `owner`.
 pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, owner: &[u8]) -> Vec<Batch> {
+    // A log that has lost its origin writes entries with the epochs -1.
+    let origin = owner.strip_prefix(format!("{partition}\n").as_bytes()).filter(|lines| !lines.is_empty());
+    let origin = origin.unwrap_or(b"-1\n-1\n");
     let mut run: Vec<Batch> = Vec::new();
     for mut entries in needed_groups(journal) {
         while entries.has_remaining() {
@@ -21,7 +24,7 @@ pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, owner
             entries.advance(12);
             let len = entries.get_u32() as usize;
             let batches = entries.split_to(len);
-            if is_own && format!("{partition}\n{broker_epoch}\n{leader_epoch}\n").as_bytes() == owner {
+            if is_own && format!("{broker_epoch}\n{leader_epoch}\n").as_bytes() == origin {
                 let batches = split(batches).unwrap_or_default();
                 if batches.first().map(|one| one.header().base_offset)
                     != run.last().map(|one| one.header().next_offset())

@@ -58,6 +58,8 @@ pub struct ImpairmentLedger {
     impairments: Vec<Impairment>,
     /// No power loss excuses a record below this offset.
     fsynced: Offset,
+    /// The holders that were outside the ISR when `fsynced` advanced, each with the value that still holds for it.
+    fsynced_outside: BTreeMap<BrokerId, Offset>,
     /// The lowest offset from which records were given up, and the leader epoch that began with the newest such loss.
     given_up: Option<(Offset, LeaderEpoch)>,
     /// The replicas whose segments a power loss has torn, each with its broker's epoch at that time.
@@ -109,6 +111,7 @@ impl ImpairmentLedger {
         self.impairments.retain(|one| !has_joined(one.broker, one.broker_epoch) || one.harm == Harm::Corrupt);
         self.torn.retain(|broker, hit_in| !has_joined(*broker, *hit_in));
         self.restored.retain(|broker| !isr.contains(broker));
+        self.fsynced_outside.retain(|broker, _| !isr.contains(broker));
         self.isr = isr.to_vec();
         self.holders = isr.iter().chain(eligible).copied().collect();
     }
@@ -124,8 +127,11 @@ impl ImpairmentLedger {
     }
 
     /// Notes that the whole ISR has fsynced the committed records below `offset`. Replicas that join it later have to
-    /// fsync them first.
+    /// fsync them first. Until then, the other holders may have them only in their page caches.
     pub fn on_fsynced(&mut self, offset: Offset) {
+        for outside in self.holders.iter().filter(|holder| !self.isr.contains(holder)) {
+            self.fsynced_outside.entry(*outside).or_insert(self.fsynced);
+        }
         self.fsynced = self.fsynced.max(offset);
     }
 
@@ -229,7 +235,7 @@ impl ImpairmentLedger {
     pub fn excused_loss(&self, waits_for_disks: bool) -> Option<ExcusedLoss> {
         let counts = |impairment: &&Impairment| !(waits_for_disks && impairment.harm == Harm::Withheld);
         let kept = |impairment: &Impairment| match impairment.harm {
-            Harm::PowerLoss => impairment.kept.max(self.fsynced),
+            Harm::PowerLoss => impairment.kept.max(self.fsynced_by(impairment.broker)),
             Harm::Destroyed | Harm::Withheld | Harm::FilesRemoved | Harm::Unlinked | Harm::Corrupt => impairment.kept,
         };
         let kept_by = |holder: &BrokerId| self.losses_of(*holder).filter(counts).map(kept).min();
@@ -237,6 +243,10 @@ impl ImpairmentLedger {
         let losses = || self.holders.iter().flat_map(|holder| self.losses_of(*holder));
         let by_power_loss = losses().all(|impairment| impairment.harm == Harm::PowerLoss);
         losses().any(|impairment| impairment.had > from).then_some(ExcusedLoss { from, by_power_loss })
+    }
+
+    fn fsynced_by(&self, holder: BrokerId) -> Offset {
+        self.fsynced_outside.get(&holder).map_or(self.fsynced, |own| self.fsynced.min(*own))
     }
 
     fn has_registered_since_loss(&self, broker: BrokerId, broker_epoch: BrokerEpoch) -> bool {
@@ -390,6 +400,17 @@ mod tests {
         let mut ledger = impaired(&[(ONE, Harm::PowerLoss, 0), (TWO, Harm::PowerLoss, 10)]);
         assert_eq!(ledger.excused_loss(true), Some(ExcusedLoss { from: Offset::new(10), by_power_loss: true }));
         ledger.on_fsynced(Offset::new(90));
+        assert_eq!(lost_from(&ledger), Some(90));
+    }
+
+    #[test]
+    fn an_fsync_of_the_isr_counts_for_another_holder_only_once_that_has_joined() {
+        let broker_epoch = BrokerEpoch::new(1);
+        let mut ledger = impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::PowerLoss, 10)]);
+        ledger.on_decided(&[ONE], &[TWO], |_| broker_epoch);
+        ledger.on_fsynced(Offset::new(90));
+        assert_eq!(lost_from(&ledger), Some(10));
+        ledger.on_decided(&[ONE, TWO], &[], |_| broker_epoch);
         assert_eq!(lost_from(&ledger), Some(90));
     }
 }

@@ -184,6 +184,20 @@ fn a_transaction_may_break_by_a_loss_in_its_partitions_or_in_its_coordinator() {
 }
 
 #[test]
+fn a_publishers_request_may_be_lost_or_repeated_after_a_loss_in_its_coordinators() {
+    let published = |start: HistoryBuilder| {
+        let publisher = Event::Publisher { writer: 1, transactional_id: "p".into(), group: "g".into() };
+        start.event(publisher).sent(id(1, 1)).acked(id(1, 1), 0)
+    };
+    let hidden = |start: HistoryBuilder, loss: Step<'_>| loss(published(start)).whole_by(COMMITTED_READER, 0, 2);
+    let excused = (Anomaly::Lost, Excuse::BrokenTransaction);
+    assert_excused(excused, &coordinator(TRANSACTIONS_TOPIC, "p"), ELSEWHERE_OR_LATER, hidden);
+    let twice = |start: HistoryBuilder, loss: Step<'_>| loss(published(start).read(id(1, 1), 0)).read(id(1, 1), 1);
+    let excused = (Anomaly::Duplicated, Excuse::LostGroupState);
+    assert_excused(excused, &coordinator(OFFSETS_TOPIC, "g"), ANYWHERE_ELSE, twice);
+}
+
+#[test]
 fn a_transaction_after_a_loss_is_judged_although_it_takes_the_offset_of_a_lost_record() {
     let lost = transact(start(), 1, 0, ReportedResult::Committed).read(id(1, 1), 0).event(destroyed(partition(), 0));
     let next = transact(lost, 2, 0, ReportedResult::Committed);
