@@ -256,6 +256,8 @@ impl Replicas<'_> {
     /// 4. the first usable member of the ELR, which becomes the whole ISR;
     /// 5. the current leader, if it is in sync, although its data is corrupt or offline;
     /// 6. the first active member of the ELR, if the data of all its members is corrupt: no better copy can return.
+    ///    A log that can't be opened is passed over, unless it is the only replica. Its recovery is still to come, and may
+    ///    find that it lacks records.
     fn elect_copy(&self, isr: Vec<BrokerId>) -> Option<(BrokerId, Vec<BrokerId>)> {
         let current = self.old.leader.filter(|b| isr.contains(b));
         let should_lead = |b: &BrokerId| self.is_usable(*b) && !(self.rules.drained)(*b);
@@ -284,7 +286,9 @@ impl Replicas<'_> {
             return None;
         }
         reach::mark_if(!eligible.is_empty(), Mark::OnlyUnusableCopies);
-        eligible.into_iter().find(|b| (self.rules.active)(*b)).map(|leader| (leader, vec![leader]))
+        let may_lead =
+            |b: &BrokerId| (self.rules.active)(*b) && (!self.next.is_unopened(*b) || self.next.replicas == [*b]);
+        eligible.into_iter().find(may_lead).map(|leader| (leader, vec![leader]))
     }
 
     /// Returns the partition as it is if nobody leads: without an ISR, and with all copies in the ELR.

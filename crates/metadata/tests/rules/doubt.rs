@@ -259,6 +259,21 @@ fn an_empty_replica_does_not_win_a_balanced_election_against_the_last_log_if_tha
 }
 
 #[test]
+fn a_log_that_can_t_be_opened_is_not_elected_before_its_recovery() {
+    let mut cluster = after_power_loss(&[]);
+    for id in [1, 2] {
+        cluster.register(id, None, true).unwrap();
+        cluster.report_unopened(id);
+        cluster.unfence(id);
+    }
+    assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[1, 2])));
+    cluster.report_copy(1, false, false, true);
+    assert_eq!(cluster.leader(), None, "recovery has found that the log of broker 1 lacks records");
+    cluster.report_copy(2, false, false, false);
+    assert_eq!((cluster.leader(), cluster.partition().recovering), (Some(2), false));
+}
+
+#[test]
 fn an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
     let mut cluster = Cluster::with_topic(2, &[("min.insync.replicas", "1")]);
     cluster.set_isr(&[1]);
