@@ -400,7 +400,7 @@ impl Partitions {
         let map = self.all();
         let awaited = image.awaited_log_ends(self.context.me);
         let end_of = |tp| map.get(&tp).map_or_else(|| self.kept_log_end(tp), |partition| partition.log_end_to_report());
-        awaited.into_iter().filter_map(end_of).collect()
+        awaited.into_iter().filter_map(|tp| Some(end_of(tp)?.read_in(image.partition(tp)?.leader_epoch))).collect()
     }
 
     /// Resolves when no producer waits any more to hear if its records are committed.

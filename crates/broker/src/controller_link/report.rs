@@ -36,6 +36,7 @@ impl HeartbeatReport {
             last_epoch: end.last_epoch.get(),
             log_end_offset: end.log_end_offset.get(),
             emptied_in: end.emptied_in.map(LeaderEpoch::get),
+            read_in: end.read_in.map(LeaderEpoch::get),
         });
         BrokerHeartbeat {
             metadata_version: self.applied.get(),

@@ -342,7 +342,7 @@ mod tests {
     #[tokio::test]
     async fn a_fenced_broker_that_stalls_does_not_wait_for_metadata_that_never_comes() {
         let now = Instant::now();
-        // It stalls after its registration, or again after a heartbeat that was too early to unfence it.
+        // The broker stalls after its registration, or again after a heartbeat that was too early to unfence it.
         for was_online in [false, true] {
             let mut sessions = opened(now);
             let fenced = known_at(7 + u64::from(was_online), true);

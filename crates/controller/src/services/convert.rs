@@ -150,6 +150,7 @@ pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {
             last_epoch: LeaderEpoch::new(end.last_epoch),
             log_end_offset: Offset::new(end.log_end_offset),
             emptied_in: end.emptied_in.map(LeaderEpoch::new),
+            read_in: end.read_in.map(LeaderEpoch::new),
         })
     });
     let later_epochs = message.later_epochs.into_iter();

@@ -58,7 +58,7 @@ pub enum NodeCommand {
         partitions: BTreeSet<TopicPartition>,
     },
     /// Reports where logs end, for unclean elections that wait for it ([`crate::ClusterImage::awaits_log_end`]). Other
-    /// partitions are skipped.
+    /// partitions are skipped, and so are [outdated reports](PartitionLogEnd#structfield.read_in).
     ReportLogEnds {
         broker: BrokerId,
         broker_epoch: BrokerEpoch,
@@ -208,6 +208,13 @@ pub struct PartitionLogEnd {
     /// See [`crate::ReplicaLogEnd::emptied_in`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub emptied_in: Option<LeaderEpoch>,
+    /// The partition's leader epoch in the metadata that the broker had applied when it read the end. `None` from brokers
+    /// up to 0.4.0.
+    ///
+    /// The report counts only in that epoch (T19, KIP-966). If the partition has had a leader since, the broker may
+    /// truncate or replace its log for that leader, also after it has sent the report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_in: Option<LeaderEpoch>,
 }
 
 impl PartitionLogEnd {
@@ -220,12 +227,24 @@ impl PartitionLogEnd {
         latest_epoch: Option<LeaderEpoch>,
     ) -> Self {
         let is_emptied = last_epoch == LeaderEpoch::NONE && log_end_offset > Offset::ZERO;
-        Self { partition, last_epoch, log_end_offset, emptied_in: latest_epoch.filter(|_| is_emptied) }
+        Self { partition, last_epoch, log_end_offset, emptied_in: latest_epoch.filter(|_| is_emptied), read_in: None }
     }
 
     /// Returns the report of a broker that has no log of the partition (see [`crate::LogSearch`]). Its offset is -1.
     pub const fn without_log(partition: TopicPartition) -> Self {
-        Self { partition, last_epoch: LeaderEpoch::NONE, log_end_offset: Offset::new(-1), emptied_in: None }
+        Self {
+            partition,
+            last_epoch: LeaderEpoch::NONE,
+            log_end_offset: Offset::new(-1),
+            emptied_in: None,
+            read_in: None,
+        }
+    }
+
+    /// Returns the report for the election that waits in this leader epoch.
+    #[must_use]
+    pub const fn read_in(self, leader_epoch: LeaderEpoch) -> Self {
+        Self { read_in: Some(leader_epoch), ..self }
     }
 
     /// Returns whether the broker has a log of the partition, which may be empty.

@@ -165,6 +165,10 @@ pub(super) fn report_log_ends(
         }
         let Some(topic) = image.topic(end.partition.topic) else { continue };
         let Some(old) = topic.partition(end.partition.partition) else { continue };
+        // The broker reports again once it has applied the metadata of this epoch.
+        if end.read_in.is_some_and(|epoch| epoch != old.leader_epoch) {
+            continue;
+        }
         let config = topic.config();
         let mut next = old.clone();
         restored::note_search_result(&mut next, broker, end.has_log());

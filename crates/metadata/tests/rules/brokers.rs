@@ -376,6 +376,24 @@ fn a_proactive_election_chooses_among_the_online_brokers_and_names_the_others() 
 }
 
 #[test]
+fn a_log_end_counts_only_in_the_leader_epoch_in_which_it_was_read() {
+    let mut cluster = Cluster::with_topic(2, &[("unclean.leader.election", "proactive"), ("min.insync.replicas", "1")]);
+    cluster.set_isr(&[1]);
+    cluster.fence(1);
+    let first_outage = cluster.partition().leader_epoch;
+    cluster.unfence(1);
+    assert_eq!(cluster.leader(), Some(1));
+    cluster.fence(1);
+    let second_outage = cluster.partition().leader_epoch;
+    for (epoch, leader) in [(first_outage, None), (second_outage, Some(2))] {
+        let end = PartitionLogEnd::new(cluster.topic_partition(), LeaderEpoch::FIRST, Offset::new(10), None);
+        let (broker_epoch, ends) = (cluster.epoch(2), vec![end.read_in(epoch)]);
+        cluster.run(&NodeCommand::ReportLogEnds { broker: b(2), broker_epoch, ends }).unwrap();
+        assert_eq!(cluster.leader(), leader, "read in epoch {epoch}");
+    }
+}
+
+#[test]
 fn after_an_unclean_election_the_other_replicas_are_not_eligible_any_more() {
     let mut cluster = Cluster::with_topic(3, &[("unclean.leader.election", "proactive")]);
     cluster.set_isr(&[1, 2]);

@@ -277,11 +277,12 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             broker_epoch: epoch(broker),
             ends: image
                 .partitions()
-                .map(|(partition, _)| PartitionLogEnd {
+                .map(|(partition, state)| PartitionLogEnd {
                     partition,
                     last_epoch: LeaderEpoch::new(last),
                     log_end_offset: Offset::new(end),
                     emptied_in: None,
+                    read_in: Some(state.leader_epoch),
                 })
                 .collect(),
         }

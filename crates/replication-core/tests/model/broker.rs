@@ -224,9 +224,12 @@ impl Broker {
         if !metadata.image.awaits_log_end(partition, self.id) {
             return None;
         }
-        let Some(log) = &mut self.dir.log else { return Some(PartitionLogEnd::without_log(partition)) };
-        log.sync_all();
-        Some(PartitionLogEnd::new(partition, log.extent().last_record_epoch, offset(log.end()), log.epochs.latest()))
+        let leader_epoch = metadata.view.leader_epoch;
+        let end = self.dir.log.as_mut().map_or(PartitionLogEnd::without_log(partition), |log| {
+            log.sync_all();
+            PartitionLogEnd::new(partition, log.extent().last_record_epoch, offset(log.end()), log.epochs.latest())
+        });
+        Some(end.read_in(leader_epoch))
     }
 
     /// Writes down the high watermark, and which metadata the process has applied.

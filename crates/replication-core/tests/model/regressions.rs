@@ -167,3 +167,17 @@ fn the_loss_of_a_forcibly_elected_log_excuses_an_operator() {
     steps.extend([Step::Disk { brokers: 0b100, fault: DiskFault::Lose, restart: true }, Step::Recover]);
     assert_passes(&Setup { replicas: 2, ..setup(5, 2, Durability::Sync) }, &steps, State::OperatorNeeded, 1);
 }
+
+/// Broker 1 returns with an older disk, and reads the end of that log while the partition has no leader. Before its report
+/// arrives, broker 2 leads and is fenced again. Broker 1 must not be elected for that report, because it replaces the log
+/// once it hears that broker 2 leads (T19).
+#[test]
+fn a_log_end_from_before_the_last_leader_wins_no_election() {
+    let toggle_mount = |restart| Step::Disk { brokers: 1, fault: DiskFault::ToggleMount, restart };
+    let mut steps = vec![append(3), Step::Exchange(1), toggle_mount(true), Step::Calm { rounds: 4 }];
+    steps.extend([toggle_mount(false), Step::Fence(1), Step::Start { choice: 0, ready: true }, hear_metadata(0)]);
+    steps.extend([Step::Heartbeat(1), Step::Fence(1), Step::Heartbeat(0)]);
+    steps.extend([Step::Metadata { broker: 0, ahead: 1 }, hear_metadata(0), Step::Heartbeat(0)]);
+    let setup = Setup { unclean_election: UncleanElection::Proactive, ..setup(2, 2, Durability::Replicated) };
+    assert_passes(&setup, &steps, State::LogPutBack, 1);
+}

@@ -356,15 +356,11 @@ async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_rep
         })
         .await;
     }
-    let end = PartitionLogEnd {
-        partition: tp,
-        last_epoch: LeaderEpoch::FIRST,
-        log_end_offset: Offset::new(1),
-        emptied_in: None,
-    };
+    let epoch_of = |tp| test.partitions.image().partition(tp).unwrap().leader_epoch;
+    let end = PartitionLogEnd::new(tp, LeaderEpoch::FIRST, Offset::new(1), None).read_in(epoch_of(tp));
     let mut reported = test.partitions.awaited_log_ends();
     reported.sort_by_key(|end| !end.has_log());
-    assert_eq!(reported, [end, PartitionLogEnd::without_log(other)]);
+    assert_eq!(reported, [end, PartitionLogEnd::without_log(other).read_in(epoch_of(other))]);
 }
 
 /// Starts a broker on a data dir from run 11, although it was last unfenced in run 20. It is outside the ISR of a

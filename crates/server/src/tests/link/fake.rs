@@ -229,6 +229,7 @@ fn on_heartbeat(
         last_epoch: LeaderEpoch::new(end.last_epoch),
         log_end_offset: Offset::new(end.log_end_offset),
         emptied_in: end.emptied_in.map(LeaderEpoch::new),
+        read_in: end.read_in.map(LeaderEpoch::new),
     });
     let mut commands = vec![NodeCommand::ReportReplicas { broker, broker_epoch, replicas: replicas.collect() }];
     let epochs = heartbeat.later_epochs.iter().map(|known| {

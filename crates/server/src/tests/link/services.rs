@@ -418,13 +418,8 @@ async fn elect_leaders_responds_for_each_partition_and_waits_for_an_unclean_elec
     caught_up(&fake, &link).await;
     let report = async {
         image_where(&link, |image| image.partition(tp).is_some_and(|state| state.unclean_asked)).await;
-        let ends = vec![highwater_metadata::PartitionLogEnd {
-            partition: tp,
-            last_epoch: highwater_types::LeaderEpoch::FIRST,
-            log_end_offset: Offset::new(3),
-            emptied_in: None,
-        }];
-        link.report_log_ends(ends);
+        let last_epoch = highwater_types::LeaderEpoch::FIRST;
+        link.report_log_ends([highwater_metadata::PartitionLogEnd::new(tp, last_epoch, Offset::new(3), None)]);
     };
     let (elected, ()) = tokio::join!(within(elect(true, 0, 30_000)), report);
     assert_eq!(elected.unwrap().into_inner().partitions[0].outcome(), ElectionOutcome::Elected);

@@ -308,7 +308,8 @@ async fn corruption_and_log_ends_are_reported_until_the_metadata_shows_them() {
     assert_eq!(image.awaited_log_ends(one), [awaited]);
     let last_epoch = LeaderEpoch::FIRST;
     let log_end_offset = Offset::new(17);
-    link.report_log_ends([PartitionLogEnd { partition: awaited, last_epoch, log_end_offset, emptied_in: None }]);
+    let leader_epoch = image.partition(awaited).unwrap().leader_epoch;
+    link.report_log_ends([PartitionLogEnd::new(awaited, last_epoch, log_end_offset, None).read_in(leader_epoch)]);
     let image = image_where(&link, |image| image.partition(awaited).unwrap().leader == Some(one)).await;
     let report = image.partition(awaited).unwrap().unclean.clone().unwrap();
     assert_eq!((report.chosen.log_end_offset, report.not_heard), (log_end_offset, vec![two]));
