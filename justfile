@@ -10,7 +10,7 @@ simulator := target / "sim/highwater-sim"
 bug_description := "a batch that a producer sends again is appended again"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "92167"
+first_seed := "92168"
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
@@ -237,6 +237,11 @@ scenarios seeds="2": simulator
 [group("before a release")]
 simulation-long seeds="300": simulator
     "{{ simulator }}" --seeds {{ seeds }} --seed {{ first_seed }}000
+
+# Simulate random seeds with two clusters, of which one mirrors the other
+[group("before a release")]
+simulation-mirror seeds="200": simulator
+    "{{ simulator }}" --mirror --seeds {{ seeds }} --seed {{ first_seed }}000
 
 # Run random histories of the model of replication, optimized and on all cores. Their seeds follow from `first_seed`
 [group("before a release")]

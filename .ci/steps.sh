@@ -41,7 +41,7 @@ summary() { # name, file with its output
     workflows | dist | dist-test) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
-    test | simulation | regressions | simulation-long | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
+    test | simulation | regressions | simulation-long | simulation-mirror | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
   esac
 }
 
@@ -105,7 +105,7 @@ hash_inputs() { # step
   # No binary is built from the integration tests of the crates.
   local product=(.cargo Cargo.toml Cargo.lock justfile crates proto ':(exclude,glob)crates/*/tests/**') paths
   case $1 in
-    simulation-long | regressions | scenarios) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
+    simulation-long | simulation-mirror | regressions | scenarios) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
     deliberate-bugs) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs}) ;;
     model) paths=(.cargo Cargo.toml Cargo.lock justfile crates/{types,security,record,metadata,replication-core}) ;;
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;

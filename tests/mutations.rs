@@ -30,17 +30,24 @@ struct Setup {
     workloads: &'static str,
     /// The length of the load, in simulated minutes.
     minutes: &'static str,
+    /// The ending of a run with a mirror, which has its own workloads and length.
+    mirror: Option<&'static str>,
     /// Seeds that have caught the bug before. They are tried first, and then all others from 1 on.
     seeds: &'static [u64],
 }
 
 const fn setup(faults: &'static str, workloads: &'static str) -> Setup {
-    Setup { faults, workloads, minutes: "0.5", seeds: ANY }
+    Setup { faults, workloads, minutes: "0.5", mirror: None, seeds: ANY }
 }
 
 /// A setup that is just long enough for one scenario.
 const fn scenario(faults: &'static str, workloads: &'static str, seeds: &'static [u64]) -> Setup {
-    Setup { faults, workloads, minutes: "0.1", seeds }
+    Setup { faults, workloads, minutes: "0.1", mirror: None, seeds }
+}
+
+/// A setup with two clusters, and with only the faults of this ending.
+const fn mirror(ending: &'static str) -> Setup {
+    Setup { mirror: Some(ending), ..setup("none", "none") }
 }
 
 /// No seed is tried before the others.
@@ -86,6 +93,11 @@ const fn setup_of(mutation: Mutation) -> Setup {
         M::TierSizeCountedTwice => Setup { seeds: &[2], ..setup("all", "drawn-tiered") },
         // Too few random seeds show this bug for a search.
         M::TierEpochNotCompared => scenario("diverged-from-tier", "tiered,acks", ANY),
+        M::MirrorWritesOwnMarker
+        | M::MirrorPromotesBeforeDrained
+        | M::MirrorAdmitsMembersEarly
+        | M::MirrorOverwritesMovedGroup => mirror("cut-over"),
+        M::MirrorSkipsDivergenceCheck => mirror("unclean-election"),
     }
 }
 
@@ -105,10 +117,12 @@ fn run(mutation: Option<Mutation>, setup: Setup, seed: u64) -> (Summary, String)
     (summary, String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn flags(Setup { faults, workloads, minutes, .. }: Setup, seed: u64) -> [String; 10] {
-    let seed = seed.to_string();
-    ["--seed", &seed, "--size", "large", "--faults", faults, "--workloads", workloads, "--minutes", minutes]
-        .map(str::to_owned)
+fn flags(Setup { faults, workloads, minutes, mirror, .. }: Setup, seed: u64) -> Vec<String> {
+    let load = match mirror {
+        Some(ending) => vec!["--mirror", ending],
+        None => vec!["--size", "large", "--workloads", workloads, "--minutes", minutes],
+    };
+    ["--seed", &seed.to_string(), "--faults", faults].into_iter().chain(load).map(str::to_owned).collect()
 }
 
 /// Returns the guarantees that a run has broken, each with the anomalies that were found.
@@ -143,7 +157,8 @@ impl fmt::Display for Caught {
         let what = mutation.what();
         let faults = setup.faults;
         let work = setup.workloads;
-        let under = [("--faults", faults), ("--workloads", work)].into_iter().filter(|(_, kinds)| *kinds != "none");
+        let under = [("--faults", faults), ("--workloads", work), ("--mirror", setup.mirror.unwrap_or("none"))];
+        let under = under.into_iter().filter(|(_, kinds)| *kinds != "none");
         let under: Vec<String> = under.map(|(flag, kinds)| format!("`{flag} {kinds}`")).collect();
         write!(
             f,

@@ -73,6 +73,12 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
     assert_passed(&simulate(&[&run[..], &["--faults", "diverged-from-tier"]].concat()));
 }
 
+/// These seeds end with a cut-over, a fail-over, an unclean election and a recreated topic.
+#[test]
+fn m1_to_m4_a_mirror_keeps_its_guarantees_under_faults_on_both_clusters() {
+    assert_passed(&simulate(&["--mirror", "--seed", "11", "--seeds", "4"]));
+}
+
 #[test]
 fn with_json_the_result_is_the_only_output() {
     let run = ["--seed", "1", "--minutes", "0.1", "--faults", "none", "--workloads", "none"];

@@ -21,10 +21,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         "records",
         "backup",
         "cluster_configs",
+        "mirror",
     ]
     .map(|f| format!("highwater/v1/{f}.proto"));
-    let internal = ["replication", "controller", "raft", "transaction", "share", "report", "group_backup", "upload"]
-        .map(|f| format!("highwater/internal/v1/{f}.proto"));
+    let internal =
+        ["replication", "controller", "raft", "transaction", "share", "report", "group_backup", "upload", "mirror"]
+            .map(|f| format!("highwater/internal/v1/{f}.proto"));
     println!("cargo:rerun-if-changed={}", root.display());
 
     let out = PathBuf::from(std::env::var("OUT_DIR")?);

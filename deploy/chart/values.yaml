@@ -68,6 +68,9 @@ tier:
   # A Secret with ca.crt, the CA of the server's certificate. Empty: the public CAs.
   caSecret: ""
 
+# A Secret with the file NAME.toml for the source of each mirror, and the files that these name (docs/guides/moving-from-kafka.md).
+mirrorSourcesSecret: ""
+
 # The pods of the hooks, and of the renewal of certificates.
 jobs:
   resources:

@@ -88,6 +88,20 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations: {summary: "a restore would be out of date or wrong ({{ $labels.code }}); highwater explain says why"}
+      - alert: HighwaterMirrorBehind
+        expr: sum by (code) (highwater_findings{code=~"mirror_behind|mirror_source_unusable|mirror_sync_failing|mirror_offsets_not_copied|mirror_missed_records"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "a mirror lacks records, topics or offsets of its source ({{ $labels.code }}); highwater explain says why"}
+      - alert: HighwaterMirrorStopped
+        expr: max by (mirror) (highwater_mirror_topics{state="stopped"}) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "mirror {{ $labels.mirror }} has stopped copying {{ $value }} topics; highwater explain says why, and what to do"}
+      - alert: HighwaterMirrorSourceStillWritten
+        expr: sum by (mirror) (highwater_mirror_offsets_after_promotion) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations: {summary: "the source of mirror {{ $labels.mirror }} has {{ $value }} offsets that promoted topics lack: producers still write there, or a fail-over has lost them"}
       - alert: HighwaterGroupStalled
         expr: sum by (code) (highwater_findings{code=~"member_stalled|member_silent|record_blocks_group|group_rebalancing|group_falls_behind|partitions_unassigned|group_without_members"}) > 0
         for: 5m

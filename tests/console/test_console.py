@@ -28,6 +28,7 @@ EMPTY_PAGES = [
     ("groups", "/groups", "Consumer groups (0)"),
     ("brokers", "/brokers", "Brokers (3)"),
     ("events", "/events", "Recent cluster events"),
+    ("mirrors", "/mirrors", "No mirrors."),
     ("users", "/users", "No users."),
     ("quotas", "/quotas", "No quotas."),
 ]

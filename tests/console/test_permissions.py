@@ -41,7 +41,7 @@ protocols = ["DEFAULT:SASL_SSL"]
 super_users = ["User:admin"]
 """
 RECORD_PAGES = ["/topics/orders/records", "/topics/orders/records/0/0", "/topics/orders/records.jsonl"]
-CLUSTER_PAGES = ["/brokers", "/brokers/1", "/events", "/clients", "/users", "/acls"]
+CLUSTER_PAGES = ["/brokers", "/brokers/1", "/events", "/clients", "/mirrors", "/users", "/acls"]
 GROUP_PAGE = "/group?id=billing"
 QUEUE_PAGE = "/queue?id=mail"
 RESET_PREVIEW = "/group/reset?id=billing&topic=orders&to=beginning"

@@ -41,6 +41,8 @@ PAGES = [
         "docs/guides/queues.md",
     ],
     ["docs/guides/tiered-storage.md"],
+    ["docs/guides/moving-from-kafka.md"],
+    ["docs/guides/disaster-recovery.md"],
     ["docs/guides/security.md", "docs/guides/cluster-tls.md"],
 ]
 DOCKER_PAGES = [["README.md", "docs/getting-started/development.md"]]

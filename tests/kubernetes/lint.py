@@ -26,6 +26,7 @@ EVERYTHING = {
         "bucket": "s3://records/prod", "endpoint": "https://s3.example.org", "region": "eu-west-1", "credentialsSecret": "s3",
         "caSecret": "s3-ca", "serviceAccountAnnotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/hw"},
     },
+    "mirrorSourcesSecret": "sources",
     "monitoring": {"serviceMonitor": True, "alerts": True, "labels": {"release": "prometheus"}},
     "topics": [{"name": "orders", "partitions": 6, "replicationFactor": 3, "configs": {"retention.ms": 604800000}}],
     "users": [{"name": "billing", "passwordSecret": {"name": "billing"}, "acls": ["--producer --topic orders"]}],

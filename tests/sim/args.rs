@@ -8,6 +8,7 @@ use clap::{Parser, ValueEnum as _};
 use highwater_types::reach::Mark;
 
 use crate::faults::{Kind, Plan};
+use crate::mirror::Ending;
 use crate::mutation::MutationArgs;
 use crate::reach::parse_mark;
 use crate::size::Size;
@@ -27,6 +28,7 @@ Examples:
   highwater-sim --seed 7 --only 3,17             # with those of its faults alone
   highwater-sim --seed 7 --faults crash,network  # with faults of these kinds
   highwater-sim --for 5m                         # fresh seeds for five minutes, on all cores
+  highwater-sim --mirror --seeds 20              # two clusters, of which one mirrors the other
   highwater-sim --regressions tests/sim/regressions
   highwater-sim --seed 7 --record tests/sim/regressions/NAME.toml --marks LogInDoubt --what 'what was wrong'")]
 pub struct Args {
@@ -57,6 +59,13 @@ pub struct Args {
     /// drawn-untiered let the seed decide all but that.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
+    /// Runs two clusters, of which one mirrors the other, and checks the guarantees of mirrors. Without an ending, the seed
+    /// decides. --faults is all, or none for only the faults of the ending.
+    #[arg(
+        long, value_name = "ENDING",
+        conflicts_with_all = ["size", "minutes", "workloads", "only", "plan", "history", "regressions", "replay", "record"]
+    )]
+    pub mirror: Option<Option<Ending>>,
     /// Injects only these faults of the seed, by the numbers that its event log gives them. Without numbers, none.
     #[arg(
         long, value_delimiter = ',', num_args = 0..=1,
@@ -170,6 +179,10 @@ impl Args {
         };
         if let Some(attempt) = self.attempt {
             flags.extend(["--attempt".to_owned(), attempt.to_string()]);
+        }
+        if let Some(ending) = self.mirror {
+            flags.push("--mirror".to_owned());
+            flags.extend(ending.map(Ending::name));
         }
         if let Some(size) = self.size {
             flags.extend(["--size".to_owned(), size.to_string()]);

@@ -191,7 +191,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
 
 /// Runs the process of a node. Returns why it ended. A broker that could be replaced within its process ends as well,
 /// and the run starts it again.
-async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Switch) -> String {
+pub async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Switch) -> String {
     let node = match highwater_server::Node::start(setup).await {
         Ok(node) => node,
         Err(error) => return format!("could not start: {error}"),
@@ -228,6 +228,6 @@ async fn run_broker(config: BrokerConfig, world: &World, host: &str, disk: &SimD
     if !switch.wait_for_use().await {
         return "was not in use".to_owned();
     }
-    let broker = Some(BrokerSetup { config, disk: Some(disk.mount()), tokens: None });
+    let broker = Some(BrokerSetup { config, disk: Some(disk.mount()), tokens: None, sources: None });
     run_node(NodeSetup { env: world.env(host), controller: None, broker }, world, host, switch).await
 }

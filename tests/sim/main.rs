@@ -21,6 +21,7 @@ mod disks;
 mod event_log;
 mod faults;
 mod hosts;
+mod mirror;
 mod mutation;
 mod node;
 mod one;
@@ -90,7 +91,10 @@ fn run_command(args: &Args) -> io::Result<Verdict> {
     if let (Some(file), None) = (&args.replay, args.attempt) {
         return replay::run(args, file);
     }
-    let verdict = one::run(args)?;
+    let verdict = match args.mirror {
+        Some(ending) => mirror::run(args, ending)?,
+        None => one::run(args)?,
+    };
     if args.reach {
         reach::print_own();
     }

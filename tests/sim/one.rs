@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::args::Args;
 use crate::regression::Regression;
-use crate::run::{Outcome, Progress, RunConfig, report_of, run as simulate};
+use crate::run::{Progress, RunConfig, report_of, run as simulate};
 use crate::shrink::{SYMPTOM, print_smallest_run};
 use crate::timeline;
 use crate::verdict::Verdict;
@@ -31,7 +31,8 @@ pub fn run(args: &Args) -> io::Result<Verdict> {
     let seed = task.plan.swarm.seed;
     let began = Instant::now();
     let progress = Progress::default();
-    let result = run_watched(&task, args.log.clone(), &progress)?;
+    let config = task.clone();
+    let result = run_watched(seed, args.log.clone(), &progress, move |progress| simulate(&config, progress))?;
     let simulated = simulated_text(progress.simulated(), began.elapsed());
     let faults = task.schedule.chosen(task.only.as_ref()).count();
     // A run without an acknowledged record proves nothing.
@@ -121,17 +122,21 @@ fn symptom(violations: &[Violation], why: &str) -> String {
 }
 
 /// Runs the seed on a thread of its own. Returns an error text if the run panics or hangs.
-fn run_watched(task: &RunConfig, log: Option<String>, progress: &Progress) -> io::Result<Result<Outcome, String>> {
+pub fn run_watched<T: Send + 'static>(
+    seed: u64,
+    log: Option<String>,
+    progress: &Progress,
+    simulation: impl FnOnce(&Progress) -> T + Send + 'static,
+) -> io::Result<Result<T, String>> {
     let (done, is_done) = mpsc::channel();
     // The futures of a whole cluster are deeply nested, and are polled on one stack.
-    let thread = std::thread::Builder::new().name(format!("seed-{}", task.plan.swarm.seed)).stack_size(16 << 20);
-    let task = task.clone();
+    let thread = std::thread::Builder::new().name(format!("seed-{seed}")).stack_size(16 << 20);
     let shared = progress.clone();
     let running = thread.spawn(move || {
         crate::real_clock::freeze();
         let outcome = match log {
-            Some(filter) => tracing::subscriber::with_default(subscriber(&filter), || simulate(&task, &shared)),
-            None => simulate(&task, &shared),
+            Some(filter) => tracing::subscriber::with_default(subscriber(&filter), || simulation(&shared)),
+            None => simulation(&shared),
         };
         // The receiver is gone if the run was given up as hanging.
         let _ = done.send(outcome);
@@ -163,7 +168,7 @@ fn message(panic: Box<dyn Any + Send>) -> String {
 
 const SIMULATED: &str = " s simulated in ";
 
-fn simulated_text(simulated: Duration, took: Duration) -> String {
+pub fn simulated_text(simulated: Duration, took: Duration) -> String {
     format!("{:.1}{SIMULATED}{:.1} s", simulated.as_secs_f64(), took.as_secs_f64())
 }
 

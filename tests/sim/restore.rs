@@ -298,5 +298,5 @@ fn broker(id: u32, bucket: &SimulatedBucket) -> BrokerSetup {
     config.settings.data_dirs = vec![DATA_DIRS[0].into()];
     config.settings.journal_bytes = 0;
     config.settings.offsets_topic_partitions = 2;
-    BrokerSetup { config, disk: Some(SimDisk::new(id.into()).mount()), tokens: None }
+    BrokerSetup { config, disk: Some(SimDisk::new(id.into()).mount()), tokens: None, sources: None }
 }

@@ -98,7 +98,7 @@ impl Progress {
         self.not_recovered.get().cloned()
     }
 
-    fn set_simulated(&self, elapsed: Duration) {
+    pub fn set_simulated(&self, elapsed: Duration) {
         self.simulated.store(elapsed.as_millis() as u64, Ordering::Relaxed);
     }
 }
@@ -112,7 +112,7 @@ impl Progress {
 /// If a guarantee is broken, or the cluster does not work again after the faults.
 pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let event_log = progress.event_log.clone();
-    let mut sim = new_simulation(task);
+    let mut sim = new_simulation(task.timing_seed, task.plan.lasts);
     let world = World::new(task.plan.swarm.clone());
     let schedule = &task.schedule;
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
@@ -260,10 +260,11 @@ fn may_set_cluster_time_back(fault: &Fault, clients: &[String]) -> bool {
     }
 }
 
-fn new_simulation<'a>(task: &RunConfig) -> turmoil::Sim<'a> {
+/// Creates a simulation without hosts, for a load that takes the time `lasts`.
+pub fn new_simulation<'a>(timing_seed: u64, lasts: Duration) -> turmoil::Sim<'a> {
     turmoil::Builder::new()
-        .rng_seed(task.timing_seed)
-        .simulation_duration(task.plan.lasts + REST_MAX)
+        .rng_seed(timing_seed)
+        .simulation_duration(lasts + REST_MAX)
         .tick_duration(Duration::from_millis(1))
         .min_message_latency(Duration::from_micros(100))
         .max_message_latency(MESSAGE_MAX)

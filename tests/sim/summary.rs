@@ -22,7 +22,7 @@ pub struct Summary {
 /// A [`Violation`] of a guarantee.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ViolationSummary {
-    /// `P1` to `P7`, `Q1` to `Q7`, `liveness` or `metadata`.
+    /// `P1` to `P7`, `Q1` to `Q7`, `M1` to `M4`, `liveness` or `metadata`.
     pub guarantee: String,
     /// The name of the oracle's anomaly, such as `Lost`.
     pub anomaly: String,

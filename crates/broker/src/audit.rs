@@ -13,10 +13,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use highwater_metadata::{
-    AdminCommand, ClusterImage, CredentialChange, Election, ListChange, QuotaChange, ThrottleChange,
+    AdminCommand, ClusterImage, CredentialChange, Election, ListChange, Mirror, MirrorCommand, QuotaChange,
+    ThrottleChange,
 };
 use highwater_security::{AclFilter, Principal};
-use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicPartition};
+use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicId, TopicPartition};
 
 pub(crate) use self::limiter::AuditLimiter;
 use self::limiter::{LineLimit, Subject};
@@ -259,9 +260,33 @@ impl Description {
                 ("alter cluster configs", "the cluster".to_owned(), list(&change.values, ", ", describe))
             }
             AdminCommand::RestoreTopic(restore) => ("restore topic", restore.name.clone(), describe_restore(restore)),
+            AdminCommand::Mirror { name, command } => {
+                let (action, details) = describe_mirror_command(command, image);
+                (action, name.clone(), details)
+            }
             AdminCommand::EnableQueues => ("enable queues", "the cluster".to_owned(), String::new()),
         };
         Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
+    }
+}
+
+/// Returns the action and the details of a change of a mirror.
+fn describe_mirror_command(command: &MirrorCommand, image: &ClusterImage) -> (&'static str, String) {
+    let name = |id: &TopicId| image.topic(*id).map_or_else(|| id.to_string(), |topic| topic.name.to_string());
+    match command {
+        MirrorCommand::Create { mirror, .. } => {
+            let Mirror { source_cluster_id, topics, groups, adopts, .. } = mirror;
+            let adopts = if *adopts { ", adopting topics" } else { "" };
+            ("create mirror", format!("topics {topics} and groups {groups} of cluster {source_cluster_id}{adopts}"))
+        }
+        MirrorCommand::SetRate { bytes_per_second_max: Some(rate) } => ("throttle mirror", format!("{rate} bytes/s")),
+        MirrorCommand::SetRate { bytes_per_second_max: None } => ("throttle mirror", "no limit".to_owned()),
+        MirrorCommand::CutOver { topics, .. } => ("begin cut-over", list(topics, ", ", |(id, _)| name(id))),
+        MirrorCommand::FailOver { topics } => ("fail over", or_all_topics(list(topics, ", ", name))),
+        MirrorCommand::Restart { topics, .. } => ("restart mirror", list(topics, ", ", |topic| topic.name.to_string())),
+        MirrorCommand::Delete { deletes_topics } => {
+            ("delete mirror", if *deletes_topics { "with its topics" } else { "" }.to_owned())
+        }
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicBool;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_settings::{
-    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, SecuritySettings, TierSettings,
-    TracingSettings,
+    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, MirrorSettings, SecuritySettings,
+    TierSettings, TracingSettings,
 };
 use highwater_tier::Bucket;
 use highwater_types::HostPort;
@@ -30,6 +30,8 @@ pub struct BrokerConfig {
     pub tier: TierSettings,
     /// The bucket that `tier` names. `None`: topics can't be tiered or backed up.
     pub bucket: Option<Arc<dyn Bucket>>,
+    /// The section `[mirror]`.
+    pub mirror: MirrorSettings,
     /// The section `[gateway]`.
     pub gateway: GatewayLimits,
     /// The section `[kafka]`.
@@ -97,6 +99,7 @@ impl Default for BrokerConfig {
             tracing: TracingSettings::default(),
             tier: TierSettings::default(),
             bucket: None,
+            mirror: MirrorSettings::default(),
             gateway: GatewayLimits::default(),
             kafka: KafkaSettings::default(),
             listeners: Vec::new(),

@@ -25,6 +25,7 @@ use crate::coordinator::Coordinators;
 use crate::error::{Fatal, FatalSignal, StartError};
 use crate::insight::{Measurements, Observer, OwnReporter};
 use crate::metrics::BrokerMetrics;
+use crate::mirrors::MirrorsLink;
 use crate::quotas::QuotaMeter;
 use crate::records::RecordRequests;
 use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, OtherBrokers, SelfReport};
@@ -50,6 +51,7 @@ pub struct BrokerParts {
     /// The slots for connections of all protocols.
     pub connections: Arc<ConnectionLimiter>,
     pub fatal: FatalSignal,
+    pub mirrors: MirrorsLink,
     pub(crate) observer: Arc<Observer>,
 }
 
@@ -96,6 +98,7 @@ impl BrokerParts {
             clients: Arc::default(),
             uncreated_topics: Arc::default(),
             backups: Arc::default(),
+            mirrors: MirrorsLink::default(),
             measurements: Measurements::new(Duration::from_millis(config.settings.progress_time_max_ms)),
         });
         let clients = Arc::clone(&observer.clients);
@@ -112,6 +115,7 @@ impl BrokerParts {
             metrics: Arc::clone(&observer.metrics),
             connections: Arc::clone(&observer.connections),
             fatal: FatalSignal::default(),
+            mirrors: observer.mirrors.clone(),
             observer,
         };
         Ok((this, last_run, events))
@@ -162,7 +166,8 @@ impl BrokerParts {
             coordinators.clone(),
             verifier,
             env.entropy.clone(),
-        );
+        )
+        .with_mirrors(self.mirrors.clone());
         let authentication = Authentication::new(access.clone(), config.security.clone(), tokens, env);
         let records = self.records.clone();
         let entropy = env.entropy.clone();
@@ -199,6 +204,7 @@ impl BrokerParts {
             has_partition_lag: self.config.settings.partition_lag_metrics,
             queue_metrics: Arc::default(),
             backups: self.observer.backups.clone(),
+            mirrors: self.mirrors.clone(),
             shares: api.shares.clone(),
             link: link.clone(),
             coordinators: coordinators.clone(),

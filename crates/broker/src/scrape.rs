@@ -1,6 +1,7 @@
 //! Writes the metrics page of a broker, from its counters and its current state.
 
 mod groups;
+mod mirrors;
 mod queues;
 mod tier;
 
@@ -21,6 +22,7 @@ use crate::backup::BackupStatus;
 use crate::controller_link::ClusterLink;
 use crate::coordinator::{Coordinators, GroupLag, Inspect};
 use crate::metrics::{Api, BrokerMetrics};
+use crate::mirrors::MirrorsLink;
 use crate::requests::InsightRequests;
 use crate::share::ShareRequests;
 
@@ -47,6 +49,7 @@ pub struct BrokerScrape {
     pub(crate) coordinators: Arc<Coordinators>,
     pub(crate) insight: Arc<InsightRequests>,
     pub(crate) backups: Arc<BackupStatus>,
+    pub(crate) mirrors: MirrorsLink,
 }
 
 impl BrokerScrape {
@@ -62,6 +65,7 @@ impl BrokerScrape {
         }
         self.disks(page);
         self.tiers(page).await;
+        self.mirrors(page);
         self.cluster(page);
         self.groups(page).await;
         self.lags(page).await;

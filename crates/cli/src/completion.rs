@@ -53,6 +53,11 @@ pub fn queues() -> ArgValueCandidates {
     ArgValueCandidates::new(|| to_candidates(group_names(|group| group.protocol == GroupProtocol::Share)))
 }
 
+/// Completes the name of a mirror.
+pub fn mirrors() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| to_candidates(mirror_names()))
+}
+
 /// Completes the arguments of `highwater explain`: a topic, or the word `group` or `broker` and a name.
 pub fn subjects() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
@@ -85,6 +90,13 @@ fn group_names(is_wanted: fn(&GroupListing) -> bool) -> Vec<String> {
     ask_cluster(async |client: Client| {
         let groups = client.admin().list_groups().await.ok()?;
         Some(groups.into_iter().filter(is_wanted).map(|group| group.group_id).filter(|id| is_plain(id)).collect())
+    })
+}
+
+fn mirror_names() -> Vec<String> {
+    ask_cluster(async |client: Client| {
+        let mirrors = client.admin().list_mirrors().await.ok()?;
+        Some(mirrors.into_iter().map(|mirror| mirror.name).filter(|name| is_plain(name)).collect())
     })
 }
 

@@ -53,10 +53,11 @@ mod setters;
 
 pub use admin::{
     Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
-    ControllerCheck, ControllerDescription, DataDirContents, EventFilter, GroupAlteration, GroupConfigEntry,
-    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, NewTopic,
-    PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation,
-    ReplicaMove, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
+    ControllerCheck, ControllerDescription, CutOverOptions, DataDirContents, EventFilter, GroupAlteration,
+    GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan,
+    NewMirror, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription,
+    ReplicaLocation, ReplicaMove, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription,
+    UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -85,7 +86,9 @@ pub use highwater_types::{
 };
 pub use highwater_views::{
     Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, ConfigEntry, DataDirCheck, Explanation,
-    Finding, GroupActivity, LagCheck, MovingPartition, ReplicaProgress, Severity, StopBlocker, TopicActivity,
+    Finding, GroupActivity, LagCheck, MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorPlan,
+    MirrorStatus, MirrorTopicState, MirrorTopicStatus, MirrorVerification, MovingPartition, PlannedMirrorTopic,
+    ReplicaProgress, Severity, StopBlocker, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

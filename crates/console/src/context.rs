@@ -190,6 +190,7 @@ impl PageContext {
             is_read_only: self.options.is_read_only,
             user: self.has_logged_in().then(|| self.caller.principal.name().to_owned()),
             offers_login: self.access().is_enabled(),
+            has_mirrors: !self.api().image().mirrors.is_empty(),
         }
     }
 

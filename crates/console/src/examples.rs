@@ -8,9 +8,9 @@ use bytes::Bytes;
 use highwater_client::ConsumerRecord;
 use highwater_diagnostics::{
     BrokerReport, ClusterReport, ControllerReport, DataDirReport, GroupPartition, GroupReport, GroupState,
-    QueuePartition, QueueReport, TopicActivity,
+    MirroredGroup, MirroredPartition, QueuePartition, QueueReport, TopicActivity,
 };
-use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
+use highwater_metadata::{BrokerState, ClusterImage, MirrorState, PartitionState, Record, TopicMirror, TopicState};
 use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{
     BrokerEpoch, BrokerId, ControllerId, GroupId, HostPort, IncarnationId, LeaderEpoch, Offset, PartitionId,
@@ -101,6 +101,51 @@ pub fn busy() -> ClusterReport {
         }],
         ..empty()
     }
+}
+
+/// The mirror `old` has copied a quarter of `orders`, and the members of `billing` wait until it has left the source.
+pub fn mirrored() -> ClusterReport {
+    let mut report = busy();
+    let image = Arc::make_mut(&mut report.image);
+    image.mirrors.insert("old".to_owned(), Arc::default());
+    let orders = Arc::make_mut(image.topics.get_mut(&TopicId::from_u128(1)).unwrap());
+    orders.mirror = Some(Arc::new(TopicMirror {
+        mirror: Some("old".to_owned()),
+        source_id: TopicId::NIL,
+        first_epoch: LeaderEpoch::FIRST,
+        is_adopted: false,
+        state: MirrorState::Following,
+        has_fence: false,
+        cut_over_failure: None,
+        has_caught_up: true,
+        caught_up_at: None,
+        missed: None,
+    }));
+    for (partition, state) in orders.iter() {
+        let leader = report.brokers.get_mut(&state.leader.unwrap()).unwrap();
+        leader.mirrors.entry("old".to_owned()).or_default().partitions.push(MirroredPartition {
+            partition,
+            copied_to: Offset::new(250),
+            source_start: Some(Offset::ZERO),
+            source_end: Some(Offset::new(1000)),
+            behind: Some(Duration::from_secs(12)),
+            caught_up_at: None,
+            source_written_ago: None,
+            checked_in: None,
+            problem: None,
+        });
+    }
+    let billing = &mut report.groups[0];
+    (billing.state, billing.members) = (GroupState::Empty, 0);
+    let coordinator = report.brokers.get_mut(&billing.coordinator).unwrap();
+    coordinator.mirrors.entry("old".to_owned()).or_default().groups.push(MirroredGroup {
+        group: billing.group.clone(),
+        has_moved: false,
+        has_source_members: true,
+        waits_for: Some("it still has members at the source".to_owned()),
+        problem: None,
+    });
+    report
 }
 
 /// The queue `mail`, which has records in each state in partition 2 of `orders`.

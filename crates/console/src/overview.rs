@@ -10,6 +10,7 @@ use highwater_diagnostics::{
 };
 use highwater_metadata::{BrokerState, BrokerStatus, TopicState};
 use highwater_types::{BrokerId, CleanupPolicy, GroupId, HostPort, TimestampMs, TopicId, TopicName, is_internal_topic};
+use highwater_views::MirrorStatus;
 
 /// The time that the chart of the traffic covers.
 const TRAFFIC_TIME: Duration = Duration::from_secs(15 * 60);
@@ -26,6 +27,7 @@ pub struct ClusterOverview {
     pub topics: Vec<TopicSummary>,
     pub brokers: Vec<BrokerSummary>,
     pub groups: Vec<GroupSummary>,
+    pub mirrors: Vec<MirrorStatus>,
     pub partitions: PartitionCounts,
     /// The traffic of all brokers together, the oldest first.
     pub traffic: Vec<ByteRates>,
@@ -129,7 +131,14 @@ impl ClusterOverview {
     pub fn new(report: Arc<ClusterReport>) -> Self {
         let image = &report.image;
         let activity = activity_by_topic(&report);
-        let groups: Vec<GroupSummary> = report.groups.iter().map(|group| summarize_group(group, &report)).collect();
+        let mut groups: Vec<GroupSummary> = report.groups.iter().map(|group| summarize_group(group, &report)).collect();
+        // A mirrored group is not inactive while its members are at the source.
+        let at_source = report.groups_at_source();
+        for group in
+            groups.iter_mut().filter(|group| group.trend == Trend::NobodyReads && at_source.contains(&group.id))
+        {
+            group.trend = Trend::Unknown;
+        }
         let lags = lag_by_topic(&report.groups);
         let mut topics: Vec<TopicSummary> = image
             .topics
@@ -142,6 +151,7 @@ impl ClusterOverview {
             topics,
             brokers: summarize_brokers(&report),
             groups,
+            mirrors: report.mirrors(),
             partitions: count_partitions(&report),
             traffic: combine_traffic(report.now, report.brokers.values().map(|broker| broker.traffic.as_slice())),
             report,

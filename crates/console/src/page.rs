@@ -23,6 +23,7 @@ pub enum Tab {
     Queues,
     Clients,
     Transactions,
+    Mirrors,
     Brokers,
     Events,
     Access,
@@ -38,6 +39,8 @@ pub struct PageHeader {
     pub user: Option<String>,
     /// The viewer may see more after a login.
     pub offers_login: bool,
+    /// The cluster has a mirror, so the menu lists their page.
+    pub has_mirrors: bool,
 }
 
 const TABS: &[(Tab, &str, &str)] = &[
@@ -47,6 +50,7 @@ const TABS: &[(Tab, &str, &str)] = &[
     (Tab::Queues, "Queues", "/queues"),
     (Tab::Clients, "Clients", "/clients"),
     (Tab::Transactions, "Transactions", "/transactions"),
+    (Tab::Mirrors, "Mirrors", "/mirrors"),
     (Tab::Brokers, "Brokers", "/brokers"),
     (Tab::Events, "Events", "/events"),
     (Tab::Access, "Access", "/users"),
@@ -97,7 +101,7 @@ impl HtmlPage {
                 @if let Some(cluster) = &header.cluster { span.cluster title={ "Cluster " (cluster) } { (cluster) } }
                 @if header.is_read_only { span.quiet.small { "read-only" } }
                 nav aria-label="Pages" {
-                    @for &(tab, name, address) in TABS {
+                    @for &(tab, name, address) in TABS.iter().filter(|(tab, ..)| *tab != Tab::Mirrors || header.has_mirrors) {
                         a href=(address) aria-current=[(self.tab == Some(tab)).then_some("page")] { (name) }
                     }
                 }
@@ -134,6 +138,14 @@ mod tests {
         });
         assert!(text.contains("<title>&lt;script&gt; · &lt;i&gt; · Highwater</title>"), "{text}");
         assert!(text.contains("<span class=\"who\">&lt;b&gt;&quot;&amp;</span>"), "{text}");
+    }
+
+    #[test]
+    fn the_menu_lists_mirrors_only_if_one_exists() {
+        for has_mirrors in [false, true] {
+            let header = PageHeader { has_mirrors, ..PageHeader::default() };
+            assert_eq!(HtmlPage::new(None, "t", Markup::default()).render(&header).contains("/mirrors"), has_mirrors);
+        }
     }
 
     #[test]

@@ -179,3 +179,28 @@ pub fn create_topic(topic: &TopicName) -> String {
 pub fn tier_status(topic: &TopicName) -> String {
     format!("{TIER_STATUS} {topic}")
 }
+
+/// Shows the progress of a mirror's topics and groups.
+pub fn mirror_status(mirror: &str) -> String {
+    format!("highwater mirror status {mirror}")
+}
+
+/// Promotes a mirrored topic with the records that it has.
+pub fn fail_over_topic(mirror: &str, topic: &TopicName) -> String {
+    format!("highwater mirror fail-over {mirror} {topic}")
+}
+
+/// Deletes a mirrored topic, and copies it again.
+pub fn restart_mirrored_topic(mirror: &str, topic: &TopicName) -> String {
+    format!("highwater mirror restart {mirror} {topic}")
+}
+
+/// Changes the rate limit of a mirror. The limit is rounded up to whole MiB.
+pub fn throttle_mirror(mirror: &str, bytes_per_second: u64) -> String {
+    format!("highwater mirror throttle {mirror} {}MiB", bytes_per_second.div_ceil(1 << 20))
+}
+
+/// Deletes a mirror whose topics are all promoted. The topics stay.
+pub fn delete_mirror(mirror: &str) -> String {
+    format!("highwater mirror delete {mirror}")
+}

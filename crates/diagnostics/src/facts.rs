@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_metadata::{BrokerState, BrokerStatus, FenceCause, TopicState};
+use highwater_metadata::{BrokerState, BrokerStatus, FenceCause, MirrorState, TopicState};
 use highwater_types::share::ShareOrdering;
 use highwater_types::units::{format_bytes, format_duration, format_thousands};
 use highwater_types::words::printable;
@@ -103,12 +103,33 @@ fn topic_facts(report: &ClusterReport, name: &TopicName) -> Vec<String> {
         size_fact(&activity),
         traffic_fact(&activity),
     ];
+    facts.extend(mirror_fact(report, topic));
     facts.extend(reader_facts(report, topic.id));
     let queues = report.queues.iter().filter(|queue| queue.topics().contains(&topic.id)).take(READERS_MAX);
     facts.extend(
         queues.map(|queue| format!("Queue `{}` reads it with {}.", queue.group, count(queue.workers, "worker"))),
     );
     facts
+}
+
+/// Says which mirror has the topic, and who may write to it.
+fn mirror_fact(report: &ClusterReport, topic: &TopicState) -> Option<String> {
+    let mirror = topic.mirror.as_deref()?;
+    let name = mirror.mirror.as_deref()?;
+    Some(match mirror.state {
+        MirrorState::Following => {
+            let status = report.mirrors().into_iter().find(|status| status.name == name)?;
+            let behind = status.topics.iter().find(|status| status.topic == topic.name.as_str())?.offsets_behind();
+            let behind = behind.map(|offsets| format!(", and is {} behind the source", count(offsets, "offset")));
+            format!("Mirror `{name}` copies it{}. It is read-only until a cut-over.", behind.unwrap_or_default())
+        }
+        MirrorState::Closing { .. } => format!("Mirror `{name}` copies it, and a cut-over is in progress."),
+        MirrorState::Stopped { .. } => format!("Mirror `{name}` has stopped copying it. It is read-only."),
+        MirrorState::Promoted { is_fail_over, .. } => {
+            let command = if is_fail_over { "fail-over" } else { "cut-over" };
+            format!("A {command} of mirror `{name}` has promoted it, so it accepts writes.")
+        }
+    })
 }
 
 fn leaders_fact(topic: &TopicState) -> String {
@@ -194,7 +215,11 @@ fn group_facts(report: &ClusterReport, id: &GroupId) -> Vec<String> {
         lag_fact(report, group),
         commit,
     ];
-    facts.extend(undecided_checks(report, group));
+    if group.members == 0 && report.groups_at_source().contains(id) {
+        facts.push("It has not moved here yet: a mirror copies its offsets from the source.".to_owned());
+    } else {
+        facts.extend(undecided_checks(report, group));
+    }
     facts
 }
 

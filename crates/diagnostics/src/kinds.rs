@@ -165,6 +165,35 @@ finding_kinds! {
     BACKUP_FAILING = Risk, "backup_failing",
         "The upload of the catalog or of a snapshot fails. A restore would bring back an older state.",
         "Remove the cause that the error names. The broker retries automatically.";
+    MIRROR_STOPPED = Risk, "mirror_stopped",
+        "A mirror can't keep a topic equal to the source's, for example because the source has lost records. The topic \
+         keeps its records, and gets no more.",
+        "Choose one side. A fail-over keeps the records here and accepts writes, but never gets the source's other \
+         records. A restart deletes the topic here, with any records that the source has lost, and copies it again.";
+    MIRROR_SOURCE_UNUSABLE = Risk, "mirror_source_unusable",
+        "Brokers can't reach the source of a mirror, or it rejects them. Records and offsets are not copied.",
+        "Remove the cause that the error names. Brokers retry automatically. If the source is gone permanently, run \
+         `highwater mirror fail-over`, which loses the records that are not copied.";
+    MIRROR_BEHIND = Risk, "mirror_behind",
+        "A mirrored topic is more than 30 s behind its source. Consumers get records late, and a fail-over would lose \
+         those that are not copied.",
+        "Follow the finding: it names the error or the rate limit if there is one.";
+    MIRROR_SYNC_FAILING = Risk, "mirror_sync_failing",
+        "A mirror can't create or update a topic, list the source's groups, or remove the ACL by which a failed \
+         cut-over has fenced the source.",
+        "Remove the cause that the error names. The mirror retries automatically.";
+    MIRROR_OFFSETS_NOT_COPIED = Risk, "mirror_offsets_not_copied",
+        "A mirror can't copy the offsets of a consumer group or a queue. After a fail-over, its members would repeat or \
+         skip records.",
+        "Remove the cause that the error names. The coordinator retries automatically.";
+    MIRROR_MISSED_RECORDS = Risk, "mirror_missed_records",
+        "In the last 24 hours, the source has deleted records before the mirror had copied them.",
+        "Write the records again, if their producers still have them. Keep records for longer at the source.";
+    MIRROR_SOURCE_AHEAD = Risk, "mirror_source_ahead",
+        "A topic is promoted, and the source has records that this cluster will never get. Producers still write \
+         there, or a fail-over has lost these records.",
+        "Move all producers to this cluster. Read the missing records at the source, and write them here if they are \
+         needed. Deleting the mirror ends this check, which is also right if the source now mirrors this cluster.";
     ACCESS_CONTROL_MISSING = Risk, "access_control_missing",
         "A broker has no super users, although other brokers have some or the cluster has ACLs. Without ACLs, every \
          client may do everything through that broker.",
@@ -336,6 +365,15 @@ finding_kinds! {
     QUEUE_DELAYS_IGNORED = Notice, "queue_delays_ignored",
         "Records were delivered immediately in the last minutes, because their header `highwater-deliver-at` is not a time.",
         "Let the producers write the milliseconds since 1970, as decimal text.";
+    MIRROR_GROUP_WAITS = Notice, "mirror_group_waits",
+        "Members of a mirrored group or queue are held back, until it has no members at the source and its last offsets \
+         are copied. This is normal during a rolling restart.",
+        "Stop the group's members at the source, or remove the cause that the finding names. The members here then start \
+         automatically. A fail-over admits them at once, but loses the records and commits that are not copied.";
+    MIRROR_COPYING = Notice, "mirror_copying",
+        "A mirror makes progress with the records that the source had when the copy began, or when the partition's leader \
+         here changed.",
+        "Wait.";
     ACCESS_CONTROL_OFF = Notice, "access_control_off",
         "The cluster has users, but no ACL and no super users. Every client that can connect may do everything.",
         "Set `security.super_users` on all brokers, and create ACLs for the other users.";

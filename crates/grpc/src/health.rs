@@ -5,7 +5,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
 /// The names that health checks can ask for. The empty name stands for the whole broker.
-const SERVICES: [&str; 9] = [
+const SERVICES: [&str; 10] = [
     "",
     "highwater.v1.Data",
     "highwater.v1.Metadata",
@@ -15,6 +15,7 @@ const SERVICES: [&str; 9] = [
     "highwater.v1.Insight",
     "highwater.v1.Backups",
     "highwater.v1.ClusterConfigs",
+    "highwater.v1.Mirrors",
 ];
 
 /// Tells health checks whether the broker serves. Clones share the state.

@@ -22,6 +22,8 @@ mod insight;
 mod login;
 mod markers;
 mod metadata;
+mod mirror_nodes;
+mod mirrors;
 mod produce_session;
 mod queue_wire;
 mod queues;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use highwater_broker::{BrokerApi, BrokerParts, JoinedBroker};
+use highwater_mirror::MirrorService;
 use highwater_proto::internal::group_backups_server::GroupBackupsServer;
+use highwater_proto::internal::mirror_nodes_server::MirrorNodesServer;
 use highwater_proto::internal::reports_server::ReportsServer;
 use highwater_proto::internal::share_partitions_server::SharePartitionsServer;
 use highwater_proto::internal::transaction_markers_server::TransactionMarkersServer;
@@ -14,6 +16,7 @@ use highwater_proto::v1::cluster_configs_server::ClusterConfigsServer;
 use highwater_proto::v1::coordinator_server::CoordinatorServer;
 use highwater_proto::v1::insight_server::InsightServer;
 use highwater_proto::v1::metadata_server::MetadataServer;
+use highwater_proto::v1::mirrors_server::MirrorsServer;
 use highwater_proto::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
 use tonic::service::Routes;
 
@@ -25,18 +28,26 @@ use super::health::Health;
 use super::insight::InsightService;
 use super::markers::MarkersService;
 use super::metadata::MetadataService;
+use super::mirror_nodes::MirrorNodesService;
+use super::mirrors::MirrorsService;
 use super::queues::QueuesService;
 use super::reports::ReportsService;
 use super::share_partitions::SharePartitionsService;
 use crate::backups::{BackupsService, GroupBackupsService};
 
 /// Returns the services for clients.
-pub fn client_routes(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
-    with_reflection(shared_services(parts, api, health))
+pub fn client_routes(parts: &BrokerParts, api: &BrokerApi, mirrors: &Arc<MirrorService>, health: &Health) -> Routes {
+    let mirrors = MirrorsServer::new(MirrorsService(Arc::clone(mirrors)));
+    with_reflection(shared_services(parts, api, health).add_service(mirrors))
 }
 
 /// Returns the services for other nodes. No client may call those that only nodes have.
-pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) -> Routes {
+pub fn node_routes(
+    parts: &BrokerParts,
+    joined: &JoinedBroker,
+    mirrors: &Arc<MirrorService>,
+    health: &Health,
+) -> Routes {
     shared_services(parts, &joined.api, health)
         .add_service(parts.replicas.replication_service(&parts.config.settings))
         .add_service(TransactionMarkersServer::new(MarkersService::new(Arc::clone(&joined.coordinators))))
@@ -49,6 +60,9 @@ pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) 
                 .max_decoding_message_size(MESSAGE_SIZE_MAX),
         )
         .add_service(UploadsServer::new(BackupsService(Arc::clone(&joined.api.backups))))
+        .add_service(
+            MirrorNodesServer::new(MirrorNodesService(Arc::clone(mirrors))).max_decoding_message_size(MESSAGE_SIZE_MAX),
+        )
         .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
 }
 

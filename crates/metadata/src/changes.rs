@@ -36,6 +36,7 @@ impl Changes {
             Record::TopicCreated { topic } => _ = self.topics.insert(topic.id),
             Record::TopicDeleted { topic, .. }
             | Record::TopicConfigured { topic, .. }
+            | Record::TopicMirrorChanged { topic, .. }
             | Record::PartitionsAdded { topic, .. } => _ = self.topics.insert(*topic),
             Record::PartitionChanged { partition, .. } => _ = self.topics.insert(partition.topic),
             // Counters, terms, cluster configs and the feature level are looked up when they are needed.
@@ -54,6 +55,7 @@ impl Changes {
             | Record::LoginSecretChosen { .. }
             | Record::QuotaChanged(_)
             | Record::GroupConfigured { .. }
+            | Record::MirrorChanged { .. }
             | Record::TieringEnabled { .. }
             | Record::TieringDisabled { .. }
             | Record::TierChanged { .. }

@@ -16,6 +16,7 @@ use crate::copies_found::DataDirPaths;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;
+use crate::mirror::{MIRROR_COMPACTION_LAG_MS, Mirror, TopicMirror};
 use crate::partition_state::PartitionState;
 use crate::quotas::ClientQuotas;
 use crate::throttles::MoveThrottles;
@@ -155,6 +156,9 @@ pub struct TopicState {
     /// The topic's `cleanup.policy` has changed from one that compacts to `delete`. Up to version 0.4.0, that was not noted.
     #[serde(default, skip_serializing_if = "crate::replica_condition::is_default")]
     pub was_compacted: bool,
+    /// `None`: the topic has never been mirrored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Arc<TopicMirror>>,
 }
 
 impl TopicState {
@@ -165,18 +169,26 @@ impl TopicState {
         partitions: Vec<PartitionState>,
         configs: BTreeMap<String, String>,
     ) -> Self {
-        Self { id, name, partitions, configs, defaulted: BTreeSet::new(), was_compacted: false }
+        Self { id, name, partitions, configs, defaulted: BTreeSet::new(), was_compacted: false, mirror: None }
     }
 
     /// Returns the effective configuration. An override that this version of the program does not know is ignored.
+    ///
+    /// A mirrored topic has no retention until it is promoted: it deletes the records that its source has deleted. It
+    /// also compacts later than its source.
     pub fn config(&self) -> TopicConfig {
-        let config = TopicConfig::from_overrides(&self.configs).unwrap_or_else(|_| {
+        let mut config = TopicConfig::from_overrides(&self.configs).unwrap_or_else(|_| {
             let known = |(key, value): &(&String, &String)| {
                 TopicConfig::from_overrides(&BTreeMap::from([((*key).clone(), (*value).clone())])).is_ok()
             };
             let valid = self.configs.iter().filter(known).map(|(k, v)| (k.clone(), v.clone())).collect();
             TopicConfig::from_overrides(&valid).unwrap_or_default()
         });
+        if self.unpromoted_mirror().is_some() {
+            config.retention_ms = None;
+            config.retention_bytes = None;
+            config.compaction_lag_ms_min = config.compaction_lag_ms_min.max(MIRROR_COMPACTION_LAG_MS);
+        }
         TopicConfig { was_compacted: self.was_compacted, ..config }
     }
 
@@ -237,6 +249,9 @@ pub struct ClusterImage {
     /// The name of the cluster's backup, and the sources of restored topics.
     #[serde(default, skip_serializing_if = "Backups::is_empty")]
     pub backups: Backups,
+    /// The mirrors, by name. Their topics have [`TopicState::mirror`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mirrors: BTreeMap<String, Arc<Mirror>>,
     /// The limits that operators have set for the rate of moves.
     pub throttles: MoveThrottles,
     /// The brokers that were removed, each with its last process. That process can't register again. A later one with

@@ -46,6 +46,7 @@ mod history;
 mod image;
 mod local_log;
 mod log_rank;
+mod mirror;
 mod move_end;
 mod partition_state;
 mod placement;
@@ -90,6 +91,10 @@ pub use image::{
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
 pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
+pub use mirror::{
+    MIRRORED_BY_KEY, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate, MissedRecords, SourceTopic,
+    TopicMirror, Writer, check_mirror_name, fence_acl,
+};
 pub use partition_state::{LogSearch, PartitionState, ReplicaLogEnd, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};

@@ -18,6 +18,7 @@ use crate::features::{UnsupportedLevel, deserialize_supported};
 use crate::image::{
     BrokerEpochCounter, BrokerState, ClusterImage, ControllerState, JsonError, ProducerIdCounter, TopicState,
 };
+use crate::mirror::{Mirror, TopicMirror};
 use crate::partition_state::PartitionState;
 use crate::tier::{Purge, TierState, TopicTiers};
 
@@ -167,6 +168,15 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         catalog: Option<crate::CatalogRegistration>,
     },
+    /// `None`: the mirror is deleted.
+    MirrorChanged {
+        name: String,
+        mirror: Option<Mirror>,
+    },
+    TopicMirrorChanged {
+        topic: TopicId,
+        mirror: TopicMirror,
+    },
     /// From here on, the metadata is only for nodes that support this level.
     FeatureRaised {
         #[serde(deserialize_with = "deserialize_supported")]
@@ -195,6 +205,9 @@ impl Record {
     /// level, because older releases can't parse it.
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
+            Self::TopicCreated { topic: TopicState { mirror: Some(_), .. } }
+            | Self::MirrorChanged { .. }
+            | Self::TopicMirrorChanged { .. } => FeatureLevel::MIRRORS,
             Self::TopicCreated { topic: TopicState { configs, .. } } | Self::TopicConfigured { configs, .. }
                 if TopicConfig::from_overrides(configs).is_ok_and(|config| config.tier.uses_bucket()) =>
             {
@@ -318,6 +331,7 @@ impl ClusterImage {
                 // The lost history may have cancelled a purge, and may use its objects.
                 self.tiers.purges.clear();
                 self.distrust_configs(*at);
+                self.stop_mirrored_topics();
                 self.restorations = self.restorations.max(*restorations);
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next_producer_id));
@@ -349,6 +363,13 @@ impl ClusterImage {
             Record::PurgeChanged { topic, purge: Some(purge) } => _ = self.tiers.purges.insert(*topic, purge.clone()),
             Record::PurgeChanged { topic, purge: None } => _ = self.tiers.purges.remove(topic),
             Record::BackupChanged { change, catalog } => self.replay_backup_change(change, catalog.as_ref()),
+            Record::MirrorChanged { name, mirror: Some(mirror) } => {
+                self.mirrors.insert(name.clone(), Arc::new(mirror.clone()));
+            }
+            Record::MirrorChanged { name, mirror: None } => _ = self.mirrors.remove(name),
+            Record::TopicMirrorChanged { topic, mirror } => {
+                self.topic_mut(*topic)?.mirror = Some(Arc::new(mirror.clone()))
+            }
             Record::FeatureRaised { level } => {
                 UnsupportedLevel::check(*level)?;
                 self.feature_level = *level;

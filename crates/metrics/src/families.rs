@@ -206,6 +206,22 @@ families! {
     QUEUE_INVALID_DELIVERY_TIMES: Counter "highwater_queue_invalid_delivery_times_total" ["group", "topic"]
         "Records whose header highwater-deliver-at was ignored because it is not a time, at the leader.";
 
+    // Mirrors. A cluster without mirrors has none of these.
+    MIRROR_COPIED_BYTES: Counter "highwater_mirror_copied_bytes_total" ["mirror"]
+        "Bytes of record batches copied from the source, at the leader.";
+    MIRROR_LAG: Gauge "highwater_mirror_lag" ["mirror"]
+        "Offsets of the source that are not copied yet, in the partitions led here.";
+    MIRROR_LAG_SECONDS: Gauge "highwater_mirror_lag_seconds" ["mirror"]
+        "The longest time since a partition led here had all records of the source.";
+    MIRROR_SOURCE_USABLE: Gauge "highwater_mirror_source_usable" ["mirror"]
+        "0 if this broker's last request for the source's metadata has failed, and otherwise 1.";
+    MIRROR_TOPICS: Gauge "highwater_mirror_topics" ["mirror", "state"]
+        "Topics of a mirror, by state. Each broker counts those of the whole cluster.";
+    MIRROR_WAITING_GROUPS: Gauge "highwater_mirror_waiting_groups" ["mirror"]
+        "Groups and queues coordinated here whose members wait until they have moved from the source.";
+    MIRROR_OFFSETS_AFTER_PROMOTION: Gauge "highwater_mirror_offsets_after_promotion" ["mirror"]
+        "Offsets that the source has beyond the cut offsets of the promoted partitions led here.";
+
     // A broker in its cluster.
     BROKER_REGISTERED: Gauge "highwater_broker_registered" [] "1 once this broker is registered with the controllers.";
     BROKER_FENCED: Gauge "highwater_broker_fenced" []

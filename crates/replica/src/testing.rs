@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Env;
-use highwater_metadata::{BrokerState, ClusterImage, LeaderCopy, PartitionState, Record, TopicState};
+use highwater_metadata::{
+    BrokerState, ClusterImage, LeaderCopy, MirrorState, PartitionState, Record, TopicMirror, TopicState,
+};
 use highwater_record::{BatchBuilder, Compression};
 use highwater_replication_core::FollowerFetch;
 use highwater_settings::BrokerSettings;
@@ -30,6 +32,8 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The id of the broker under test.
 pub const ME: u32 = 1;
+/// The leader epoch in which mirrored topics begin.
+pub const MIRROR_EPOCH: LeaderEpoch = LeaderEpoch::new(1 << 20);
 
 pub fn broker(id: u32) -> BrokerId {
     BrokerId::new(id)
@@ -156,6 +160,26 @@ impl TestReplicas {
         self.replay(Record::TopicCreated { topic: TopicState::new(id, name, partitions, configs) });
         self.apply().await;
         id
+    }
+
+    /// Creates a topic with one partition that follows the source of the mirror `old`.
+    pub async fn create_mirrored_topic(&mut self, replicas: &[u32], configs: &[(&str, &str)]) -> TopicPartition {
+        let tp = partition_of(self.create_topic(1, replicas, configs).await, 0);
+        let mirror = TopicMirror {
+            mirror: Some("old".to_owned()),
+            source_id: TopicId::NIL,
+            first_epoch: MIRROR_EPOCH,
+            is_adopted: false,
+            state: MirrorState::Following,
+            has_fence: false,
+            cut_over_failure: None,
+            has_caught_up: true,
+            caught_up_at: Some(TimestampMs::new(0)),
+            missed: None,
+        };
+        self.replay(Record::TopicMirrorChanged { topic: tp.topic, mirror });
+        self.change(tp, |state| state.leader_epoch = MIRROR_EPOCH).await;
+        tp
     }
 
     /// Changes the state of a partition, as the controller does.

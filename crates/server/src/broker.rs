@@ -24,6 +24,7 @@ use highwater_gateway::{ClientControl, Gateway};
 use highwater_grpc::{GrpcBrokers, Health, client_routes, node_routes, start_servers};
 use highwater_kafka_server::KafkaConnections;
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
+use highwater_mirror::{MirrorService, SourceDirectory};
 use highwater_replica::{LastRun, Tasks};
 use highwater_storage::Disk;
 use highwater_transport::{ConnectionRouter, GrpcConnections};
@@ -88,8 +89,9 @@ impl Broker {
         env: Env,
         disk: Arc<dyn Disk>,
         tokens: Option<Arc<dyn TokenVerifier>>,
+        sources: Arc<dyn SourceDirectory>,
     ) -> BoxFuture<'static, Result<BrokerHandle, StartError>> {
-        Box::pin(Self::serve(config, env, disk, tokens))
+        Box::pin(Self::serve(config, env, disk, tokens, sources))
     }
 
     async fn serve(
@@ -97,6 +99,7 @@ impl Broker {
         env: Env,
         disk: Arc<dyn Disk>,
         tokens: Option<Arc<dyn TokenVerifier>>,
+        sources: Arc<dyn SourceDirectory>,
     ) -> Result<BrokerHandle, StartError> {
         let (parts, last_run, events) = BrokerParts::open(config, &env, &disk).await?;
         let ports = Ports::bind(&parts.config, &env).await?;
@@ -110,8 +113,10 @@ impl Broker {
         let joined = parts.join_cluster(&link, events, others, tokens, &env)?;
         let health = Health::new(&[highwater_gateway::SERVICE_NAME]).await;
         let api = joined.api.clone();
-        let for_nodes = node_routes(&parts, &joined, &health);
-        let for_clients = gateway(&api, internal_port).mount(client_routes(&parts, &api, &health));
+        let coordinators = Arc::clone(&joined.coordinators);
+        let mirrors = MirrorService::start(api.clone(), coordinators, sources, &parts.replicas.tasks, &parts.mirrors);
+        let for_nodes = node_routes(&parts, &joined, &mirrors, &health);
+        let for_clients = gateway(&api, internal_port).mount(client_routes(&parts, &api, &mirrors, &health));
         let authentication = Arc::clone(&api.authentication);
         let [clients, nodes] =
             start_servers(grpc_connections, for_clients, for_nodes, &parts, authentication, &stop_accepting);

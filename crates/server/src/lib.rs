@@ -18,6 +18,7 @@ mod key_source;
 mod logging;
 mod metrics_endpoint;
 mod metrics_token;
+mod mirror_sources;
 mod node;
 mod process;
 mod process_stats;

@@ -12,6 +12,7 @@ use highwater_broker::{BrokerConfig, ListenerConfig};
 use highwater_controller::{Controller, ControllerConfig, ControllerHandle, MetaStore};
 use highwater_env::Env;
 use highwater_metadata::ClusterImage;
+use highwater_mirror::SourceDirectory;
 use highwater_settings::{BrokerSettings, Config, ControllerSettings, Limits};
 use highwater_storage::{Disk, RealDisk};
 use highwater_tier::Bucket;
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use crate::broker::{Broker, BrokerHandle};
 use crate::descriptors::DescriptorShares;
 use crate::error::ServerError;
+use crate::mirror_sources::SourceFiles;
 
 /// Timeout for the start of a broker that replaces another one in this process.
 const BROKER_RESTART_MAX: Duration = Duration::from_secs(10);
@@ -50,6 +52,8 @@ pub struct BrokerSetup {
     pub disk: Option<Arc<dyn Disk>>,
     /// `None`: clients can't authenticate with tokens.
     pub tokens: Option<Arc<dyn TokenVerifier>>,
+    /// `None`: the sources of mirrors are described by the files in `mirror.sources_dir`.
+    pub sources: Option<Arc<dyn SourceDirectory>>,
 }
 
 /// A running node.
@@ -82,7 +86,12 @@ impl NodeSetup {
     ) -> Self {
         let controller =
             || ControllerSetup { config: controller_config(config), store: None, runtime: controller_runtime };
-        let broker = || BrokerSetup { config: broker_config(config, shares, bucket, console_port), disk: None, tokens };
+        let broker = || BrokerSetup {
+            config: broker_config(config, shares, bucket, console_port),
+            disk: None,
+            tokens,
+            sources: None,
+        };
         let roles = &config.node.roles;
         Self { env, controller: roles.controller().then(controller), broker: roles.broker().then(broker) }
     }
@@ -91,7 +100,9 @@ impl NodeSetup {
 impl BrokerSetup {
     async fn start(&self, env: &Env) -> Result<BrokerHandle, ServerError> {
         let disk = self.disk.clone().unwrap_or_else(|| Arc::new(RealDisk::default()));
-        let started = Broker::start(self.config.clone(), env.clone(), disk, self.tokens.clone()).await;
+        let files = || Arc::new(SourceFiles::new(self.config.mirror.sources_dir.clone())) as Arc<dyn SourceDirectory>;
+        let sources = self.sources.clone().unwrap_or_else(files);
+        let started = Broker::start(self.config.clone(), env.clone(), disk, self.tokens.clone(), sources).await;
         started.map_err(|error| self.failure(error))
     }
 
@@ -246,6 +257,7 @@ fn broker_config(
         tracing: config.tracing.clone(),
         tier: config.tier.clone(),
         bucket,
+        mirror: config.mirror.clone(),
         gateway: config.gateway.clone(),
         kafka: config.kafka.clone(),
         listeners: additional_listeners(config),

@@ -19,7 +19,7 @@ pub use per_listener::PerListener;
 pub use setting::Setting;
 pub use table::{
     BrokerSettings, Config, ConsoleSettings, ControllerSettings, GatewayLimits, KafkaSettings, Limits, LogSettings,
-    NodeSettings, SECTIONS, SETTINGS, SecuritySettings, TierSettings, TracingSettings,
+    MirrorSettings, NodeSettings, SECTIONS, SETTINGS, SecuritySettings, TierSettings, TracingSettings,
 };
 pub use unit::parse_size;
 pub use values::{

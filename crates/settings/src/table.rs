@@ -586,6 +586,17 @@ settings! {
         snapshot_interval_ms: u64 = 21_600_000, allowed 100..;
     }
 
+    /// Mirrors, which copy topics and groups from another cluster.
+    [mirror] MirrorSettings {
+        /// The directory in which the file NAME.toml has the address and the credentials of the source of mirror NAME. All
+        /// brokers need the same files. Empty: no mirror can be created.
+        sources_dir: Option<PathBuf> = None;
+
+        /// The interval at which a mirror looks for new topics, partitions and configs, and copies the offsets of groups.
+        /// After a fail-over, groups repeat the records of this interval.
+        refresh_interval_ms: u64 = 5_000, allowed 100..;
+    }
+
     /// Distributed tracing. A broker exports request traces to an OpenTelemetry collector.
     [tracing] TracingSettings {
         /// The collector's OTLP/gRPC endpoint, usually on port 4317. The connection has no TLS, so run a collector on

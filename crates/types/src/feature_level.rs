@@ -27,8 +27,10 @@ impl FeatureLevel {
     pub const TIERS: Self = Self(3);
     /// Cluster configs in the metadata.
     pub const CLUSTER_CONFIGS: Self = Self(4);
+    /// Mirrors in the metadata. An older broker would accept writes to their topics.
+    pub const MIRRORS: Self = Self(5);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::CLUSTER_CONFIGS;
+    pub const SUPPORTED: Self = Self::MIRRORS;
 
     pub const fn new(level: u32) -> Self {
         Self(level)

@@ -114,6 +114,16 @@ mutations! {
         "retention by size counts records twice that are both in the bucket and on the disk";
     RestoreKeepsLaterOffsets = "restore-keeps-later-offsets", "T76", "P5",
         "a restore from the bucket commits offsets of groups that lie beyond the restored records";
+    MirrorWritesOwnMarker = "mirror-writes-own-marker", "T77", "M1",
+        "a mirrored partition takes the transaction markers of this cluster's coordinators";
+    MirrorPromotesBeforeDrained = "mirror-promotes-before-drained", "T78", "M2",
+        "a cut-over does not wait until the source's last records are committed here";
+    MirrorAdmitsMembersEarly = "mirror-admits-members-early", "T79", "M3",
+        "members join a mirrored group although it still has members at the source";
+    MirrorOverwritesMovedGroup = "mirror-overwrites-moved-group", "T79", "M3",
+        "the source's offsets replace those that a group has committed in this cluster";
+    MirrorSkipsDivergenceCheck = "mirror-skips-divergence-check", "T80", "M4",
+        "a mirror continues at its log's end without comparing its last records with the source's";
 }
 
 #[cfg(not(feature = "mutations"))]

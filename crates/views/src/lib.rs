@@ -16,6 +16,7 @@ mod configs;
 mod events;
 mod findings;
 pub mod json;
+mod mirrors;
 mod moves;
 mod replicas;
 mod stops;
@@ -25,6 +26,10 @@ pub use brokers::{BrokerStatus, DataDirCheck};
 pub use configs::ConfigEntry;
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, LagCheck, Severity};
+pub use mirrors::{
+    MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorPlan, MirrorStatus, MirrorTopicState,
+    MirrorTopicStatus, MirrorVerification, PlannedMirrorTopic,
+};
 pub use moves::MovingPartition;
 pub use replicas::ReplicaProgress;
 pub use stops::StopBlocker;

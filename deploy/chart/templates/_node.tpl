@@ -57,6 +57,9 @@ tier.{{ $key }}: {{ quote . }}
 {{- if $tier.caSecret }}
 tier.ca: /tier-ca/ca.crt
 {{- end }}
+{{- if $root.Values.mirrorSourcesSecret }}
+mirror.sources_dir: /mirror-sources
+{{- end }}
 {{- with $root.Values.external }}
 {{- if .enabled }}
 kafka.listeners: EXTERNAL://0.0.0.0:9094
@@ -86,6 +89,7 @@ kafka.advertised_listeners: {{ print "EXTERNAL://" .host ":" .port | replace "{i
 {{- $values := get $root.Values (print $role "s") }}
 {{- $hasTls := ne $root.Values.tls.source "none" }}
 {{- $tier := include "highwater.tier" . | fromYaml }}
+{{- $mirrorSources := and (eq $role "broker") $root.Values.mirrorSourcesSecret }}
 {{- $scheme := ternary "HTTPS" "HTTP" $hasTls -}}
 metadata:
   labels: {{- include "highwater.selector" . | nindent 4 }}
@@ -184,7 +188,10 @@ spec:
         {{- if $tier.caSecret }}
         - {name: tier-ca, mountPath: /tier-ca, readOnly: true}
         {{- end }}
-  {{- if or $hasTls $tier.caSecret (eq $values.rackFrom "nodeLabel") }}
+        {{- if $mirrorSources }}
+        - {name: mirror-sources, mountPath: /mirror-sources, readOnly: true}
+        {{- end }}
+  {{- if or $hasTls $tier.caSecret $mirrorSources (eq $values.rackFrom "nodeLabel") }}
   volumes:
   {{- end }}
     {{- if $hasTls }}
@@ -192,6 +199,10 @@ spec:
       secret: {secretName: {{ include "highwater.secret" (list $root (print $role "Tls")) | quote }}, defaultMode: 0440}
     - name: metrics
       secret: {secretName: {{ include "highwater.secret" (list $root "metrics") | quote }}, defaultMode: 0440}
+    {{- end }}
+    {{- with $mirrorSources }}
+    - name: mirror-sources
+      secret: {secretName: {{ quote . }}, defaultMode: 0440}
     {{- end }}
     {{- with $tier.caSecret }}
     - name: tier-ca

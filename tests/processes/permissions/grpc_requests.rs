@@ -15,6 +15,7 @@ use highwater_proto::v1::coordinator_client::CoordinatorClient;
 use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::v1::insight_client::InsightClient;
 use highwater_proto::v1::metadata_client::MetadataClient;
+use highwater_proto::v1::mirrors_client::MirrorsClient;
 use highwater_proto::v1::queues_client::QueuesClient;
 use highwater_proto::v1::records_client::RecordsClient;
 use highwater_proto::v1::*;
@@ -322,6 +323,7 @@ fn cluster() -> Vec<Row> {
         grpc!(InsightClient.list_events, |target| ListEventsRequest::default()),
         grpc!(InsightClient.describe_activity, |target| DescribeActivityRequest {}),
         grpc!(InsightClient.check_stop, |target| CheckStopRequest { broker_id: 99 }),
+        grpc!(MirrorsClient.describe_mirrors, |target| DescribeMirrorsRequest::default()),
     ];
     let altering = [
         grpc!(AdminClient.elect_leaders, |target| ElectLeadersRequest::default()),
@@ -345,6 +347,15 @@ fn cluster() -> Vec<Row> {
         grpc!(BackupsClient.take_over, |target| TakeOverRequest::default()),
         grpc!(BackupsClient.flush_uploads, |target| FlushUploadsRequest::default()),
         grpc!(BackupsClient.resume_deletion, |target| ResumeDeletionRequest {}),
+        grpc!(MirrorsClient.create_mirror, |target| CreateMirrorRequest::default()),
+        grpc!(MirrorsClient.set_mirror_rate, |target| SetMirrorRateRequest::default()),
+        grpc!(MirrorsClient.cut_over_mirror, |target| CutOverMirrorRequest::default()),
+        grpc!(MirrorsClient.fail_over_mirror, |target| FailOverMirrorRequest::default()),
+        grpc!(MirrorsClient.restart_mirror, |target| RestartMirrorRequest::default()),
+        grpc!(MirrorsClient.delete_mirror, |target| DeleteMirrorRequest::default()),
+        grpc!(MirrorsClient.describe_source_acls, |target| DescribeSourceAclsRequest::default()),
+        grpc!(MirrorsClient.verify_mirror_partition, |target| VerifyMirrorPartitionRequest::default()),
+        grpc!(MirrorsClient.verify_mirror_groups, |target| VerifyMirrorGroupsRequest::default()),
     ];
     let mut rows = vec![
         grpc!(AdminClient.describe_cluster, |target| DescribeClusterRequest {})

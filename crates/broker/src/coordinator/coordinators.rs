@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_coordination::group::{GroupConfig, GroupShard};
+use highwater_coordination::group::{self, GroupConfig, GroupShard};
 use highwater_coordination::transaction::{Action, TransactionConfig, TransactionShard};
 use highwater_env::LogLimiter;
 use highwater_metadata::AdminCommand;
 use highwater_replica::partition::{TransactionEnd, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_settings::replication_factor_with;
-use highwater_types::{ErrorCode, GROUPS_TOPIC, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition};
+use highwater_types::{ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -153,6 +153,12 @@ impl Coordinators {
         written.map_err(|error| partition_error(&error, &image()))
     }
 
+    /// Sends a request to the coordinator of a group on this broker, without checking any permission.
+    pub async fn ask_group(&self, group: &GroupId, request: group::Request) -> Result<group::Response, RequestError> {
+        let response = self.groups.call_for(group.as_str(), request).await;
+        response.map_err(|error| call_error(error, &self.partitions.image(), group::Error::code))
+    }
+
     /// Returns the receiver of the transaction coordinators' actions. Returns `None` if it was taken before.
     pub(crate) fn take_transaction_actions(&self) -> Option<TransactionActions> {
         self.transaction_actions.lock().take()
@@ -164,7 +170,7 @@ impl Coordinators {
     }
 
     /// Creates the internal topic of groups if it does not exist yet.
-    pub(crate) async fn create_groups_topic(&self) -> Result<(), RequestError> {
+    pub async fn create_groups_topic(&self) -> Result<(), RequestError> {
         self.create_topic_if_missing(GROUPS_TOPIC, self.groups_partitions).await
     }
 

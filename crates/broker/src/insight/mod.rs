@@ -74,6 +74,7 @@ pub(crate) struct Observer {
     pub clients: Arc<Clients>,
     pub uncreated_topics: UncreatedTopics,
     pub backups: Arc<crate::backup::BackupStatus>,
+    pub mirrors: crate::mirrors::MirrorsLink,
     pub measurements: Measurements,
 }
 

@@ -137,8 +137,10 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let cluster_time = observer.clock.cluster_timestamp();
     let clients = observer.clients.report(cluster_time);
     let tier = tier::report(observer, &replicas.tiers, replicas.tier_scrub_age);
+    let mirrors = observer.mirrors.reports();
     let samples = observer.measurements.0.lock();
     BrokerReport {
+        mirrors,
         data_dirs: data_dirs(observer, &samples),
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),

@@ -204,11 +204,7 @@ impl AdminRequests {
     }
 
     /// Has the active controller carry out a command of `caller`, which is authorized for it.
-    pub(crate) async fn execute(
-        &self,
-        caller: &Caller,
-        command: AdminCommand,
-    ) -> Result<CommandResponse, RequestError> {
+    pub async fn execute(&self, caller: &Caller, command: AdminCommand) -> Result<CommandResponse, RequestError> {
         let change = AdminChange::by_command(caller, &command, &self.link.image());
         let response = self.link.execute(command.clone()).await.map(|(response, _)| response);
         match change {

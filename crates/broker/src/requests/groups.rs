@@ -111,9 +111,15 @@ impl CoordinatorRequests {
         group: &GroupId,
         request: Request,
     ) -> Result<Response, RequestError> {
-        self.ask_group(group, request)
-            .await
-            .inspect_err(|error| self.note_error(caller, ResourceKind::Group, group.as_str(), error))
+        let joins = match &request {
+            Request::Heartbeat(heartbeat) => heartbeat.epoch == MemberEpoch::FIRST,
+            request => matches!(request, Request::Join(_)),
+        };
+        let note = |error: &RequestError| self.note_error(caller, ResourceKind::Group, group.as_str(), error);
+        if joins {
+            self.mirrors.admit_member(group).await.inspect_err(note)?;
+        }
+        self.ask_group(group, request).await.inspect_err(note)
     }
 
     /// Keeps a member of a KIP-848 group alive, lets it join or leave, and returns its assignment. Fails if the caller

@@ -53,6 +53,7 @@ use crate::clients::Clients;
 pub use crate::controller_link::{Quorum, QuorumMember};
 use crate::coordinator::{CallError, Coordinators, call_error};
 use crate::error::unexpected_response;
+use crate::mirrors::MirrorsLink;
 
 /// Requests about groups and transactions that this broker coordinates.
 pub struct CoordinatorRequests {
@@ -65,6 +66,8 @@ pub struct CoordinatorRequests {
     verifier: Arc<dyn Verifier>,
     /// Creates member ids.
     entropy: Arc<dyn Entropy>,
+    /// Decides when members may join a group that comes from another cluster.
+    mirrors: MirrorsLink,
     /// Limits the warnings about new groups and transactional ids that are rejected.
     full_warnings: LogLimiter,
 }
@@ -84,11 +87,16 @@ impl CoordinatorRequests {
             access,
             clients,
             partitions_per_request_max,
+            mirrors: MirrorsLink::default(),
             coordinators,
             verifier,
             entropy,
             full_warnings: LogLimiter::default(),
         }
+    }
+
+    pub(crate) fn with_mirrors(self, mirrors: MirrorsLink) -> Self {
+        Self { mirrors, ..self }
     }
 
     /// Returns the id of this broker.

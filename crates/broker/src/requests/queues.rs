@@ -20,6 +20,7 @@ impl CoordinatorRequests {
         let asked = async {
             if heartbeat.epoch == MemberEpoch::FIRST {
                 self.coordinators.enable_queues().await?;
+                self.mirrors.admit_member(&group).await?;
             }
             let config = Box::new(self.partitions.image().share_config(&group));
             let request = ShareRequest::Heartbeat { heartbeat: Box::new(heartbeat), config };

@@ -58,10 +58,15 @@ fn is_about_group(finding: &Finding) -> bool {
     finding.subjects.first().is_some_and(|subject| subject.starts_with("group "))
 }
 
+fn is_about_mirror(finding: &Finding) -> bool {
+    finding.code.starts_with("mirror_")
+}
+
 /// Returns whether the cluster serves its clients, and nothing threatens to change that. A consumer group that is
-/// stuck is the problem of its application. An upgrade of the cluster need not wait for it.
+/// stuck is the problem of its application, and a mirror depends on another cluster. An upgrade need not wait for either.
 pub fn is_healthy(explanation: &Explanation) -> bool {
-    !explanation.findings.iter().any(|finding| is_serious(finding) && !is_about_group(finding) && !is_local(finding))
+    let is_elsewhere = |finding| is_about_group(finding) || is_about_mirror(finding) || is_local(finding);
+    explanation.findings.iter().all(|finding| !is_serious(finding) || is_elsewhere(finding))
 }
 
 /// Leaves a command out of the advice: the one that the user has just run.
@@ -226,6 +231,7 @@ Broker 1 leads it.";
         assert!(is_healthy(&explanation("", Vec::new())));
         let stuck = Finding { subjects: vec!["group billing".to_owned()], ..finding("c", Severity::Risk, "") };
         assert!(is_healthy(&explanation("", vec![stuck])), "the application has to be repaired, and not the cluster");
+        assert!(is_healthy(&explanation("", vec![finding("mirror_source_unusable", Severity::Risk, "")])));
     }
 
     #[test]

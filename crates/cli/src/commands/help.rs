@@ -29,6 +29,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("cluster", "Manage nodes and cluster configs; run a local cluster"),
             ("tier", "Inspect and flush tiered storage"),
             ("restore", "Restore topics or a cluster from the bucket"),
+            ("mirror", "Mirror topics and groups from another cluster, and cut over"),
             ("bench", "Measure throughput and latency"),
         ],
     ),

@@ -17,6 +17,7 @@ mod health;
 pub mod help;
 mod kubernetes;
 mod log;
+mod mirror;
 mod produce;
 mod queue;
 mod quickstart;
@@ -77,6 +78,7 @@ enum Command {
     Queue(queue::Queue),
     Transaction(transaction::Transaction),
     Restore(restore::Restore),
+    Mirror(mirror::Mirror),
     Client(client::ClientCommands),
     User(user::User),
     Acl(acl::AclCommands),
@@ -123,6 +125,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Queue(command) => command.run(),
         Command::Transaction(command) => command.run(),
         Command::Restore(command) => command.run(),
+        Command::Mirror(command) => command.run(),
         Command::Client(command) => command.run(),
         Command::User(command) => command.run(),
         Command::Acl(command) => command.run(),

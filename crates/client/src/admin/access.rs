@@ -199,6 +199,6 @@ fn credential_change(
 }
 
 /// The error if a response has values that only newer versions know.
-fn unreadable(what: &str, error: &RequestError) -> AdminError {
+pub(super) fn unreadable(what: &str, error: &RequestError) -> AdminError {
     AdminError::new(what, ErrorCode::Internal, format!("the broker's response can't be read: {error}")).without_effect()
 }

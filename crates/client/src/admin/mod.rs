@@ -13,6 +13,7 @@ mod groups;
 mod insight;
 mod lag;
 mod log_dirs;
+mod mirrors;
 mod queues;
 mod reassignments;
 mod topic;
@@ -27,6 +28,7 @@ pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescriptio
 pub use insight::{EventFilter, Subject};
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
+pub use mirrors::{CutOverOptions, NewMirror};
 pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};
 pub use reassignments::{MovePlan, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};

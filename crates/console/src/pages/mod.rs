@@ -6,6 +6,7 @@ mod brokers;
 mod clients;
 mod events;
 mod groups;
+mod mirrors;
 mod overview;
 mod queues;
 mod records;
@@ -47,6 +48,7 @@ pub fn router() -> Router {
         .route("/queue", get(queues::show))
         .route("/clients", get(clients::list))
         .route("/transactions", get(transactions::list))
+        .route("/mirrors", get(mirrors::list))
         .route("/users", get(access::users))
         .route("/acls", get(access::acls))
         .route("/quotas", get(access::quotas))

@@ -85,6 +85,7 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
     let may = |operation| context.access().allows(&context.caller, operation, ResourceType::Topic, &name);
     let view = TopicView {
         topic: summary,
+        mirror: topic.unpromoted_mirror(),
         findings: findings(&overview, &context, |subject| match subject {
             Subject::Topic(topic) | Subject::Partition(topic, _) => topic.as_str() == name,
             _ => false,

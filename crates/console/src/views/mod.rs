@@ -7,6 +7,7 @@ pub mod columns;
 pub mod events;
 pub mod forms;
 pub mod groups;
+pub mod mirrors;
 pub mod overview;
 pub mod parts;
 pub mod preview;

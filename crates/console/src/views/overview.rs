@@ -72,9 +72,11 @@ impl OverviewView<'_> {
     }
 
     /// Returns the health of the cluster, and its class. As in `highwater cluster health`, neither notices nor the
-    /// problems of consumer groups count.
+    /// problems of consumer groups and mirrors count.
     fn health(&self) -> (&'static str, &'static str) {
-        let worst = self.findings.iter().find(|(found, _)| !matches!(found.subjects.first(), Some(Subject::Group(_))));
+        let worst = self.findings.iter().find(|(found, _)| {
+            !matches!(found.subjects.first(), Some(Subject::Group(_))) && !found.code.starts_with("mirror_")
+        });
         match worst.map(|(found, _)| found.severity) {
             Some(Severity::Outage) => ("Outage", "outage"),
             Some(Severity::Risk) => ("At risk", "risk"),
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn health_follows_the_worst_finding_that_is_not_about_a_group() {
+    fn health_follows_the_worst_finding_that_is_not_about_a_group_or_a_mirror() {
         let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
         let health = |findings: &[Finding]| view(&overview, findings).health().0;
         let of_group =
@@ -242,6 +244,7 @@ mod tests {
         assert_eq!(health(&[found(Severity::Outage), found(Severity::Risk)]), "Outage");
         assert_eq!(health(&[of_group, found(Severity::Risk)]), "At risk");
         assert_eq!(health(&[found(Severity::Notice)]), "Healthy");
+        assert_eq!(health(&[Finding { code: "mirror_stopped", ..found(Severity::Risk) }]), "Healthy");
     }
 
     #[test]

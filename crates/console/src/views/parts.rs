@@ -166,10 +166,15 @@ pub fn settings<T>(all: &[T], is_default: impl Fn(&T) -> bool, list: impl Fn(&[&
 /// A bar that shows how full the disks of a broker are.
 pub fn disk_level(free_bytes: u64, total_bytes: u64, is_bad: bool) -> Markup {
     let used = total_bytes.saturating_sub(free_bytes) as f64 / total_bytes.max(1) as f64 * 100.0;
+    level(used, is_bad)
+}
+
+/// A bar that is filled up to `percent`.
+pub fn level(percent: f64, is_bad: bool) -> Markup {
     html! {
         svg.level.wide.bad[is_bad] aria-hidden="true" {
             rect width="100%" height="100%" rx="2" {}
-            rect width=(format!("{used:.0}%")) height="100%" rx="2" {}
+            rect width=(format!("{percent:.0}%")) height="100%" rx="2" {}
         }
     }
 }

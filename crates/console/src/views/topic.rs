@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_diagnostics::{Finding, QueueReport};
-use highwater_metadata::PartitionState;
+use highwater_metadata::{PartitionState, TopicMirror};
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
 use highwater_types::{BrokerId, TierStatus};
@@ -11,6 +11,7 @@ use highwater_views::ConfigEntry;
 use maud::{Markup, html};
 
 use super::forms::{TopicActions, change_topic};
+use super::mirrors::topic_note;
 use super::parts::{self, crumbs, finding_list, group_table, id_list, letter, or_dash, stat};
 use super::queues::queue_section;
 use crate::overview::{GroupSummary, TopicSummary};
@@ -24,6 +25,8 @@ const LABEL_ROOM: f64 = 12.0;
 
 pub struct TopicView<'a> {
     pub topic: &'a TopicSummary,
+    /// `None`: the topic is not mirrored, or is promoted.
+    pub mirror: Option<&'a TopicMirror>,
     pub findings: Vec<(Finding, Option<Duration>)>,
     /// The partitions on this page of the list.
     pub lanes: Vec<Lane>,
@@ -96,9 +99,12 @@ impl TopicView<'_> {
                     h1 { (name) }
                     div.actions {
                         @if self.may_read_records { a.button href={ (path) "/records" } { "Records" } }
-                        @if self.actions.may_write { a.button href={ (path) "/produce" } { "Produce record" } }
+                        @if self.actions.may_write && self.mirror.is_none() {
+                            a.button href={ (path) "/produce" } { "Produce record" }
+                        }
                     }
                 }
+                @if let Some(mirror) = self.mirror { (topic_note(mirror)) }
                 dl.stats {
                     (stat("Partitions", topic.partitions))
                     (stat("Replication factor", topic.replicas))
@@ -320,6 +326,7 @@ mod tests {
     fn view<'a>(overview: &'a ClusterOverview, params: &'a Params, lanes: Vec<Lane>) -> TopicView<'a> {
         TopicView {
             topic: &overview.topics[0],
+            mirror: None,
             findings: Vec::new(),
             lanes,
             groups: overview.groups.iter().collect(),
@@ -329,6 +336,17 @@ mod tests {
             actions: TopicActions::default(),
             params,
         }
+    }
+
+    #[test]
+    fn a_mirrored_topic_is_marked_as_read_only() {
+        let overview = ClusterOverview::new(Arc::new(crate::examples::mirrored()));
+        let mirror = overview.report.image.topic_by_name("orders").unwrap().unpromoted_mirror();
+        let actions = TopicActions { may_write: true, ..TopicActions::default() };
+        let params = Params::default();
+        let page = TopicView { mirror, actions, ..view(&overview, &params, Vec::new()) }.render().into_string();
+        assert!(page.contains("Read-only: mirror <a href=\"/mirrors#mirror-old\">old</a>"), "{page}");
+        assert!(!page.contains("Produce record"), "{page}");
     }
 
     #[test]

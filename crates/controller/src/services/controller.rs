@@ -210,7 +210,8 @@ impl ControllerService for ControllerCalls {
                 NodeCommand::BeginBackups
                 | NodeCommand::RegisterCatalog { .. }
                 | NodeCommand::ReleaseSnapshot(_)
-                | NodeCommand::RecoverConfigs { .. },
+                | NodeCommand::RecoverConfigs { .. }
+                | NodeCommand::UpdateMirror { .. },
             ) => command,
             Command::Node(NodeCommand::CommitTiers { broker, .. }) => {
                 peer.check_is(NodeName::Broker(broker)).map_err(reject)?;

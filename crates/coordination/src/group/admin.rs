@@ -126,6 +126,7 @@ pub(super) fn tombstones(id: &GroupId, entry: &ReplayedGroup, offsets: Vec<Topic
         records.extend(record::changes(id, &entry.group, &Group::default()));
         records.extend(entry.classic.iter().map(|_| record::classic(id, None)));
         records.extend(entry.share_tombstones(id, |_| true));
+        records.extend(entry.mirror_tombstones(id, |_| true));
     }
     records
 }

@@ -6,7 +6,8 @@
 //!   by step: a member first gives up the partitions that it must not keep, then gets those that no other member has.
 //! - In the classic protocol one of the members assigns the partitions: see `classic`.
 //!
-//! Share groups are a third kind, with their own state instead of offsets: see `share`.
+//! Share groups are a third kind, with their own state instead of offsets: see `share`. A mirror can give a group
+//! its offsets from another cluster: see `mirrored`.
 //!
 //! A consumer group without members can be joined with either protocol. A group of consumers can change its protocol while it
 //! has members: see `migration`.
@@ -38,6 +39,7 @@ mod history;
 mod hold;
 mod invariants;
 mod migration;
+mod mirrored;
 mod offsets;
 mod progress;
 mod reconcile;
@@ -54,6 +56,7 @@ mod timers;
 pub use classic::{JoinReply, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncReply, SyncRequest};
 pub use error::Error;
 pub use hold::Hold;
+pub use mirrored::{CopiedOffset, MirrorMark, MirrorTarget, MirroredTopic, OffsetsCopy};
 pub use request::{
     CommittedOffset, DescribedGroup, DescribedMember, GroupConfig, GroupCounts, GroupKind, GroupProgress, Heartbeat,
     HeartbeatReply, ListedGroup, OffsetCommit, OffsetsInTransaction, OpaqueParts, PartitionProgress, Request, Response,

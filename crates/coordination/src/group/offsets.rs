@@ -50,10 +50,13 @@ impl GroupShard {
         }
         let results: Vec<_> = offsets.iter().map(|offset| (offset.partition, self.check_offset(offset))).collect();
         let taken = offsets.iter().zip(&results).filter(|(_, (_, result))| result.is_ok());
+        let marks = self.moved_marks(&id, taken.clone().map(|(taken, _)| taken.partition));
         let records =
             taken.map(|(taken, _)| record::offset(&id, &taken.partition, Some(&committed_offset(taken, now.wall))));
-        let write =
-            Write { transaction_of: transaction.map(|transaction| transaction.producer), records: records.collect() };
+        let write = Write {
+            transaction_of: transaction.map(|transaction| transaction.producer),
+            records: records.chain(marks).collect(),
+        };
         if let Some((member, _)) = member {
             self.extend_classic_session(now, &id, &member);
             self.with_classic_group(now, &id, |operation| operation.on_commit(&member));

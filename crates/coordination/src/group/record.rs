@@ -17,7 +17,7 @@ use super::classic;
 use super::share::ShareRecord;
 use super::state::{ClassicMemberSettings, Group, Member};
 use super::subscription::CompiledPatterns;
-use super::{CommittedOffset, Subscription};
+use super::{CommittedOffset, MirrorMark, Subscription};
 use crate::CoordinatorRecord;
 
 pub(super) const VERSION: u32 = 1;
@@ -49,6 +49,7 @@ enum Kind {
     FirstPartitions = 6,
     ShareGroup = 7,
     ShareState = 8,
+    MirrorMark = 9,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -176,6 +177,16 @@ struct OffsetValue {
     at: i64,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct MirrorMarkValue {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(sint32, tag = "2")]
+    term: i32,
+    #[prost(bool, tag = "3")]
+    has_moved: bool,
+}
+
 /// The change that one record makes to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
@@ -191,6 +202,7 @@ pub(super) enum Change {
     ShareGroup(Option<BTreeSet<TopicName>>),
     /// A record of a share-partition, with its key number.
     ShareState(TopicPartition, u32, Option<ShareRecord>),
+    MirrorMark(TopicPartition, Option<MirrorMark>),
 }
 
 fn encode_partition(tp: &TopicPartition, since: i32) -> Part {
@@ -243,6 +255,13 @@ pub(super) fn classic(id: &GroupId, group: Option<&classic::StoredClassicGroup>)
 /// Returns a record of a share-partition. `None` is a tombstone.
 pub(super) fn share_state(id: &GroupId, tp: TopicPartition, number: u32, value: Option<Vec<u8>>) -> CoordinatorRecord {
     record(&Key { partition: Some(encode_partition(&tp, 0)), number, ..key(Kind::ShareState, id) }, value)
+}
+
+/// Returns the record of a mirror's mark on a partition. `None` is a tombstone.
+pub(super) fn mirror_mark(id: &GroupId, tp: TopicPartition, mark: Option<MirrorMark>) -> CoordinatorRecord {
+    let partition = Some(encode_partition(&tp, 0));
+    let value = mark.map(|mark| MirrorMarkValue { version: VERSION, term: mark.term.get(), has_moved: mark.has_moved });
+    record(&Key { partition, ..key(Kind::MirrorMark, id) }, value.map(|value| value.encode_to_vec()))
 }
 
 fn member_value(member: &Member) -> Vec<u8> {
@@ -387,6 +406,13 @@ pub(super) fn parse(
                 found.value.as_deref().map(ShareGroupValue::decode).transpose().map_err(|error| text(&error))?;
             let names = value.map(|value| value.topics.iter().map(TopicName::new).collect::<Result<_, _>>());
             Change::ShareGroup(names.transpose().map_err(|error| text(&error))?)
+        }
+        Kind::MirrorMark => {
+            let tp = parse_partition(&key.partition.ok_or("the key of a mirror's mark has no partition")?)?;
+            let value =
+                found.value.as_deref().map(MirrorMarkValue::decode).transpose().map_err(|error| text(&error))?;
+            let mark = value.map(|value| MirrorMark { term: LeaderEpoch::new(value.term), has_moved: value.has_moved });
+            Change::MirrorMark(tp, mark)
         }
         Kind::ShareState => {
             let tp = parse_partition(&key.partition.ok_or("the key of a queue's state has no partition")?)?;

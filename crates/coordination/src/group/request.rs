@@ -11,8 +11,8 @@ use highwater_types::{
 };
 
 use super::{
-    Error, Hold, JoinReply, JoinRequest, LeavingMember, LeftMember, ShareRequest, ShareResponse, Subscription,
-    SubscriptionChange, SyncReply, SyncRequest,
+    Error, Hold, JoinReply, JoinRequest, LeavingMember, LeftMember, MirrorTarget, OffsetsCopy, ShareRequest,
+    ShareResponse, Subscription, SubscriptionChange, SyncReply, SyncRequest,
 };
 use crate::ProducerIdentity;
 
@@ -189,6 +189,8 @@ pub enum Request {
     DescribeGroup(GroupId),
     DeleteGroup(GroupId),
     Share(GroupId, ShareRequest),
+    DescribeMirrorTarget(GroupId),
+    CopyOffsets(GroupId, OffsetsCopy),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -217,6 +219,8 @@ pub enum Response {
     Progress(Vec<GroupProgress>),
     Group(DescribedGroup),
     Share(ShareResponse),
+    MirrorTarget(MirrorTarget),
+    Copied,
 }
 
 /// The offset may still change, because it is part of an open transaction (KIP-447).

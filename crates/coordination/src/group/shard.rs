@@ -112,6 +112,8 @@ impl GroupShard {
                 entry.apply_share_record(tp, number, value);
                 self.share_records += entry.share_records(tp);
             }
+            (Change::MirrorMark(tp, Some(mark)), _) => _ = entry.mirror_marks.insert(tp, mark),
+            (Change::MirrorMark(tp, None), _) => _ = entry.mirror_marks.remove(&tp),
             (Change::Member(member, Some(value)), _) => _ = entry.group.members.insert(member, Arc::new(*value)),
             (Change::Member(member, None), _) => _ = entry.group.members.remove(&member),
             (Change::Target(member, Some(value)), _) => _ = entry.group.target.insert(member, Arc::new(value)),
@@ -148,6 +150,7 @@ impl GroupShard {
             Request::Join(join) => &join.group,
             Request::Heartbeat(heartbeat) if heartbeat.epoch == MemberEpoch::FIRST => &heartbeat.group,
             Request::CommitOffsets { group, offsets, .. } if !offsets.is_empty() => group,
+            Request::CopyOffsets(group, _) => group,
             Request::Share(group, request) if request.may_create_group() => group,
             _ => return Ok(()),
         };
@@ -176,10 +179,15 @@ impl GroupShard {
         });
         let mut out = ClassicEffects::default();
         let config = &self.config;
+        // The first members of a mirrored group have waited for those at the source, so they are all here.
+        let has_waited =
+            self.groups.get(id).is_some_and(|entry| entry.group.epoch == 0 && !entry.mirror_marks.is_empty());
+        let initial_delay = if has_waited { Duration::ZERO } else { config.classic_initial_delay };
         let timers = &mut self.timers;
         let history = &mut self.history;
         let result =
-            ClassicOperation { id, now, config, timers, history, group: &mut group, out: &mut out }.checked(act);
+            ClassicOperation { id, now, config, initial_delay, timers, history, group: &mut group, out: &mut out }
+                .checked(act);
         if !group.is_idle() {
             self.classic.insert(id.clone(), group);
         }
@@ -215,6 +223,8 @@ impl GroupShard {
                 let (response, records) = self.handle_share(now, &group, request)?;
                 written(Response::Share(response), records)
             }
+            Request::DescribeMirrorTarget(group) => Ok((Response::MirrorTarget(self.mirror_target(&group)), None)),
+            Request::CopyOffsets(group, copy) => written(Response::Copied, self.copy_offsets(now, &group, copy)?),
             // `handle` has already dealt with these requests.
             Request::AwaitNews { .. }
             | Request::Join(_)
@@ -279,6 +289,7 @@ impl GroupShard {
             let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());
             records.extend(gone.map(|tp| record::offset(id, tp, None)));
             records.extend(entry.share_tombstones(id, |topic| self.topics.get(topic).is_none()));
+            records.extend(entry.mirror_tombstones(id, |topic| self.topics.get(topic).is_none()));
         }
         records
     }

@@ -13,7 +13,7 @@ use highwater_types::{
 use super::classic;
 use super::share::StoredSharePartition;
 use super::subscription::CompiledSubscription;
-use super::{CommittedOffset, Error, GroupConfig, Protocol};
+use super::{CommittedOffset, Error, GroupConfig, MirrorMark, Protocol};
 use crate::assignor::{Assignment, Assignor, Racks, assign_shared};
 use crate::{TopicInfo, Topics};
 
@@ -100,6 +100,8 @@ pub(super) struct ReplayedGroup {
     pub pending: BTreeMap<ProducerId, BTreeMap<TopicPartition, PendingOffset>>,
     /// The state of a share group in each partition that it has begun to read.
     pub shares: BTreeMap<TopicPartition, StoredSharePartition>,
+    /// The partitions in which a mirror has given the group its offsets.
+    pub mirror_marks: BTreeMap<TopicPartition, MirrorMark>,
 }
 
 /// An offset that takes effect when its transaction commits.

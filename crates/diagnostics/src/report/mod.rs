@@ -6,6 +6,7 @@
 mod clients;
 mod groups;
 mod inspection;
+mod mirrors;
 mod queues;
 mod tier;
 
@@ -26,6 +27,7 @@ pub use self::clients::{
 };
 pub use self::groups::{Backlog, GroupPartition, GroupReport, GroupState, LostRecords};
 pub use self::inspection::{Fetches, HotKey, Inspected, Inspection, RepeatedFetch, Unread};
+pub use self::mirrors::{MirrorReport, MirroredGroup, MirroredPartition, mirror_status};
 pub use self::queues::{
     DeletedRecords, LongLock, LongestDelay, QueueBehind, QueuePartition, QueueReport, queue_backlog,
 };
@@ -119,6 +121,9 @@ pub struct BrokerReport {
     /// The number of new logs that the broker is creating. It serves none of them before all exist.
     #[serde(default)]
     pub logs_being_created: u64,
+    /// The broker's part of each mirror, by the mirror's name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mirrors: BTreeMap<String, MirrorReport>,
     /// Transactions that have been open for `broker.progress_time_max_ms`, in partitions that this broker leads.
     pub open_transactions: Vec<OpenTransaction>,
     /// Clients whose requests the broker has rejected or delayed in the last 10 minutes, those with the most such

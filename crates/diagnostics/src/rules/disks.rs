@@ -170,6 +170,8 @@ fn with_remedy(report: &ClusterReport, broker: BrokerId, mut finding: Finding) -
     }
     finding.advice = "Delete unused topics, lower the retention of large ones, or add a broker.".to_owned();
     let savings = largest.iter().filter_map(|(topic, bytes)| Some((topic, half_of_topic(report, topic, *bytes)?)));
+    // The retention of a mirrored topic is that of its source.
+    let savings = savings.filter(|(topic, _)| topic.unpromoted_mirror().is_none() || topic.config().tier.uploads());
     match savings.max_by_key(|(_, saving)| saving.freed_bytes) {
         Some((topic, saving)) if topic.config().tier.uploads() => {
             finding.advice = format!(

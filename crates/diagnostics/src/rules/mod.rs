@@ -14,6 +14,7 @@ mod lag_chain;
 mod latency;
 mod limits;
 mod min_insync;
+mod mirrors;
 mod moves;
 mod partitions;
 mod queues;
@@ -68,6 +69,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     found.extend(tier::find(report));
     // The errors that clients get during an outage need no findings of their own.
     let has_cluster_fault = found.iter().any(|finding| finding.severity < Severity::Notice);
+    found.extend(mirrors::find(report));
     found.extend(unstable_brokers::find(report));
     found.extend(latency::find(report));
     found.extend(groups::find(report));

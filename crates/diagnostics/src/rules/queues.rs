@@ -50,7 +50,9 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
             dead_letters_without_backup(report, queue),
         ]
     };
-    report.queues.iter().flat_map(of_queue).flatten().collect()
+    let at_source = report.groups_at_source();
+    let is_here = |queue: &&QueueReport| queue.workers > 0 || !at_source.contains(&queue.group);
+    report.queues.iter().filter(is_here).flat_map(of_queue).flatten().collect()
 }
 
 /// Returns a finding that is about the whole queue, and suggests to describe it.

@@ -4,7 +4,7 @@
 //! last: clients get some of them during every failover and rebalance.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_metadata::{EventKind, TopicState};
 use highwater_types::units::format_bytes;
@@ -73,6 +73,11 @@ pub(super) fn find(report: &ClusterReport, has_cluster_fault: bool) -> Vec<Findi
         }
     }
     same.retain(|_, sum| sum.is_lasting(report) && !(has_cluster_fault && Rejection::is_transient(sum.code)));
+    // Members that a mirror holds back have a finding of their own.
+    let at_source: BTreeSet<&str> = report.groups_at_source().into_iter().map(GroupId::as_str).collect();
+    same.retain(|(_, code, kind, name), _| {
+        (*code, *kind) != (ErrorCode::CoordinatorLoadInProgress, ResourceKind::Group) || !at_source.contains(name)
+    });
     let mut lasting: Vec<(&ClientName, Rejection)> = same.into_iter().map(|((name, ..), sum)| (name, sum)).collect();
     lasting.sort_by_key(|(_, sum)| (Rejection::is_transient(sum.code), Reverse(sum.times)));
     lasting.iter().map(|(client, sum)| describe(report, client, sum)).collect()
@@ -152,6 +157,11 @@ pub(super) fn remedy(report: &ClusterReport, rejection: &Rejection) -> (String, 
             let advice =
                 format!("Send smaller batches, compress them, or raise the topic's `max.message.bytes` from {max}.");
             return (advice, Some(commands::describe_topic(&topic.name)));
+        }
+        (E::InvalidRequest, Some(topic)) if topic.unpromoted_mirror().is_some() => {
+            let advice = "The topic is mirrored, and read-only until a cut-over. Let the producer write to the source until then.";
+            let mirror = topic.mirror.as_ref().and_then(|mirror| mirror.mirror.as_deref());
+            return (advice.to_owned(), mirror.map(commands::mirror_status));
         }
         (E::RecordTooLarge, _) => "Send smaller records, or raise `limits.decompressed_bytes_max`.",
         (E::InvalidRecord | E::CorruptBatch | E::UnsupportedCompression, _) => {

@@ -38,7 +38,8 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
         if is_in_use(report, &partitions) {
             continue;
         }
-        let list = if worst.is_abandoned { &mut hanging } else { &mut usual };
+        // Only the source can tell whether a mirrored transaction hangs.
+        let list = if worst.is_abandoned && topic.unpromoted_mirror().is_none() { &mut hanging } else { &mut usual };
         list.push(HoldingTransaction { topic, worst, other_partitions: partitions.len() - 1 });
     }
     let mut found = describe_first(&hanging, "transaction", subject, |it| describe(report, it, true));
@@ -66,6 +67,7 @@ fn subject(transaction: &HoldingTransaction<'_>) -> Subject {
 
 fn describe(report: &ClusterReport, transaction: &HoldingTransaction<'_>, hangs: bool) -> Finding {
     let HoldingTransaction { topic, worst, other_partitions } = transaction;
+    let mirror = topic.unpromoted_mirror().and_then(|mirror| mirror.mirror.as_deref());
     let topic = &topic.name;
     let partition = worst.partition.partition;
     let producer = worst.producer_id;
@@ -106,6 +108,10 @@ fn describe(report: &ClusterReport, transaction: &HoldingTransaction<'_>, hangs:
             "No coordinator will end it any more. Abort it, if the first command shows it.",
             vec![find, abort],
         )
+    } else if let Some(mirror) = mirror {
+        let advice = "The transaction is mirrored, and ends here when the source's marker is copied. Unless the mirror is \
+                      behind or stopped, end the transaction at the source.";
+        (TRANSACTION_OPEN, advice, vec![commands::mirror_status(mirror)])
     } else {
         let advice = "If its producer has crashed, start one with the same `transactional.id`, which aborts the transaction. \
                       Otherwise wait, and lower its `transaction.timeout.ms` if this happens often.";

@@ -39,6 +39,8 @@ fn a_full_disk_is_reported_with_the_topics_on_it_and_what_a_shorter_retention_fr
          If `clicks` keeps only the newest half of each partition, about 19.0 GiB is \
          free again, and the older records are gone.\n  highwater topic alter clicks --config retention.bytes=5120MiB",
     );
+    crate::mirrors::mirror(&mut fixture, "clicks");
+    assert!(!fixture.texts()[0].contains("alter clicks"), "a mirrored topic has its source's retention");
 }
 
 #[test]

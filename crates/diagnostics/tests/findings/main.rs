@@ -11,6 +11,7 @@ mod groups;
 mod internal_topics;
 mod lag_chain;
 mod merging;
+mod mirrors;
 mod partitions;
 mod queues;
 mod rebalances;

@@ -99,6 +99,15 @@ fn one_record_without_a_worker_is_reported() {
 }
 
 #[test]
+fn a_queue_that_is_still_at_the_source_of_a_mirror_needs_no_workers() {
+    let mut fixture = behind(1, 0.0);
+    fixture.report.queues[0].workers = 0;
+    crate::mirrors::mirror(&mut fixture, "orders");
+    crate::mirrors::mirror_billing(&mut fixture);
+    assert_eq!(fixture.texts(), [""; 0]);
+}
+
+#[test]
 fn a_full_window_names_the_key_or_the_delay_and_explains_the_backlog() {
     let mut fixture = behind(5000, -40.0);
     let full = partition(&mut fixture);

@@ -298,6 +298,86 @@ pub static APIS: &[Api] = &[
             array(&[int32(), text(), int32(), text()]),
         ],
     ),
+    Api::of::<ListGroupsRequest>(
+        ApiKey::ListGroups,
+        (0, 5),
+        3,
+        &[int32().since(1), int16(), array(&[text(), text(), text().since(4), text().since(5)])],
+    ),
+    Api::of::<DescribeShareGroupOffsetsRequest>(
+        ApiKey::DescribeShareGroupOffsets,
+        (0, 0),
+        0,
+        &[
+            int32(),
+            array(&[
+                text(),
+                array(&[text(), uuid(), array(&[int32(), int64(), int32(), int16(), text()])]),
+                int16(),
+                text(),
+            ]),
+        ],
+    ),
+    Api::of::<DescribeConfigsRequest>(
+        ApiKey::DescribeConfigs,
+        (1, 4),
+        4,
+        &[
+            int32(),
+            array(&[
+                int16(),
+                text(),
+                int8(),
+                text(),
+                array(&[
+                    text(),
+                    text(),
+                    int8(),
+                    int8(),
+                    int8(),
+                    array(&[text(), text(), int8()]),
+                    int8().since(3),
+                    text().since(3),
+                ]),
+            ]),
+        ],
+    ),
+    Api::of::<DescribeLogDirsRequest>(
+        ApiKey::DescribeLogDirs,
+        (1, 4),
+        2,
+        &[
+            int32(),
+            int16().since(3),
+            array(&[
+                int16(),
+                text(),
+                array(&[text(), array(&[int32(), int64(), int64(), int8()])]),
+                int64().since(4),
+                int64().since(4),
+            ]),
+        ],
+    ),
+    Api::of::<DescribeAclsRequest>(
+        ApiKey::DescribeAcls,
+        (1, 3),
+        2,
+        &[int32(), int16(), text(), array(&[int8(), text(), int8(), array(&[text(), text(), int8(), int8()])])],
+    ),
+    Api::of::<CreateAclsRequest>(ApiKey::CreateAcls, (1, 3), 2, &[int32(), array(&[int16(), text()])]),
+    Api::of::<DeleteAclsRequest>(
+        ApiKey::DeleteAcls,
+        (1, 3),
+        2,
+        &[
+            int32(),
+            array(&[
+                int16(),
+                text(),
+                array(&[int16(), text(), int8(), text(), int8(), text(), text(), int8(), int8()]),
+            ]),
+        ],
+    ),
 ];
 
 impl Api {

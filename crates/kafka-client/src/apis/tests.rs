@@ -135,6 +135,13 @@ fn each_layout_matches_the_decoder_and_the_encoder_in_all_versions() {
         check::<ShareGroupHeartbeatRequest>(),
         check::<ShareFetchRequest>(),
         check::<ShareAcknowledgeRequest>(),
+        check::<ListGroupsRequest>(),
+        check::<DescribeShareGroupOffsetsRequest>(),
+        check::<DescribeConfigsRequest>(),
+        check::<DescribeLogDirsRequest>(),
+        check::<DescribeAclsRequest>(),
+        check::<CreateAclsRequest>(),
+        check::<DeleteAclsRequest>(),
     ];
     assert_eq!(checked.to_vec(), APIS.iter().map(|api| api.key).collect::<Vec<_>>());
 }

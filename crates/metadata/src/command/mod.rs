@@ -14,6 +14,7 @@ pub use self::node::{
 use crate::backup::TopicRestore;
 use crate::error::CommandError;
 use crate::image::{JsonError, TopicState};
+use crate::mirror::MirrorCommand;
 use crate::throttles::MoveThrottle;
 
 /// The kind of election that is asked for.
@@ -179,6 +180,10 @@ pub enum AdminCommand {
     /// before it stores a share group.
     EnableQueues,
     RestoreTopic(TopicRestore),
+    Mirror {
+        name: String,
+        command: MirrorCommand,
+    },
 }
 
 /// The state on which a move was planned, and the plan's reason for it.
@@ -290,6 +295,7 @@ impl AdminCommand {
             | Self::AlterQuotas { validate_only, .. }
             | Self::AlterGroupConfigs { validate_only, .. } => *validate_only,
             Self::AlterClusterConfigs { change, .. } => change.validate_only,
+            Self::Mirror { command, .. } => matches!(command, MirrorCommand::Create { validate_only: true, .. }),
             Self::DeleteTopic { .. }
             | Self::DeleteTopicById { .. }
             | Self::ElectLeaders { .. }
@@ -306,7 +312,7 @@ impl AdminCommand {
         }
     }
 
-    /// Fills in the numbers that the sender of a `CreateTopic` left to the cluster (0).
+    /// Fills in the numbers that the sender of a `CreateTopic` or a new mirror left to the cluster (0).
     #[must_use]
     pub fn with_defaults(mut self, default_partitions: u32, default_replication_factor: u32) -> Self {
         if let Self::CreateTopic { partitions, replication_factor, assignments, .. } = &mut self
@@ -318,6 +324,11 @@ impl AdminCommand {
             if *replication_factor == 0 {
                 *replication_factor = default_replication_factor;
             }
+        }
+        if let Self::Mirror { command: MirrorCommand::Create { mirror, .. }, .. } = &mut self
+            && mirror.replication_factor == 0
+        {
+            mirror.replication_factor = default_replication_factor;
         }
         self
     }

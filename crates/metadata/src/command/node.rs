@@ -14,6 +14,7 @@ use crate::decide::Unreachable;
 use crate::event::FenceReason;
 use crate::history::MetadataHistory;
 use crate::image::NamedEndpoint;
+use crate::mirror::MirrorUpdate;
 use crate::replica_condition::ReplicaReport;
 use crate::tier::TierCommit;
 
@@ -107,6 +108,10 @@ pub enum NodeCommand {
     /// Takes configs from a catalog, after a restore of the metadata.
     RecoverConfigs {
         recovery: ConfigRecovery,
+    },
+    UpdateMirror {
+        name: String,
+        update: MirrorUpdate,
     },
     /// Adds a controller, or changes its endpoint.
     AddController {

@@ -7,6 +7,7 @@ mod cluster_configs;
 mod cut;
 mod groups;
 mod leaders;
+mod mirrors;
 mod partitions;
 mod quotas;
 mod reassign;
@@ -98,6 +99,8 @@ impl Decision {
                 | Record::TierChanged { .. }
                 | Record::BackupChanged { .. }
                 | Record::PurgeChanged { .. }
+                | Record::MirrorChanged { .. }
+                | Record::TopicMirrorChanged { .. }
                 | Record::FeatureRaised { .. } => {}
             }
         }
@@ -146,7 +149,7 @@ pub fn decide_with(
 ) -> Result<Decision, CommandError> {
     let mut decision = match command {
         Command::Admin(command) => decide_admin_command(image, inputs, command, seed)?,
-        Command::Node(command) => decide_node_command(image, inputs.unanswered_pings, command, seed)?,
+        Command::Node(command) => decide_node_command(image, inputs, command, seed)?,
     };
     topics::check_cluster_partitions(image, &decision.records, inputs.cluster_partitions_max)?;
     let level = decision.records.iter().map(Record::required_level).max().unwrap_or(FeatureLevel::INITIAL);
@@ -198,7 +201,7 @@ fn decide_admin_command(
         } => {
             let changes = topics::ConfigChanges { set: set_configs, unset: unset_configs, lists: list_changes };
             let growth = topics::Growth { partitions: *partitions, must_grow: *must_grow, assignments };
-            topics::alter_topic(image, disks, name, &changes, &growth, seed)
+            mirrors::check_altered(image, topics::alter_topic(image, disks, name, &changes, &growth, seed)?)
         }
         AdminCommand::CreateAcls { acls } => access::create_acls(image, acls),
         AdminCommand::DeleteAcls { filters, must_leave_one } => access::delete_acls(image, filters, *must_leave_one),
@@ -212,6 +215,7 @@ fn decide_admin_command(
             cluster_configs::alter(image, change, *log_level_until)
         }
         AdminCommand::RestoreTopic(restore) => backups::restore_topic(image, disks, restore, seed),
+        AdminCommand::Mirror { name, command } => mirrors::decide_command(image, disks, name, command, seed),
         AdminCommand::EnableQueues => {
             let raised = raise_level(FeatureLevel::QUEUES, image, inputs.controller_levels)?;
             Ok(Decision::new(raised.into_iter().collect(), CommandResponse::Done))
@@ -222,10 +226,11 @@ fn decide_admin_command(
 /// Decides a node's command by the rules of its own kind.
 fn decide_node_command(
     image: &ClusterImage,
-    unanswered_pings: &Unreachable,
+    inputs: DecisionInputs<'_>,
     command: &NodeCommand,
     seed: u64,
 ) -> Result<Decision, CommandError> {
+    let DecisionInputs { disks, unanswered_pings, .. } = inputs;
     match command {
         NodeCommand::CreateCluster { cluster_id } => create_cluster(image, cluster_id.as_deref(), seed),
         NodeCommand::RegisterBroker(registration) => brokers::register_broker(image, registration),
@@ -266,6 +271,7 @@ fn decide_node_command(
         NodeCommand::BeginBackups => Ok(backups::begin_backups(image, seed)),
         NodeCommand::ReleaseSnapshot(partition) => Ok(backups::release_snapshot(image, *partition)),
         NodeCommand::RecoverConfigs { recovery } => Ok(backups::recover_configs(image, recovery)),
+        NodeCommand::UpdateMirror { name, update } => mirrors::decide_update(image, disks, name, update, seed),
         NodeCommand::AddController { controller, endpoint } => {
             let state = ControllerState { id: *controller, endpoint: endpoint.clone() };
             let known = image.controllers.get(controller) == Some(&state);

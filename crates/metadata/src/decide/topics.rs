@@ -7,7 +7,7 @@ use highwater_types::{
     changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
 
-use super::{Brokers, Decision, tiers};
+use super::{Brokers, Decision, mirrors, tiers};
 use crate::command::{CommandResponse, ListChange};
 use crate::disks::ClusterDisks;
 use crate::election::CopyChanges;
@@ -156,7 +156,8 @@ pub(super) fn new_topic(
 pub(super) fn delete_topic(image: &ClusterImage, name: &str) -> Result<Decision, CommandError> {
     let topic = find_topic(image, name)?;
     check_not_internal(name)?;
-    let mut records = vec![Record::TopicDeleted { topic: topic.id, at: TimestampMs::NONE }];
+    let mut records = Vec::from_iter(mirrors::exclude_deleted(image, topic)?);
+    records.push(Record::TopicDeleted { topic: topic.id, at: TimestampMs::NONE });
     records.extend(tiers::purge_deleted(image, topic));
     Ok(Decision::new(records, CommandResponse::TopicDeleted { topic: topic.id }))
 }
@@ -195,6 +196,9 @@ pub(super) fn alter_topic(
         let mut added = plan_new_partitions(image, disks, old, &Growth { partitions, ..*growth }, current, seed)?;
         if new.config().tier.uses_bucket() {
             added.iter_mut().for_each(|state| tiers::skip_lost_epochs(image, state));
+        }
+        if let Some(mirror) = &old.mirror {
+            added.iter_mut().for_each(|state| mirrors::begin_partition(mirror, state));
         }
         records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone() });
         new.partitions.extend(added);

@@ -82,6 +82,8 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
         | Record::TierChanged { .. }
         | Record::BackupChanged { .. }
         | Record::PurgeChanged { .. }
+        | Record::MirrorChanged { .. }
+        | Record::TopicMirrorChanged { .. }
         | Record::FeatureRaised { .. } => return None,
     };
     Some(Event { at, kind })

@@ -17,6 +17,7 @@ mod group_configs;
 mod history;
 mod invariants;
 mod log_search;
+mod mirrors;
 mod partitions;
 mod placement;
 mod reassign;

@@ -5,6 +5,7 @@ mod brokers;
 mod configs;
 mod events;
 mod findings;
+mod mirrors;
 mod moves;
 mod replicas;
 mod stops;

@@ -221,3 +221,90 @@ fn a_stop_blocker_keeps_its_json() {
     let expected = r#"{"code":"c","topic":"t","partitions":[0,2],"message":"M."}"#;
     assert_eq!(json_of::<highwater_views::StopBlocker, _>(message), expected);
 }
+
+#[test]
+fn the_status_of_a_mirror_keeps_its_json() {
+    let partition = v1::MirrorPartitionStatus {
+        partition: 1,
+        copied_to: Some(3),
+        source_start: Some(2),
+        source_end: Some(4),
+        behind_ms: Some(1005),
+    };
+    let topic = v1::MirrorTopicStatus {
+        topic: "t".into(),
+        state: v1::MirrorTopicState::Stopped.into(),
+        problem: Some("p".into()),
+        cut_over_failure: Some("f".into()),
+        is_fenced: true,
+        missed_records: Some("m".into()),
+        source_written_ms_ago: Some(6),
+        partitions: vec![partition, v1::MirrorPartitionStatus::default()],
+    };
+    let group = v1::MirrorGroupStatus {
+        group_id: "g".into(),
+        state: v1::MirrorGroupState::Waiting.into(),
+        has_source_members: true,
+        reason: Some("r".into()),
+    };
+    let message = v1::MirrorStatus {
+        name: "old".into(),
+        source_cluster_id: "c".into(),
+        topic_pattern: "t.*".into(),
+        group_pattern: "g.*".into(),
+        bytes_per_second_max: Some(8),
+        bytes_per_second: 7,
+        is_failed_over: true,
+        problems: vec!["q".into()],
+        topics: vec![topic],
+        groups: vec![group],
+    };
+    let expected = concat!(
+        r#"{"name":"old","source_cluster_id":"c","topic_pattern":"t.*","group_pattern":"g.*","bytes_per_second_max":8,"#,
+        r#""bytes_per_second":7,"is_failed_over":true,"problems":["q"],"#,
+        r#""topics":[{"topic":"t","state":"stopped","problem":"p","cut_over_failure":"f","is_fenced":true,"#,
+        r#""missed_records":"m","source_written_ms_ago":6,"partitions":["#,
+        r#"{"partition":1,"copied_to":3,"source_start":2,"source_end":4,"behind_ms":1005},"#,
+        r#"{"partition":0,"copied_to":null,"source_start":null,"source_end":null,"behind_ms":null}]}],"#,
+        r#""groups":[{"group":"g","state":"waiting","has_source_members":true,"reason":"r"}]}"#,
+    );
+    assert_eq!(json_of::<MirrorStatus, _>(message), expected);
+}
+
+#[test]
+fn the_states_of_mirrored_topics_and_groups_keep_their_json() {
+    use v1::{MirrorGroupState as Group, MirrorTopicState as Topic};
+    let names = [Topic::Following, Topic::Closing, Topic::Stopped, Topic::Promoted].map(json_of::<MirrorTopicState, _>);
+    assert_eq!(names.join(","), r#""following","closing","stopped","promoted""#);
+    let names = [Group::Following, Group::Waiting, Group::Moved].map(json_of::<MirrorGroupState, _>);
+    assert_eq!(names.join(","), r#""following","waiting","moved""#);
+    assert_eq!(MirrorTopicState::from(Topic::Unspecified), MirrorTopicState::Following);
+    assert_eq!(MirrorGroupState::from(Group::Unspecified), MirrorGroupState::Following);
+}
+
+#[test]
+fn the_plan_and_the_verification_of_a_mirror_keep_their_json() {
+    let topic = v1::PlannedMirrorTopic {
+        topic: "t".into(),
+        partitions: 2,
+        offsets: 3,
+        size_bytes: Some(4),
+        cleanup_policy: "delete".into(),
+        is_adopted: true,
+    };
+    let plan = v1::CreateMirrorResponse {
+        source_cluster_id: "c".into(),
+        source_brokers: 1,
+        topics: vec![topic],
+        groups: vec!["g".into()],
+        warnings: vec!["w".into()],
+    };
+    let expected = concat!(
+        r#"{"source_cluster_id":"c","source_brokers":1,"topics":[{"topic":"t","partitions":2,"offsets":3,"bytes":4,"#,
+        r#""cleanup_policy":"delete","is_adopted":true}],"groups":["g"],"warnings":["w"]}"#,
+    );
+    assert_eq!(json_of::<MirrorPlan, _>(plan), expected);
+    let verification = v1::MirrorVerification { compared: 1, read_bytes: 2, skipped: 3, difference: Some("d".into()) };
+    let expected = r#"{"compared":1,"bytes":2,"skipped":3,"difference":"d"}"#;
+    assert_eq!(json_of::<MirrorVerification, _>(verification), expected);
+}

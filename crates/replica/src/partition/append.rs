@@ -156,7 +156,9 @@ impl LockedState {
         to_append: ToAppend,
         wakeups: &mut DeferredWakeups,
     ) -> Option<Verification> {
-        match self.required_verification(partition, &to_append) {
+        // A mirrored topic rejects even a duplicate, and asks no coordinator.
+        let is_writable = self.check_writer(highwater_metadata::Writer::Clients);
+        match is_writable.and_then(|()| self.required_verification(partition, &to_append)) {
             Ok(None) => {
                 self.append(partition, to_append, wakeups);
                 None

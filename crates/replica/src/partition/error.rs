@@ -44,6 +44,15 @@ pub enum PartitionError {
     NotAuthorized(RequestError),
     #[error("this is an internal topic of the cluster: clients can read it, and only coordinators write to it")]
     Internal,
+    #[error(
+        "the topic is a read-only copy that mirror {0} keeps; write to the source, or promote the topic with \
+         `highwater mirror cut-over {0}`"
+    )]
+    Mirrored(Arc<str>),
+    #[error("the topic is mirrored, and takes writes once its cut-over is complete; nothing was written: try again")]
+    BeingPromoted,
+    #[error("the partition takes no records from a mirror now")]
+    NotMirrored,
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// The producer's id, epoch or sequence number was rejected. Nothing was written.
@@ -153,14 +162,14 @@ impl PartitionError {
             Self::UnknownTopicId(_) => ErrorCode::UnknownTopicId,
             Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
             Self::NotLeader { .. } => ErrorCode::NotLeader,
-            Self::NoLeader { .. } | Self::LeaderAwaitsBucket => ErrorCode::LeaderNotAvailable,
+            Self::NoLeader { .. } | Self::LeaderAwaitsBucket | Self::BeingPromoted => ErrorCode::LeaderNotAvailable,
             Self::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
             Self::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
             Self::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
             Self::NotAcknowledged(outcome) => outcome.error().unwrap_or(ErrorCode::Internal),
             Self::NotDeletedEverywhere { .. } | Self::StartNotCommitted => ErrorCode::RequestTimedOut,
             Self::NotAuthorized(error) => error.code,
-            Self::Internal => ErrorCode::InvalidRequest,
+            Self::Internal | Self::Mirrored(_) | Self::NotMirrored => ErrorCode::InvalidRequest,
             Self::Batch(error) => error.code(),
             Self::Producer(error) => error.code(),
             Self::SequenceUnconfirmed { .. } => ErrorCode::SequenceUnconfirmed,

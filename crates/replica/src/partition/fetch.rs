@@ -137,6 +137,7 @@ impl Partition {
     ) -> Result<PartitionRead, PartitionError> {
         self.context.metrics.fetch_partition_reads.inc();
         let mut state = self.lock();
+        let from = &state.without_source_epoch(from)?;
         let read = state.fetch(self, from, bounds)?;
         let is_validated =
             read.is_from_tier && state.epochs_back_to(state.log.get()?, from.last_fetched_epoch).is_some();
@@ -165,7 +166,8 @@ impl Partition {
         let mut state = self.lock();
         if watch.is_registered() {
             let bounds = ReadBounds { max_bytes: from.max_bytes, at_least_one: true, nearby, to_log_end: false };
-            let found = state.fetch(self, from, bounds).map(|read| read.caught_up());
+            let found = state.without_source_epoch(from).and_then(|from| state.fetch(self, &from, bounds));
+            let found = found.map(|read| read.caught_up());
             invariant!(matches!(found, Ok(Some(now)) if now == known), "{from:?} was {known:?}, and is {found:?}");
         }
     }
@@ -223,7 +225,7 @@ impl LockedState {
             return Err(PartitionError::OffsetOutOfRange { asked, start, end: high_watermark });
         }
         if asked > end && !is_from_tier {
-            return Err(if may_be_committed {
+            return Err(if may_be_committed || self.is_mirrored() {
                 PartitionError::OffsetNotAvailable
             } else {
                 PartitionError::OffsetOutOfRange { asked, start, end: high_watermark }

@@ -1,9 +1,11 @@
 //! The one way in which a leader adds records to its log: [`LockedState::append_as_leader`].
 
+use highwater_metadata::Writer;
 use highwater_record::Batch;
 use highwater_replication_core::Leader;
 use highwater_storage::{AppendError, Appended};
 use highwater_types::LeaderEpoch;
+use highwater_types::mutation::{self, Mutation};
 
 use super::{Acks, DeferredWakeups, LockedState, Partition, PartitionChange, PartitionError};
 
@@ -15,26 +17,28 @@ pub(super) enum LeaderRecords<'a> {
     Borrowed(&'a [Batch]),
     /// The end of a transaction.
     Marker(&'a Batch),
+    /// Batches of another cluster, which keep their offsets. They have this leader's epoch already.
+    Mirrored(&'a [Batch]),
 }
 
 impl LeaderRecords<'_> {
-    /// Returns the first batch, unless it is a marker.
+    /// Returns the first batch of a producer.
     fn first(&self) -> Option<&Batch> {
         match self {
             Self::Owned(batches) => batches.first(),
             Self::Borrowed(batches) => batches.first(),
-            Self::Marker(_) => None,
+            Self::Marker(_) | Self::Mirrored(_) => None,
         }
     }
 }
 
 impl LockedState {
-    /// Appends records to the log of a partition that this broker leads. Producers, coordinators and transaction
-    /// markers all append in this way.
+    /// Appends records to the log of a partition that this broker leads. Producers, coordinators, transaction
+    /// markers and mirrors all append in this way.
     ///
     /// The order of the steps matters:
-    /// 1. Check that this broker leads the partition in `epoch`, and with `acks=all` that enough replicas are in sync
-    ///    (T15).
+    /// 1. Check that this broker leads the partition in `epoch`, that the log is the sender's to change, and with
+    ///    `acks=all` that enough replicas are in sync (T15).
     /// 2. Append. The log writes offsets and the leader epoch into the batches, and the batches to the page cache. If
     ///    the log takes no more writes after a failure, the controllers are told.
     /// 3. Tell the [`Leader`] where the log ends now. If no other replica has to acknowledge the records, this moves
@@ -45,7 +49,7 @@ impl LockedState {
     /// **Invariants**
     /// - After an error the log ends where it ended before. So every check comes before step 2, and no step after it
     ///   can fail. Only if the write itself failed may some of the records be on the disk: the error says then that the
-    ///   outcome is unknown.
+    ///   outcome is unknown. Only of mirrored batches may the log keep the first ones.
     /// - The `Leader` knows the log's end whenever the lock is free. Otherwise a follower could acknowledge records
     ///   that the `Leader` has never heard of.
     /// - The caller holds the partition's lock from before its own checks until it has queued its waiter. So no other
@@ -73,19 +77,29 @@ impl LockedState {
         wakeups: &mut DeferredWakeups,
     ) -> Result<Appended, PartitionError> {
         let timestamp_type = self.config.timestamp_type;
+        match records {
+            LeaderRecords::Mirrored(_) => self.check_writer(Writer::Mirror)?,
+            LeaderRecords::Marker(_) if mutation::is_on(Mutation::MirrorWritesOwnMarker) => {}
+            _ => self.check_writer(Writer::Clients)?,
+        }
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;
         if acks == Acks::All {
             check_min_isr(leader)?;
         }
         let timestamp = partition.context.clock.timestamp();
         let first = records.first().map(|batch| batch.header().max_timestamp);
+        let end_before = log.end_offset();
         let appended = match records {
             LeaderRecords::Owned(batches) => log.append_leader_owned(batches, epoch, timestamp_type, timestamp),
             LeaderRecords::Borrowed(batches) => log.append_leader(batches, epoch, timestamp_type, timestamp),
             LeaderRecords::Marker(marker) => log.append_marker(marker, epoch, timestamp),
+            LeaderRecords::Mirrored(batches) => log.append_follower(batches),
         };
-        let appended = appended.map_err(|error| partition.append_failed(error, wakeups))?;
-        let effects = leader.on_append(appended.end_offset, partition.context.clock.now());
+        let appended = appended.map_err(|error| partition.append_failed(error, wakeups));
+        if appended.is_err() && log.end_offset() == end_before {
+            return appended;
+        }
+        let effects = leader.on_append(log.end_offset(), partition.context.clock.now());
         if let Some(first) = first {
             self.expired_appends.note(&self.config, first, timestamp);
         }
@@ -94,7 +108,7 @@ impl LockedState {
             wakeups.request_flush();
         }
         self.apply_effects(partition, effects, wakeups);
-        Ok(appended)
+        appended
     }
 }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, EndTransactionMarker, control_batch};
 use highwater_storage::{Log, ProducerDescription};
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset};
 use tokio::sync::mpsc;
@@ -130,7 +131,12 @@ impl LockedState {
             self.awaiting_verification.outdate_response(end.producer);
         }
         self.awaiting_verification.on_transaction_end(end.producer.id);
+        // A producer can add a mirrored partition to its transaction, although it can't write to it.
+        let is_mirrored = self.is_mirrored() && !mutation::is_on(Mutation::MirrorWritesOwnMarker);
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;
+        if is_mirrored && end.by != EndedBy::Administrator {
+            return Ok(None);
+        }
         if !must_be_written(log, end)? {
             reach::mark(Mark::MarkerRepeated);
             return Ok(None);

@@ -35,6 +35,7 @@ mod invariants;
 mod leader_append;
 mod local_log;
 mod marker;
+mod mirror;
 mod offsets;
 mod outcomes;
 mod rejected_batches;
@@ -55,6 +56,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use highwater_metadata::TopicMirror;
 use highwater_metrics::Counter;
 use highwater_record::EpochHistory;
 use highwater_replication_core::{Effects, Leader, LogOffsets, Proposal, ProposalOutcome};
@@ -80,6 +82,7 @@ pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
 pub(crate) use heal::HealPlan;
 pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
+pub use mirror::MirrorPosition;
 pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
 pub(crate) use role::Assignment;
 pub use snapshot::SnapshotReader;
@@ -182,6 +185,8 @@ struct LockedState {
     /// `None`: the topic is not tiered.
     tier: Option<Box<tier::ReplicaTier>>,
     snapshot: snapshot::SnapshotState,
+    /// `None`: the topic has never been mirrored.
+    mirror: Option<Arc<TopicMirror>>,
 }
 
 impl Partition {
@@ -237,6 +242,7 @@ impl Partition {
                 expired_appends: ExpiredAppends::default(),
                 tier: None,
                 snapshot: snapshot::SnapshotState::default(),
+                mirror: None,
             }),
         }
     }

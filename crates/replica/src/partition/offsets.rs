@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use highwater_metadata::{NewestObject, TierCommit};
+use highwater_metadata::{NewestObject, TierCommit, Writer};
 use highwater_replication_core::EpochEnd;
 use highwater_storage::{NewestSearch, ReadError, TimestampFound, TimestampSearch};
 use highwater_tier::Tier;
@@ -187,6 +187,9 @@ impl Partition {
         if epoch <= LeaderEpoch::NONE || epoch > leader.leader_epoch() {
             return Ok(None);
         }
+        if let Some(end) = state.end_of_source_epoch(epoch) {
+            return Ok(Some(end));
+        }
         let log = state.log.get()?;
         let epochs = state.epochs_back_to(log, epoch).ok_or(PartitionError::TierTimeout)?;
         let (epoch, end) = epochs.end_for_consumer(epoch, log.end_offset()).unwrap_or((epoch, log.end_offset()));
@@ -202,7 +205,17 @@ impl Partition {
     ///
     /// Fails unless `cleanup.policy` includes `delete`, as in Kafka: a topic that is only compacted holds state.
     pub async fn delete_records(&self, before: Option<Offset>) -> Result<Offset, PartitionError> {
-        let (start, done) = match self.begin_delete(before)? {
+        self.delete_for(Writer::Clients, before).await
+    }
+
+    /// Does the same as [`delete_records`](Self::delete_records) for records that the source of a mirrored partition has
+    /// deleted, whatever `cleanup.policy` says.
+    pub async fn delete_mirrored(&self, before: Offset) -> Result<Offset, PartitionError> {
+        self.delete_for(Writer::Mirror, Some(before)).await
+    }
+
+    async fn delete_for(&self, writer: Writer, before: Option<Offset>) -> Result<Offset, PartitionError> {
+        let (start, done) = match self.begin_delete(writer, before)? {
             Deletion::Replicated(start, done) => (start, done),
             Deletion::Tiered(commit) => {
                 let start = commit.start;
@@ -218,13 +231,14 @@ impl Partition {
     }
 
     /// Checks the offset. Unless the topic is tiered, moves the start of the log, which hides the records immediately.
-    fn begin_delete(&self, before: Option<Offset>) -> Result<Deletion, PartitionError> {
+    fn begin_delete(&self, writer: Writer, before: Option<Offset>) -> Result<Deletion, PartitionError> {
         self.with_state(|state, wakeups| {
+            state.check_writer(writer)?;
             let policy = state.config.cleanup_policy;
             let start = state.log_start();
             let term = state.tier_term(self.tp);
             let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
-            if !policy.deletes() && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
+            if writer == Writer::Clients && !policy.deletes() && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
                 return Err(PartitionError::OnlyCompacted);
             }
             let end = leader.high_watermark();

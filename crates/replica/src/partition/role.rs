@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use highwater_metadata::PartitionLogEnd;
+use highwater_metadata::{PartitionLogEnd, TopicMirror};
 use highwater_replication_core::{AliveBrokers, Follower, Leader, LeaderConfig, PartitionView, last_epoch};
 use highwater_storage::{AppendError, LogConfig, PageCacheUse};
 use highwater_types::mutation::{self, Mutation};
@@ -31,6 +31,8 @@ pub(crate) struct Assignment {
     pub snapshot_end: Option<Offset>,
     /// See [`highwater_metadata::Backups::has_old_configs`].
     pub has_old_configs: bool,
+    /// `None`: the topic has never been mirrored.
+    pub mirror: Option<Arc<TopicMirror>>,
 }
 
 impl Partition {
@@ -89,6 +91,7 @@ impl LockedState {
         self.awaits_configs = assignment.has_old_configs && partition.context.tiering.is_some();
         self.set_tier(assignment.tier.as_ref());
         self.snapshot.assign(assignment);
+        self.mirror.clone_from(&assignment.mirror);
         self.assign_role(partition, assignment, wakeups);
         self.apply_tier_start(partition, wakeups);
     }

@@ -32,6 +32,7 @@ pub(super) fn assignment(
         tier: TierView::new(image, tp),
         snapshot_end: image.source_snapshot(tp).map(|snapshot| snapshot.end),
         has_old_configs: image.backups.has_old_configs(tp.topic),
+        mirror: topic.mirror.clone(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of complete brokers, from start to shutdown. The fake controllers follow the rules of the metadata crate.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,7 +54,15 @@ pub(super) async fn start_with_config(
     let mut config = config(id);
     config.settings.controllers = fake.endpoints.clone();
     change(&mut config);
-    let handle = soon(Broker::start(config, Env::real(), disk.mount(), None)).await.unwrap();
+    let handle = soon(Broker::start(
+        config,
+        Env::real(),
+        disk.mount(),
+        None,
+        Arc::new(crate::mirror_sources::SourceFiles::default()),
+    ))
+    .await
+    .unwrap();
     assert!(soon(handle.ready()).await);
     Node { handle, disk }
 }
@@ -231,7 +240,15 @@ async fn a_broker_is_not_unfenced_with_a_data_dir_that_cannot_note_the_run() {
     fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
 
     disk.fail_syncs(Some("/two/runs"));
-    let handle = soon(Broker::start(config, Env::real(), disk.mount(), None)).await.unwrap();
+    let handle = soon(Broker::start(
+        config,
+        Env::real(),
+        disk.mount(),
+        None,
+        Arc::new(crate::mirror_sources::SourceFiles::default()),
+    ))
+    .await
+    .unwrap();
     let fatal = soon(handle.fatal()).await;
     assert!(matches!(&fatal, Fatal::DataDirAtStart { path, .. } if path.ends_with("two")), "{fatal}");
     assert_eq!(fake.image().broker(broker).unwrap().served_epoch, broker_epoch);

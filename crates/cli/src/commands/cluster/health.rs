@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Check cluster health.
 ///
 /// Exits with 0 if the cluster is healthy. If client requests are rejected or at risk, prints the findings and exits
-/// with 1. Ignores stalled or slow consumer groups, and brokers that only this machine can't reach. For container
-/// health checks, use `highwater health`, which checks a single node.
+/// with 1. Ignores mirrors, stalled or slow consumer groups, and brokers that only this machine can't reach. For
+/// container health checks, use `highwater health`, which checks a single node.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -67,6 +67,8 @@ pub(super) struct ClassicOperation<'a> {
     pub id: &'a GroupId,
     pub now: Now,
     pub config: &'a GroupConfig,
+    /// The time for which the first member of the empty group waits for others.
+    pub initial_delay: std::time::Duration,
     pub timers: &'a mut GroupTimers,
     pub history: &'a mut MemberHistory,
     pub group: &'a mut ClassicGroup,

@@ -28,7 +28,7 @@ impl ClassicOperation<'_> {
         self.group.unsynced.clear();
         self.timers.set(self.id, Timer::Sync, None);
         let now = self.now.elapsed;
-        let delay = self.config.classic_initial_delay;
+        let delay = self.initial_delay;
         let timeout = self.group.rebalance_timeout();
         let initial_delay =
             (was_empty && !delay.is_zero()).then(|| InitialDelay { until: now + delay.max(timeout), has_grown: false });
@@ -70,7 +70,7 @@ impl ClassicOperation<'_> {
             Some(InitialDelay { until, .. }) => {
                 self.group.phase =
                     RebalancePhase::Preparing { initial_delay: Some(InitialDelay { until, has_grown: false }) };
-                let at = until.min(now + self.config.classic_initial_delay);
+                let at = until.min(now + self.initial_delay);
                 self.timers.set(self.id, Timer::Join, Some(at));
             }
             None => self.complete_joins(),

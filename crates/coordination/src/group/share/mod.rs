@@ -23,7 +23,7 @@ use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, Parti
 pub(super) use self::stored::{ShareRecord, StoredSharePartition};
 use super::shard::GroupShard;
 use super::state::{Group, ReplayedGroup};
-use super::{Error, Heartbeat, HeartbeatReply, Request};
+use super::{Error, Heartbeat, HeartbeatReply, OffsetsCopy, Request};
 use crate::share::{Save, StoredWindow, WindowUsage};
 use crate::{CoordinatorRecord, Now, TopicInfo};
 
@@ -110,7 +110,7 @@ impl GroupShard {
     pub(super) fn check_group_type(&self, request: &Request) -> Result<(), Error> {
         let is_share = |id: &GroupId| self.groups.get(id).is_some_and(|entry| entry.group.is_share);
         let group = match request {
-            Request::Share(id, _) => {
+            Request::Share(id, _) | Request::CopyOffsets(id, OffsetsCopy { is_queue: true, .. }) => {
                 let exists = self.groups.contains_key(id) || self.classic.contains_key(id);
                 return if exists && !is_share(id) { Err(Error::NotShareGroup(id.clone())) } else { Ok(()) };
             }
@@ -121,6 +121,7 @@ impl GroupShard {
             Request::ClassicHeartbeat { group, .. }
             | Request::Leave { group, .. }
             | Request::CommitOffsets { group, .. }
+            | Request::CopyOffsets(group, _)
             | Request::DeleteOffsets { group, .. } => group,
             Request::Join(_)
             | Request::AwaitNews { .. }
@@ -129,6 +130,7 @@ impl GroupShard {
             | Request::CountGroups
             | Request::DescribeProgress(_)
             | Request::DescribeGroup(_)
+            | Request::DescribeMirrorTarget(_)
             | Request::DeleteGroup(_) => return Ok(()),
         };
         if is_share(group) { Err(Error::IsShareGroup(group.clone())) } else { Ok(()) }
@@ -143,7 +145,10 @@ impl GroupShard {
             }
             ShareRequest::Open(open) => self.open_share_partition(id, open),
             ShareRequest::Save { partition, token, save } => self.save_share_partition(id, partition, token, save),
-            ShareRequest::ResetOffsets(offsets) => self.reset_share_offsets(id, offsets),
+            ShareRequest::ResetOffsets(offsets) => {
+                let marks = self.moved_marks(id, offsets.iter().map(|(tp, _)| *tp));
+                self.reset_share_offsets(id, offsets).map(|(response, records)| (response, [records, marks].concat()))
+            }
             ShareRequest::DeleteOffsets(topics) => self.delete_share_offsets(id, &topics),
             ShareRequest::Describe { is_ordered } => Ok((self.describe_share(now, id, is_ordered)?, Vec::new())),
         }

@@ -59,7 +59,11 @@ impl GroupShard {
         Ok((response, vec![stored.record(id, tp, Some(owner), change)]))
     }
 
-    pub(super) fn reset_share_offsets(&self, id: &GroupId, offsets: Vec<(TopicPartition, Offset)>) -> Handled {
+    pub(in crate::group) fn reset_share_offsets(
+        &self,
+        id: &GroupId,
+        offsets: Vec<(TopicPartition, Offset)>,
+    ) -> Handled {
         let (before, mut after) = self.share_group(id);
         if !before.members.is_empty() {
             return Err(Error::NonEmpty(id.clone()));

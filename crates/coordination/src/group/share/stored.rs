@@ -133,7 +133,11 @@ impl StoredSharePartition {
         record::share_state(id, tp, number, Some(ShareRecord { owner, numbers_used, change }.encode()))
     }
 
-    pub(super) fn tombstones(&self, id: &GroupId, tp: TopicPartition) -> impl Iterator<Item = CoordinatorRecord> {
+    pub(in crate::group) fn tombstones(
+        &self,
+        id: &GroupId,
+        tp: TopicPartition,
+    ) -> impl Iterator<Item = CoordinatorRecord> {
         (0..=self.numbers_used).map(move |number| record::share_state(id, tp, number, None))
     }
 }

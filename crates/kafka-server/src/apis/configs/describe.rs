@@ -1,7 +1,7 @@
 //! DescribeConfigs: returns the configs of topics, groups and brokers, with their sources and defaults.
 
 use highwater_broker::requests::names;
-use highwater_metadata::{MoveThrottle, MoveThrottles, TopicState};
+use highwater_metadata::{MIRRORED_BY_KEY, MoveThrottle, MoveThrottles, TopicState};
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ConfigType, describe_topic_configs};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -66,7 +66,10 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
         TOPIC => {
             let image = call.listener.api.link.image();
             call.access().check_topic(&call.caller(), Operation::DescribeConfigs, &resource.resource_name)?;
-            Ok(topic_configs(find_topic(&image, &resource.resource_name)?))
+            let topic = find_topic(&image, &resource.resource_name)?;
+            let asks_for_mirror =
+                resource.configuration_keys.iter().flatten().any(|key| key.as_str() == MIRRORED_BY_KEY);
+            Ok(topic_configs(topic).into_iter().chain(mirrored_by(topic).filter(|_| asks_for_mirror)).collect())
         }
         GROUP => {
             let image = call.listener.api.link.image();
@@ -105,6 +108,12 @@ fn topic_configs(topic: &TopicState) -> Vec<DescribeConfigsResourceResult> {
         .map(|config| (config_source(topic, &config), config))
         .map(|(source, config)| dynamic_config(config, source))
         .collect()
+}
+
+fn mirrored_by(topic: &TopicState) -> Option<DescribeConfigsResourceResult> {
+    let mirror = topic.unpromoted_mirror()?.mirror.clone().map(StrBytes::from_string);
+    let config = DescribeConfigsResourceResult::default().with_name(StrBytes::from_static_str(MIRRORED_BY_KEY));
+    Some(config.with_value(mirror).with_read_only(true).with_config_source(DEFAULT_SOURCE))
 }
 
 /// Encodes a config that clients can change. `own_source` is the source of its value if that is set.

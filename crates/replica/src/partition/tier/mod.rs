@@ -146,6 +146,11 @@ impl LockedState {
         self.tier.as_ref().map_or(Some(Cow::Borrowed(log.epochs())), |tier| tier.epochs_back_to(log, asked))
     }
 
+    /// Returns the end of the tier, if records are being uploaded.
+    pub(super) fn uploaded_end(&self) -> Option<Offset> {
+        Some(self.tier.as_ref().filter(|_| !self.config.tier.is_paused)?.view.state.end().max(self.log_start()))
+    }
+
     /// Returns the log start offset that clients and followers are told.
     pub(super) fn log_start(&self) -> Offset {
         let local = self.log.open().map_or(Offset::ZERO, Log::start_offset);

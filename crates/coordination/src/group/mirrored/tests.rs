@@ -1,0 +1,134 @@
+use std::time::Duration;
+
+use super::*;
+use crate::group::tests::{World, group, joining, topics, tp};
+use crate::group::{OffsetCommit, Request, Response};
+
+fn topic(term: i32, is_adopted: bool) -> MirroredTopic {
+    MirroredTopic { id: tp(1, 0).topic, term: LeaderEpoch::new(term), is_adopted }
+}
+
+/// Returns a copy with these offsets, for the partitions from 0 on.
+fn copy_of(topic: MirroredTopic, offsets: &[i64]) -> OffsetsCopy {
+    let copied = |(index, offset): (u32, &i64)| CopiedOffset {
+        topic,
+        partition: PartitionId::new(index),
+        offset: Offset::new(*offset),
+        metadata: String::new(),
+    };
+    OffsetsCopy { offsets: (0..).zip(offsets).map(copied).collect(), ..OffsetsCopy::default() }
+}
+
+fn last_copy_of(topic: MirroredTopic, offsets: &[i64]) -> OffsetsCopy {
+    OffsetsCopy { moves_in: vec![topic], ..copy_of(topic, offsets) }
+}
+
+impl World {
+    fn copy(&mut self, copy: OffsetsCopy) {
+        assert_eq!(self.ask(Request::CopyOffsets(group(), copy)), Ok(Response::Copied));
+    }
+
+    fn commit_here(&mut self, offset: i64) {
+        let leader_epoch = LeaderEpoch::FIRST;
+        let commit =
+            OffsetCommit { partition: tp(1, 0), offset: Offset::new(offset), leader_epoch, metadata: String::new() };
+        let offsets = vec![commit];
+        self.ask(Request::CommitOffsets { group: group(), member: None, instance: None, offsets, transaction: None })
+            .unwrap();
+    }
+
+    /// Returns each offset, with whether it is the group's own.
+    fn mirrored(&self, topic: MirroredTopic) -> Vec<(i64, Option<bool>)> {
+        let target = self.shard.mirror_target(&group());
+        target.offsets.iter().map(|(tp, offset)| (offset.get(), target.has_moved(topic, *tp))).collect()
+    }
+}
+
+#[test]
+fn m3_copies_follow_the_source_until_the_last_one_also_across_a_new_coordinator() {
+    let mut world = World::new();
+    let topic = topic(7, false);
+    for offset in [40, 10] {
+        world.copy(copy_of(topic, &[offset]));
+        assert_eq!(world.mirrored(topic), [(offset, Some(false))]);
+    }
+    let end = world.log.end();
+    world.copy(copy_of(topic, &[10]));
+    assert_eq!(world.log.end(), end, "an unchanged copy writes nothing");
+    world.copy(last_copy_of(topic, &[50]));
+    world.load();
+    world.copy(copy_of(topic, &[40]));
+    assert_eq!(world.mirrored(topic), [(50, Some(true))]);
+}
+
+#[test]
+fn m3_a_commit_of_this_cluster_ends_the_copying_of_its_partitions_only() {
+    for has_copy in [false, true] {
+        let mut world = World::new();
+        let topic = topic(7, false);
+        if has_copy {
+            world.copy(copy_of(topic, &[40, 40]));
+        }
+        world.commit_here(5);
+        world.copy(copy_of(topic, &[60, 60]));
+        assert_eq!(world.mirrored(topic), [(5, Some(true)), (60, Some(false))]);
+    }
+}
+
+#[test]
+fn m3_a_group_with_members_gets_only_the_offsets_that_it_lacks() {
+    for is_adopted in [false, true] {
+        let mut world = World::new();
+        world.commit_here(5);
+        world.beat(joining(1)).unwrap();
+        world.copy(last_copy_of(topic(7, is_adopted), &[40, 40]));
+        assert_eq!(world.mirrored(topic(7, is_adopted)), [(5, Some(true)), (40, Some(true))]);
+    }
+}
+
+#[test]
+fn m3_an_adoption_moves_a_group_only_forward() {
+    let mut world = World::new();
+    world.copy(last_copy_of(topic(7, false), &[40]));
+    world.commit_here(90);
+    let adopted = topic(9, true);
+    world.copy(copy_of(adopted, &[30]));
+    assert_eq!(world.mirrored(adopted), [(90, None)]);
+    for offset in [120, 100] {
+        world.copy(copy_of(adopted, &[offset]));
+        assert_eq!(world.mirrored(adopted), [(offset, Some(false))]);
+    }
+}
+
+#[test]
+fn m3_the_last_copy_deletes_the_copies_that_the_source_certainly_lacks() {
+    for (is_queue, is_complete) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = World::new();
+        let topic = topic(7, false);
+        world.copy(OffsetsCopy { is_queue, ..copy_of(topic, &[40, 40]) });
+        let complete = BTreeSet::from_iter(is_complete.then_some(topic.id));
+        world.copy(OffsetsCopy { is_queue, complete, ..last_copy_of(topic, &[50]) });
+        assert_eq!(world.mirrored(topic), [(50, Some(true)), (40, Some(true))][..if is_complete { 1 } else { 2 }]);
+    }
+}
+
+#[test]
+fn copies_that_are_repeated_do_not_expire_and_leave_nothing_when_their_topic_is_deleted() {
+    let mut world = World::new();
+    for _ in 0..10 {
+        world.copy(copy_of(topic(7, false), &[40]));
+        world.pass(Duration::from_secs(24 * 3600));
+        assert_eq!(world.mirrored(topic(7, false)), [(40, Some(false))]);
+    }
+    world.topics = topics(&[]);
+    world.load();
+    assert!(world.shard.groups().is_empty());
+}
+
+#[test]
+fn a_queue_rejects_the_offsets_of_a_consumer_group() {
+    let mut world = World::new();
+    let copy = copy_of(topic(7, false), &[40]);
+    world.copy(OffsetsCopy { is_queue: true, ..copy.clone() });
+    assert_eq!(world.ask(Request::CopyOffsets(group(), copy)), Err(Error::IsShareGroup(group())));
+}

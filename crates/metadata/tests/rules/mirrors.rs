@@ -1,0 +1,203 @@
+//! Mirrors: their topics, promotions and deletions.
+
+use std::collections::BTreeSet;
+
+use highwater_metadata::{
+    AdminCommand, CommandError, Mirror, MirrorCommand, MirrorState, MirrorUpdate, NodeCommand, Record, SourceTopic,
+    TopicMirror, TopicState, Writer,
+};
+use highwater_types::{FeatureLevel, LeaderEpoch, TimestampMs, TopicId, TopicName};
+
+use crate::cluster::{Cluster, strings};
+
+const AT: TimestampMs = TimestampMs::new(1000);
+
+fn source(partitions: u32) -> SourceTopic {
+    let configs = Some(strings(&[("retention.ms", "1000")]));
+    let name = TopicName::new("orders").unwrap();
+    SourceTopic { name, id: TopicId::from_u128(9), partitions, leader_epoch: LeaderEpoch::new(5), configs }
+}
+
+fn create(adopts: bool) -> MirrorCommand {
+    let mirror = Mirror { source_cluster_id: "kafka".into(), replication_factor: 3, adopts, ..Mirror::default() };
+    MirrorCommand::Create { mirror, topics: vec![source(2)], at: AT, validate_only: false }
+}
+
+impl Cluster {
+    fn mirroring() -> Self {
+        let mut cluster = Self::new(3);
+        cluster.command(create(false)).unwrap();
+        cluster
+    }
+
+    fn command(&mut self, command: MirrorCommand) -> Result<(), CommandError> {
+        self.run(&AdminCommand::Mirror { name: "old".into(), command }).map(drop)
+    }
+
+    fn update(&mut self, update: MirrorUpdate) -> Result<(), CommandError> {
+        self.run(&NodeCommand::UpdateMirror { name: "old".into(), update }).map(drop)
+    }
+
+    fn follow(&mut self, topic: SourceTopic) {
+        self.update(MirrorUpdate::Follow { source_cluster_id: "kafka".into(), topic, at: AT }).unwrap();
+    }
+
+    fn alter_orders(&mut self, set: &[(&str, &str)], partitions: u32) -> Result<(), CommandError> {
+        let alter = AdminCommand::AlterTopic {
+            name: "orders".into(),
+            set_configs: strings(set),
+            unset_configs: BTreeSet::new(),
+            list_changes: Vec::new(),
+            partitions,
+            must_grow: false,
+            assignments: Vec::new(),
+            validate_only: false,
+        };
+        self.run(&alter).map(drop)
+    }
+
+    fn orders(&self) -> TopicState {
+        TopicState::clone(self.image.topic_by_name("orders").unwrap())
+    }
+
+    fn state(&self) -> TopicMirror {
+        TopicMirror::clone(&self.orders().mirror.unwrap())
+    }
+
+    fn writers(&self) -> Vec<Writer> {
+        self.orders().partitions.iter().map(|state| self.state().writer(state.leader_epoch)).collect()
+    }
+
+    fn begin_cut_over(&mut self) -> MirrorUpdate {
+        let topic = self.orders().id;
+        self.command(MirrorCommand::CutOver { topics: vec![(topic, true)], timeout_ms: 1 }).unwrap();
+        MirrorUpdate::Promote { attempt: self.state().attempt().unwrap(), partitions: vec![(topic, 2)] }
+    }
+
+    fn stop(&mut self) {
+        let first_epoch = self.state().first_epoch;
+        self.update(MirrorUpdate::Stop { topic: self.orders().id, first_epoch, why: "diverged".into() }).unwrap();
+    }
+}
+
+#[test]
+fn a_mirrored_topic_follows_the_source_and_not_the_operator_until_it_is_promoted() {
+    let mut cluster = Cluster::mirroring();
+    assert_eq!(cluster.image.feature_level, FeatureLevel::MIRRORS);
+    assert_eq!(cluster.state().first_epoch, LeaderEpoch::new(5 + (1 << 20)));
+    assert_eq!(cluster.orders().config().retention_ms, None);
+    assert!(cluster.alter_orders(&[("retention.ms", "5")], 0).is_err() && cluster.alter_orders(&[], 3).is_err());
+    cluster.alter_orders(&[("min.insync.replicas", "1")], 0).unwrap();
+    cluster.follow(SourceTopic { id: TopicId::from_u128(10), ..source(4) });
+    cluster.follow(source(3));
+    assert_eq!(cluster.writers(), [Writer::Mirror; 3]);
+
+    cluster.command(MirrorCommand::FailOver { topics: BTreeSet::new() }).unwrap();
+    cluster.follow(source(9));
+    cluster.alter_orders(&[], 4).unwrap();
+    assert_eq!(cluster.writers(), [Writer::Clients; 4]);
+    assert_eq!(cluster.orders().config().retention_ms, Some(1000));
+}
+
+#[test]
+fn no_leader_epoch_has_two_writers_between_the_records_of_a_promotion() {
+    let mut cluster = Cluster::mirroring();
+    let update = cluster.begin_cut_over();
+    let promote = NodeCommand::UpdateMirror { name: "old".into(), update };
+    let mut writers = std::collections::BTreeMap::new();
+    for record in highwater_metadata::decide(&cluster.image, &promote, 0).unwrap().records {
+        cluster.image.replay(&record).unwrap();
+        for (state, writer) in cluster.orders().partitions.iter().zip(cluster.writers()) {
+            let is_known = writer == Writer::Nobody || *writers.entry(state.leader_epoch).or_insert(writer) == writer;
+            assert!(is_known && (writer != Writer::Clients || state.leader_epoch > cluster.state().first_epoch));
+        }
+    }
+    assert_eq!(cluster.writers(), [Writer::Clients; 2]);
+}
+
+#[test]
+fn m2_a_cut_over_promotes_nothing_if_its_topic_has_changed_meanwhile() {
+    let changes: [fn(&mut Cluster); 3] = [
+        Cluster::stop,
+        |cluster| cluster.follow(source(3)),
+        |cluster| {
+            let attempt = cluster.state().attempt().unwrap();
+            cluster.update(MirrorUpdate::CutOverFailed { attempt, why: "late".into() }).unwrap();
+            let topics = vec![cluster.orders().id];
+            let again = MirrorCommand::CutOver { topics: vec![(topics[0], true)], timeout_ms: 1 };
+            assert!(cluster.command(again).unwrap_err().to_string().contains("being removed"));
+            cluster.update(MirrorUpdate::FenceRemoved { topics }).unwrap();
+            cluster.begin_cut_over();
+        },
+    ];
+    for change in changes {
+        let mut cluster = Cluster::mirroring();
+        let promote = cluster.begin_cut_over();
+        change(&mut cluster);
+        assert!(cluster.update(promote).is_err());
+        assert!(!cluster.state().is_promoted() && cluster.state().has_fence);
+    }
+}
+
+#[test]
+fn m4_only_an_operator_deletes_a_stopped_topic() {
+    let mut cluster = Cluster::mirroring();
+    let before = cluster.orders();
+    cluster.stop();
+    cluster.follow(SourceTopic { id: TopicId::from_u128(10), ..source(3) });
+    assert!(cluster.command(MirrorCommand::Delete { deletes_topics: false }).is_err());
+    assert!(cluster.command(MirrorCommand::CutOver { topics: vec![(before.id, false)], timeout_ms: 1 }).is_err());
+    assert_eq!((cluster.orders().id, cluster.writers()), (before.id, vec![Writer::Nobody; 2]));
+
+    cluster.command(MirrorCommand::Restart { topics: vec![source(1)], at: AT }).unwrap();
+    assert!(cluster.orders().id != before.id && cluster.state().first_epoch > before.partitions[0].leader_epoch);
+    assert_eq!(cluster.writers(), [Writer::Mirror]);
+}
+
+#[test]
+fn a_promoted_topic_is_neither_stopped_nor_restarted_and_outlives_its_mirror() {
+    let mut cluster = Cluster::mirroring();
+    let promote = cluster.begin_cut_over();
+    cluster.update(promote).unwrap();
+    cluster.stop();
+    assert!(cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).is_err());
+    cluster.command(MirrorCommand::Delete { deletes_topics: true }).unwrap();
+    assert!(cluster.image.mirrors.is_empty());
+    assert_eq!((cluster.state().mirror, cluster.writers()), (None, vec![Writer::Clients; 2]));
+}
+
+#[test]
+fn a_topic_that_an_operator_has_deleted_returns_only_by_a_restart() {
+    let mut cluster = Cluster::mirroring();
+    cluster.run(&AdminCommand::DeleteTopic { name: "orders".into() }).unwrap();
+    cluster.follow(source(2));
+    assert!(cluster.image.topic_by_name("orders").is_none());
+    cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).unwrap();
+    assert!(cluster.image.mirrors["old"].excluded.is_empty());
+}
+
+#[test]
+fn a_topic_that_exists_is_taken_only_by_adoption() {
+    let mut cluster = Cluster::new(3);
+    cluster.place("orders", 1, 3).unwrap();
+    let id = cluster.orders().id;
+    assert!(matches!(cluster.command(create(false)), Err(CommandError::TopicExists { .. })));
+    cluster.command(create(true)).unwrap();
+    assert_eq!((cluster.orders().id, cluster.writers()), (id, vec![Writer::Mirror; 2]));
+    assert!(
+        cluster.command(MirrorCommand::Delete { deletes_topics: true }).unwrap_err().to_string().contains("adopted")
+    );
+}
+
+#[test]
+fn a_restore_of_the_metadata_stops_the_topics_and_leaves_their_fences() {
+    let mut cluster = Cluster::mirroring();
+    cluster.begin_cut_over();
+    let image = &mut cluster.image;
+    let next_broker_epoch = image.next_broker_epoch.0;
+    let next_producer_id = image.next_producer_id.0;
+    image
+        .replay(&Record::MetadataRestored { at: image.version, restorations: 1, next_broker_epoch, next_producer_id })
+        .unwrap();
+    assert!(matches!(cluster.state(), TopicMirror { state: MirrorState::Stopped { .. }, has_fence: false, .. }));
+}

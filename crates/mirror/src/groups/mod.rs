@@ -1,0 +1,276 @@
+//! Copies the offsets of the source's groups that this broker coordinates (M3).
+//!
+//! A copied offset is never above the high watermark here. After a fail-over, a group then skips no record that clients
+//! write to this cluster (KAFKA-12468).
+
+mod admission;
+mod offsets;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use highwater_broker::requests::coordinator_of;
+use highwater_coordination::group::{CopiedOffset, OffsetsCopy};
+use highwater_diagnostics::MirroredGroup;
+use highwater_metadata::NODES_LISTENER;
+use highwater_types::{GROUPS_TOPIC, GroupId, Offset, RequestError};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::admission::Wait;
+pub(crate) use self::admission::admit;
+use self::offsets::{Evidence, GroupTopics};
+use crate::service::RunningMirror;
+use crate::source::SourceGroup;
+use crate::verify::Outcome;
+
+/// The number of groups whose offsets are read or stored at once.
+const COPIES_MAX: usize = 16;
+/// The time until the next copy, while offsets wait for their partitions to catch up, or a coordinator is not ready.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of rounds after the start that come at that interval in any case.
+const EARLY_ROUNDS: u32 = 3;
+/// The time for which a moved group is reported after its last sign of life at the source.
+const SPLIT_REPORTED_FOR: Duration = Duration::from_secs(600);
+
+/// The state of the groups that this broker coordinates, for reports and for the admission of members.
+#[derive(Default)]
+pub(crate) struct KnownGroups {
+    listed: Mutex<BTreeMap<GroupId, ListedGroup>>,
+    waiting: Mutex<BTreeMap<GroupId, Arc<Wait>>>,
+}
+
+/// A group of the source, as of the last round.
+struct ListedGroup {
+    report: MirroredGroup,
+    /// If the group had moved before that round began, its offsets at the source.
+    left_behind: Option<Vec<Offset>>,
+    /// When the group was last in use at the source, although it had moved.
+    split_at: Option<Instant>,
+}
+
+impl KnownGroups {
+    pub fn report(&self) -> Vec<MirroredGroup> {
+        let mut groups: BTreeMap<_, _> =
+            self.listed.lock().iter().map(|(id, listed)| (id.clone(), listed.report.clone())).collect();
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|_, wait| Arc::strong_count(wait) > 1 || wait.reason().is_some());
+        for (id, wait) in waiting.iter() {
+            let Some(reason) = wait.reason() else { continue };
+            groups.entry(id.clone()).or_insert_with(|| unknown_group(id)).waits_for = Some(reason);
+        }
+        groups.into_values().collect()
+    }
+}
+
+fn unknown_group(id: &GroupId) -> MirroredGroup {
+    MirroredGroup { group: id.clone(), has_moved: false, has_source_members: false, waits_for: None, problem: None }
+}
+
+impl ListedGroup {
+    /// Describes a group after a round. `copied` says whether it has moved.
+    ///
+    /// A group that has moved may go on at the source, for example after somebody has tried a consumer here with its id.
+    fn new(before: Option<Self>, group: &SourceGroup, offsets: Vec<Offset>, copied: Result<bool, String>) -> Self {
+        let has_moved = copied.clone().unwrap_or(before.as_ref().is_some_and(|before| before.report.has_moved));
+        let before = before.filter(|before| has_moved && before.report.has_moved);
+        let is_in_use = |left: &Vec<Offset>| copied.is_ok() && (group.has_members || *left != offsets);
+        let split_at = match &before {
+            Some(before) if before.left_behind.as_ref().is_some_and(is_in_use) => Some(Instant::now()),
+            before => before.as_ref().and_then(|before| before.split_at).filter(|at| at.elapsed() < SPLIT_REPORTED_FOR),
+        };
+        let split = split_at.map(|_| {
+            "the group has moved here, and is still in use at the source; to follow the source again, stop its members here, and \
+             delete it here"
+        });
+        let left_behind = before.filter(|_| copied.is_ok()).map(|_| offsets);
+        let problem = copied.err().or(split.map(str::to_owned));
+        let report =
+            MirroredGroup { has_moved, has_source_members: group.has_members, problem, ..unknown_group(&group.id) };
+        Self { report, left_behind, split_at }
+    }
+}
+
+impl RunningMirror {
+    /// Lists the source's groups that match, and that this broker coordinates. Also returns why the list may be incomplete.
+    async fn own_groups(&self) -> (Vec<SourceGroup>, Vec<String>) {
+        let brokers = match self.source.metadata(Some(&[])).await {
+            Ok(metadata) => metadata.brokers,
+            Err(error) => return (Vec::new(), vec![error.message]),
+        };
+        let mut groups = Vec::new();
+        let mut problems = Vec::new();
+        for listed in join_all(brokers.iter().map(|broker| self.source.groups_of(broker.id))).await {
+            listed.map_or_else(|error| problems.push(error.message), |listed| groups.extend(listed));
+        }
+        groups.retain(|group| self.patterns.has_group(group.id.as_str()));
+        if !groups.is_empty() {
+            problems.extend(self.broker.coordinators.create_groups_topic().await.err().map(|error| error.message));
+        }
+        groups.retain(|group| self.coordinates(&group.id));
+        (groups, problems)
+    }
+
+    fn coordinates(&self, group: &GroupId) -> bool {
+        let coordinator = coordinator_of(&self.image(), GROUPS_TOPIC, group.as_str(), NODES_LISTENER);
+        coordinator.is_ok_and(|coordinator| coordinator.broker == self.broker.api.partitions.me())
+    }
+}
+
+pub(crate) async fn run(mirror: Arc<RunningMirror>) {
+    for round in 0_u64.. {
+        let began = Instant::now();
+        let is_catching_up = Box::pin(copy_all(&mirror)).await || round < EARLY_ROUNDS.into();
+        let interval = mirror.broker.refresh_interval();
+        sleep_until(began + if is_catching_up { interval.min(CATCH_UP_INTERVAL) } else { interval }).await;
+    }
+}
+
+/// The groups that this broker coordinates and that have offsets in the mirror's topics, with these offsets.
+struct Round {
+    groups: Vec<(SourceGroup, Result<Vec<CopiedOffset>, String>)>,
+    /// `None`: there are no groups.
+    evidence: Option<Evidence>,
+    /// Why groups may be missing.
+    problems: Vec<String>,
+}
+
+impl Round {
+    async fn read(mirror: &RunningMirror, topics: &GroupTopics<'_>) -> Self {
+        let (listed, mut problems) = mirror.own_groups().await;
+        let reads: Vec<_> = listed.iter().map(|group| mirror.source.group_offsets(group, false)).collect();
+        let read: Vec<_> = stream::iter(reads).buffered(COPIES_MAX).collect().await;
+        let read = read.into_iter().map(|offsets| Ok(topics.select(offsets?)));
+        let mut groups: Vec<_> = listed.into_iter().zip(read).collect();
+        groups.retain(|(_, offsets)| !offsets.as_ref().is_ok_and(Vec::is_empty));
+        let ids = groups.iter().flat_map(|(_, offsets)| offsets.iter().flatten()).map(|one| one.topic.id).collect();
+        let evidence = if groups.is_empty() { None } else { Some(topics.evidence(mirror, ids).await) };
+        let evidence = evidence.and_then(|evidence| evidence.map_err(|error| problems.push(error.message)).ok());
+        groups.retain(|_| evidence.is_some());
+        Self { groups, evidence, problems }
+    }
+}
+
+/// Returns whether the next round should come early.
+async fn copy_all(mirror: &RunningMirror) -> bool {
+    let image = mirror.image();
+    let topics = GroupTopics::new(&image, mirror);
+    if topics.is_empty() {
+        mirror.groups.listed.lock().clear();
+        mirror.set_problems("groups", Vec::new());
+        return false;
+    }
+    let Round { groups, evidence, mut problems } = Round::read(mirror, &topics).await;
+    let mut copies = Vec::new();
+    if let Some(evidence) = &evidence {
+        copies.extend(
+            groups.iter().map(|(group, offsets)| copy_group(mirror, &topics, evidence, group, offsets.clone())),
+        );
+    }
+    let results: Vec<_> = stream::iter(copies).buffered(COPIES_MAX).collect().await;
+    let is_catching_up = results.iter().flatten().any(|copied| copied.is_catching_up);
+    let mut listed = mirror.groups.listed.lock();
+    let mut before = std::mem::take(&mut *listed);
+    for ((group, offsets), copied) in groups.into_iter().zip(results) {
+        let offsets = offsets.into_iter().flatten().map(|one| one.offset).collect();
+        let after = ListedGroup::new(before.remove(&group.id), &group, offsets, copied.map(|copied| copied.has_moved));
+        listed.insert(group.id, after);
+    }
+    listed.extend(before.into_iter().filter(|(id, _)| !problems.is_empty() && mirror.coordinates(id)));
+    drop(listed);
+    problems.retain(|problem| mirror.source.problem().as_ref() != Some(problem));
+    mirror.set_problems("groups", problems);
+    is_catching_up
+}
+
+/// The result of one copy of a group's offsets.
+struct Copied {
+    has_moved: bool,
+    /// An offset was lowered, because its partition has yet to catch up.
+    is_catching_up: bool,
+}
+
+async fn copy_group(
+    mirror: &RunningMirror,
+    topics: &GroupTopics<'_>,
+    evidence: &Evidence,
+    group: &SourceGroup,
+    offsets: Result<Vec<CopiedOffset>, String>,
+) -> Result<Copied, String> {
+    let mut offsets = offsets?;
+    let target = mirror.target(&group.id).await.map_err(|error| error.message)?;
+    offsets.retain(|one| target.takes(one));
+    let has_moved = target.has_members || (offsets.is_empty() && topics.has_moved(&target) == Some(true));
+    let mut is_catching_up = false;
+    // A group with members here gets the offsets that it lacks once and for all, so they must be final.
+    let is_last = target.has_members;
+    offsets.retain_mut(|one| {
+        let Ok(copied_to) = evidence.copied_to(topics.topic(one.topic.id), one.tp()) else { return false };
+        let is_reached = one.offset <= copied_to;
+        is_catching_up |= !is_reached && evidence.is_behind(one.tp());
+        one.offset = one.offset.min(copied_to);
+        !is_last || (is_reached && !group.has_members)
+    });
+    if !offsets.is_empty() {
+        let moves_in = topics.all().filter(|_| is_last).collect();
+        mirror
+            .store(
+                &group.id,
+                &target,
+                OffsetsCopy { is_queue: group.is_queue, offsets, moves_in, ..OffsetsCopy::default() },
+            )
+            .await?;
+    }
+    Ok(Copied { has_moved, is_catching_up })
+}
+
+/// Compares the offsets of the groups that this broker coordinates with the source's. Leaves out the groups that have
+/// members at the source, and the offsets that a group has committed here.
+pub(crate) async fn verify(mirror: &RunningMirror) -> Result<Outcome, RequestError> {
+    // The next copy may be due.
+    let deadline = Instant::now() + 2 * mirror.broker.refresh_interval();
+    loop {
+        let outcome = compare_offsets(mirror).await?;
+        if outcome.difference.is_none() || Instant::now() >= deadline {
+            return Ok(outcome);
+        }
+        sleep(CATCH_UP_INTERVAL).await;
+    }
+}
+
+async fn compare_offsets(mirror: &RunningMirror) -> Result<Outcome, RequestError> {
+    let image = mirror.image();
+    let topics = GroupTopics::new(&image, mirror);
+    let Round { groups, evidence, problems } = Round::read(mirror, &topics).await;
+    problems.into_iter().next().map_or(Ok(()), |problem| Err(RequestError::invalid(problem)))?;
+    let split = mirror.groups.report().into_iter().find(|group| group.has_moved && group.problem.is_some());
+    let difference = split.map(|group| format!("group {}: {}", group.group, group.problem.unwrap_or_default()));
+    let mut outcome = Outcome { difference, ..Outcome::default() };
+    let Some(evidence) = evidence else { return Ok(outcome) };
+    for (group, offsets) in groups {
+        let target = mirror.target(&group.id).await?;
+        for one in offsets.map_err(RequestError::invalid)? {
+            let topic = topics.topic(one.topic.id);
+            let is_reached = evidence.copied_to(topic, one.tp()).is_ok_and(|copied_to| one.offset <= copied_to);
+            if group.has_members || !is_reached || !target.takes(&one) {
+                outcome.skipped += 1;
+                continue;
+            }
+            outcome.compared += 1;
+            let here = target.offsets.get(&one.tp());
+            if here != Some(&one.offset) {
+                let here = here.map_or("none".to_owned(), Offset::to_string);
+                let CopiedOffset { offset, partition, .. } = one;
+                let difference = format!(
+                    "group {} has offset {offset} in {}-{partition} at the source, and {here} here",
+                    group.id, topic.name
+                );
+                outcome.difference.get_or_insert(difference);
+            }
+        }
+    }
+    Ok(outcome)
+}

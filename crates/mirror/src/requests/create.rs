@@ -1,0 +1,371 @@
+//! Creates a mirror. Each kind of request that the mirror will send is tried first, so that a wrong address, password or
+//! permission is reported to the operator and not to a log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use futures::{StreamExt, stream};
+use highwater_broker::requests::Caller;
+use highwater_kafka_client::Metadata;
+use highwater_metadata::{Mirror, MirrorCommand, SourceTopic, check_mirror_name};
+use highwater_security::Operation;
+use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
+use highwater_types::{BrokerId, LeaderEpoch, PartitionId, RequestError, TopicConfig, TopicPartition, units, words};
+use highwater_views::{MirrorPlan, PlannedMirrorTopic};
+use tokio::time::timeout;
+
+use super::is_for_applications;
+use crate::copy::{Checked, Failure, ONE_BATCH, check, next_batch};
+use crate::nodes::NodeCall;
+use crate::service::{Broker, MirrorService, Patterns};
+use crate::source::{
+    Boundary, FetchOptions, Source, SourceConfigs, SourceError, SourcePartition, quoted, source_topic,
+};
+
+/// The time that a broker has to reach the source, and to compare the partitions that are adopted.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of topics or groups that are tried at once.
+const TRIALS_MAX: usize = 16;
+/// A compacted topic that keeps its tombstones for less than this gets a warning.
+const DELETE_RETENTION_MIN: Duration = Duration::from_secs(3600);
+/// The number of names that a message lists.
+const NAMED_MAX: usize = 3;
+
+/// A mirror to be created.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NewMirror {
+    /// Also the name of the file that describes the source.
+    pub name: String,
+    /// A regular expression (RE2) for the whole names of topics. Empty: all topics.
+    pub topics: String,
+    /// The same for groups and queues.
+    pub groups: String,
+    /// 0: the cluster's default.
+    pub replication_factor: u32,
+    /// The most that each broker fetches from the source.
+    pub bytes_per_second_max: Option<u64>,
+    /// The source has taken over from this cluster. Topics that exist here continue with its records.
+    pub adopts: bool,
+    /// Only checks, and returns the plan.
+    pub is_dry_run: bool,
+}
+
+/// Lists the first few of some names.
+fn some_of(noun: &str, names: &[&str]) -> String {
+    let more = (names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX));
+    let listed = words::join(names.iter().take(NAMED_MAX).map(|name| quoted(name)).chain(more));
+    format!("{noun}{} {listed}", words::by_number(names.len(), "", "s"))
+}
+
+/// What a look at the source has found.
+struct Survey<'a> {
+    source: &'a Source,
+    patterns: &'a Patterns,
+    metadata: &'a Metadata,
+    plan: MirrorPlan,
+    topics: Vec<SourceTopic>,
+    /// The requests that the source has rejected: one for each kind of permission.
+    failures: Vec<String>,
+}
+
+impl MirrorService {
+    /// Checks the source, and creates a mirror with the topics that match now. Returns what is copied, and what is not.
+    ///
+    /// Fails, and changes nothing, if a broker can't use the source, if a permission is missing there, or if a topic can't
+    /// be created here.
+    pub async fn create(&self, caller: &Caller, new: NewMirror) -> Result<MirrorPlan, RequestError> {
+        let image = self.broker.api.link.known_image().await?;
+        self.broker.api.access.check_cluster(caller, Operation::Alter)?;
+        let NewMirror { name, topics, groups, replication_factor, bytes_per_second_max, adopts, is_dry_run } = new;
+        check_mirror_name(&name).map_err(RequestError::invalid)?;
+        if image.mirrors.contains_key(&name) || bytes_per_second_max == Some(0) {
+            let why = if bytes_per_second_max == Some(0) { "its rate limit is 0" } else { "it exists already" };
+            return Err(RequestError::invalid(format!("mirror {name} can't be created: {why}")));
+        }
+        let or_all = |pattern: String| if pattern.is_empty() { ".*".to_owned() } else { pattern };
+        let mut mirror = Mirror {
+            topics: or_all(topics),
+            groups: or_all(groups),
+            replication_factor,
+            bytes_per_second_max,
+            adopts,
+            ..Mirror::default()
+        };
+        let patterns = Patterns::new(&mirror)?;
+        let source = self.broker.source(&name, None);
+        let metadata = source.metadata(None).await?;
+        mirror.source_cluster_id = metadata.cluster_id.clone().unwrap_or_default();
+        if mirror.source_cluster_id == image.cluster_id {
+            return Err(RequestError::invalid(format!(
+                "the address in {name}.toml is that of this cluster, and not of a source"
+            )));
+        }
+        let names = patterns.topics(&metadata);
+        let existing: Vec<&str> = names.iter().copied().filter(|name| image.topic_by_name(name).is_some()).collect();
+        if !existing.is_empty() && !adopts {
+            return Err(RequestError::invalid(format!(
+                "this cluster has {} already: delete it here, or leave it out with --topics; if the source has taken over from \
+                 this cluster, use --adopt",
+                some_of("topic", &existing)
+            )));
+        }
+        source.check_has_originals(&existing).await?;
+        let mut survey = Survey::new(&source, &patterns, &metadata);
+        Box::pin(survey.look_at(&names, &mirror.topics)).await?;
+        let Survey { mut plan, topics, .. } = survey;
+        plan.topics.iter_mut().for_each(|topic| topic.is_adopted = existing.contains(&topic.topic.as_str()));
+        plan.warnings.extend(self.prepare_brokers(&name, &mirror.source_cluster_id, &existing).await?);
+        let create = MirrorCommand::Create { mirror, topics, at: self.broker.now(), validate_only: is_dry_run };
+        self.execute(caller, &name, create).await.map(|()| plan)
+    }
+
+    /// Has each broker try the source, and compare the partitions of the `adopted` topics that it leads. Returns warnings.
+    async fn prepare_brokers(
+        &self,
+        name: &str,
+        source_cluster_id: &str,
+        adopted: &[&str],
+    ) -> Result<Vec<String>, RequestError> {
+        let image = self.broker.api.image();
+        let mut led: BTreeMap<BrokerId, Vec<TopicPartition>> =
+            self.broker.running_brokers().into_iter().map(|id| (id, Vec::new())).collect();
+        for topic in adopted.iter().filter_map(|name| image.topic_by_name(name)) {
+            for (tp, state) in topic.iter() {
+                let no_leader = || {
+                    RequestError::invalid(format!(
+                        "{}-{} has no leader, so it can't be adopted",
+                        topic.name, tp.partition
+                    ))
+                };
+                led.entry(state.leader.ok_or_else(no_leader)?).or_default().push(tp);
+            }
+        }
+        let prepare = |(broker, adopted)| async move {
+            let call = NodeCall::Prepare { source_cluster_id: source_cluster_id.to_owned(), adopted };
+            let prepared = timeout(PREPARE_TIMEOUT, self.broker.call::<Vec<String>>(broker, name, &call)).await;
+            let prepared = prepared.unwrap_or_else(|_| Err(RequestError::invalid("it does not respond")));
+            prepared.map_err(|error| RequestError::invalid(format!("broker {broker}: {}", error.message)))
+        };
+        Ok(try_join_all(led.into_iter().map(prepare)).await?.concat())
+    }
+}
+
+/// Fails unless the source continues the logs of these partitions, which this broker leads. Returns warnings.
+pub(crate) async fn check_adoption(
+    broker: &Broker,
+    source: &Source,
+    adopted: &[TopicPartition],
+) -> Result<Vec<String>, RequestError> {
+    let image = broker.api.partitions.image();
+    let adopted: Vec<_> = adopted.iter().filter_map(|tp| Some((image.topic(tp.topic)?, *tp))).collect();
+    let mut names: Vec<String> = adopted.iter().map(|(topic, _)| topic.name.to_string()).collect();
+    names.dedup();
+    let metadata = source.metadata(Some(&names)).await?;
+    let mut warnings = Vec::new();
+    for (topic, tp) in adopted {
+        let compare = async {
+            let at = SourcePartition::find(&metadata, &topic.name, tp.partition)?;
+            let partition = broker.api.partitions.find(tp)?;
+            if partition.producers()?.iter().any(|producer| producer.transaction_start.is_some()) {
+                return Err(Failure::Retry("it has an open transaction; try again after its end".to_owned()));
+            }
+            match check(source, &at, &partition, LeaderEpoch::new(i32::MAX), topic.config().cleanup_policy.compacts())
+                .await?
+            {
+                Checked::Continues { .. } => {
+                    let start = partition.leader_positions()?.log_start;
+                    let source_start = source.offset(&at, Boundary::LogStart).await?;
+                    warnings.extend((source_start < start).then(|| format!(
+                        "{at} starts at offset {start} here, and at {source_start} at the source: the records between are not \
+                         copied, unless you delete the topic here first"
+                    )));
+                    Ok(())
+                }
+                Checked::StartsLater { log_end, .. } if log_end.get() == 0 => Ok(()),
+                Checked::StartsLater { source_start, .. } => Err(Failure::Stop(format!(
+                    "the source starts at offset {source_start}, beyond this log, so the two can't be compared"
+                ))),
+                Checked::EndsEarlier { log_end, source_end } => Err(Failure::Stop(format!(
+                    "the source ends at offset {source_end}, and this log goes on to {log_end}"
+                ))),
+            }
+        };
+        let why = match compare.await {
+            Ok(()) => continue,
+            Err(Failure::Retry(why)) => why,
+            Err(Failure::Stop(why)) => {
+                format!(
+                    "{why}; only this cluster has the rest, which may be just transaction markers: save what you need, and \
+                     delete the topic here to copy it again"
+                )
+            }
+        };
+        return Err(RequestError::invalid(format!("{}-{} can't be adopted: {why}", topic.name, tp.partition)));
+    }
+    Ok(warnings)
+}
+
+impl<'a> Survey<'a> {
+    fn new(source: &'a Source, patterns: &'a Patterns, metadata: &'a Metadata) -> Self {
+        let source_cluster_id = quoted(metadata.cluster_id.as_deref().unwrap_or_default());
+        let plan =
+            MirrorPlan { source_cluster_id, source_brokers: metadata.brokers.len() as u32, ..MirrorPlan::default() };
+        Self { source, patterns, metadata, plan, topics: Vec::new(), failures: Vec::new() }
+    }
+
+    async fn look_at(&mut self, names: &[&str], pattern: &str) -> Result<(), RequestError> {
+        if names.is_empty() {
+            return Err(RequestError::invalid(format!(
+                "none of the source's {} matches {pattern:?}; the source hides topics on which the mirror's user lacks Read",
+                words::count(self.metadata.topics.len(), "topic")
+            )));
+        }
+        self.look_at_topics(names).await?;
+        self.look_at_groups(names).await?;
+        self.look_at_acls().await;
+        if self.failures.is_empty() { Ok(()) } else { Err(RequestError::invalid(self.failures.join("; "))) }
+    }
+
+    /// Returns the results that are no errors. Notes the first error, with the number of the others.
+    fn successes<T>(&mut self, results: Vec<Result<T, SourceError>>) -> Vec<Option<T>> {
+        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(first) = errors.next() {
+            self.failures.push(match errors.count() {
+                0 => first.to_string(),
+                more => format!("{first} (and {more} more)"),
+            });
+        }
+        results.into_iter().map(Result::ok).collect()
+    }
+
+    async fn look_at_topics(&mut self, names: &[&str]) -> Result<(), SourceError> {
+        let topics = names.iter().map(|name| source_topic(self.metadata, name)).collect::<Result<Vec<_>, _>>()?;
+        let configs = self.source.topic_configs(names).await?;
+        let configs = self.successes(configs);
+        let trials: Vec<_> = topics.iter().map(|topic| try_topic(self.source, self.metadata, topic)).collect();
+        let trials = stream::iter(trials).buffered(TRIALS_MAX).collect().await;
+        let trials = self.successes(trials);
+        let sizes = self.source.topic_sizes().await.unwrap_or_default();
+        let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (((name, topic), configs), trial) in names.iter().zip(topics).zip(configs).zip(trials) {
+            let (Some(SourceConfigs { copied, not_copied }), Some((offsets, obstacle))) = (configs, trial) else {
+                continue;
+            };
+            let config = TopicConfig::from_overrides(&copied).unwrap_or_default();
+            let kept = Duration::from_millis(config.delete_retention_ms);
+            let short_retention = (config.cleanup_policy.compacts() && kept < DELETE_RETENTION_MIN).then(|| {
+                let kept = units::format_duration(kept);
+                format!("delete.retention.ms is only {kept}, and a topic stops if its copy is behind for longer: raise it at the source")
+            });
+            let not_copied = not_copied.into_iter().map(|config| format!("not copied: {config}"));
+            not_copied
+                .chain(obstacle)
+                .chain(short_retention)
+                .for_each(|warning| warnings.entry(warning).or_default().push(name));
+            self.plan.topics.push(PlannedMirrorTopic {
+                topic: topic.name.to_string(),
+                partitions: topic.partitions,
+                offsets,
+                bytes: sizes.get(*name).copied(),
+                cleanup_policy: copied.get("cleanup.policy").cloned().unwrap_or_default(),
+                is_adopted: false,
+            });
+            self.topics.push(SourceTopic { configs: Some(copied), ..topic });
+        }
+        self.plan
+            .warnings
+            .extend(warnings.into_iter().map(|(warning, names)| format!("{}: {warning}", some_of("topic", &names))));
+        Ok(())
+    }
+
+    async fn look_at_groups(&mut self, topics: &[&str]) -> Result<(), SourceError> {
+        let listed = try_join_all(self.metadata.brokers.iter().map(|broker| self.source.groups_of(broker.id))).await?;
+        let groups: Vec<_> =
+            listed.into_iter().flatten().filter(|group| self.patterns.has_group(group.id.as_str())).collect();
+        let mut offsets = Vec::new();
+        for some in groups.chunks(TRIALS_MAX) {
+            offsets.extend(join_all(some.iter().map(|group| self.source.group_offsets(group, false))).await);
+        }
+        let offsets = self.successes(offsets);
+        let reads_topics = |offsets: &Option<Vec<crate::source::SourceOffset>>| {
+            offsets.iter().flatten().any(|one| topics.contains(&one.topic.as_str()))
+        };
+        let groups: Vec<_> =
+            groups.iter().zip(&offsets).filter(|(_, offsets)| reads_topics(offsets)).map(|(group, _)| group).collect();
+        let queues: Vec<_> = groups.iter().filter(|group| group.is_queue).map(|queue| queue.id.as_str()).collect();
+        self.look_at_queues(&queues, topics).await;
+        let streams: Vec<&str> =
+            groups.iter().filter(|group| group.is_streams_group).map(|group| group.id.as_str()).collect();
+        if !streams.is_empty() {
+            let groups = some_of("group", &streams);
+            self.plan.warnings.push(format!(
+                "{groups}: group.protocol=streams (KIP-1071) is not supported: use group.protocol=classic here"
+            ));
+        }
+        self.plan.groups = groups.iter().map(|group| group.id.to_string()).collect();
+        self.plan.groups.sort();
+        Ok(())
+    }
+
+    /// Warns of dead-letter topics that are not among `topics`. A queue can't be created here without its dead-letter topic.
+    async fn look_at_queues(&mut self, queues: &[&str], topics: &[&str]) {
+        let configs = join_all(queues.iter().map(|queue| self.source.group_configs(queue))).await;
+        for (queue, configs) in queues.iter().zip(self.successes(configs)) {
+            let dead_letters = configs.into_iter().flatten().find(|(key, _)| key == DEAD_LETTER_TOPIC_KEY);
+            if let Some((_, topic)) =
+                dead_letters.filter(|(_, topic)| !topic.is_empty() && !topics.contains(&topic.as_str()))
+            {
+                self.plan.warnings.push(format!(
+                    "queue {}: its dead-letter topic {} is not mirrored, and the queue is only copied if that topic exists \
+                     here: include it in --topics, or create it",
+                    quoted(queue),
+                    quoted(&topic)
+                ));
+            }
+        }
+    }
+
+    async fn look_at_acls(&mut self) {
+        let topics: Vec<_> = self.topics.iter().map(|topic| &topic.name).collect();
+        let warning = match self.source.acls().await {
+            Ok(acls) => match acls.iter().filter(|acl| is_for_applications(acl, self.patterns, &topics)).count() {
+                0 => return,
+                count => format!(
+                    "the source has {} for these topics and groups: copy them with `highwater mirror copy-acls`, and create their users \
+                     again, because the source does not give out passwords",
+                    words::count(count, "ACL")
+                ),
+            },
+            Err(error) => format!(
+                "{error}; without it, groups may be missing, ACLs are not copied, and a cut-over can't fence the source"
+            ),
+        };
+        self.plan.warnings.push(warning);
+    }
+}
+
+/// Fetches the first batch of a topic. Returns the number of its offsets, and why it would stop at once.
+async fn try_topic(
+    source: &Source,
+    metadata: &Metadata,
+    topic: &SourceTopic,
+) -> Result<(u64, Option<String>), SourceError> {
+    let found =
+        (0..topic.partitions).map(|index| SourcePartition::find(metadata, &topic.name, PartitionId::new(index)));
+    let partitions: Vec<_> = found.filter_map(Result::ok).collect();
+    let Some(first) = partitions.first() else {
+        return Ok((0, Some("no partition has a leader at the source".to_owned())));
+    };
+    let starts: Vec<_> = source.offsets(&partitions, Boundary::LogStart).await.into_iter().collect::<Result<_, _>>()?;
+    let ends = source.offsets(&partitions, Boundary::HighWatermark).await.into_iter();
+    let offsets =
+        ends.zip(&starts).filter_map(|(end, start)| Some(end.ok()?.distance_from(*start))).fold(0, u64::saturating_add);
+    let obstacle =
+        match source.fetch_one(first, starts[0], FetchOptions { max_wait: Duration::ZERO, ..ONE_BATCH }).await {
+            Ok(mut fetched) => next_batch(&mut fetched.records).err(),
+            Err(error) if error.code == Some(kafka_protocol::ResponseError::OffsetOutOfRange) => None,
+            Err(error) => return Err(error),
+        };
+    Ok((offsets, obstacle.map(|(Failure::Stop(why) | Failure::Retry(why))| why)))
+}

@@ -1,0 +1,207 @@
+//! The requests of operators about mirrors. Those that change something need Alter on the cluster, and the others Describe.
+
+mod create;
+mod cut_over;
+
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use highwater_broker::requests::Caller;
+use highwater_diagnostics::mirror_status;
+use highwater_metadata::{AdminCommand, ClusterImage, MirrorCommand, SourceTopic, TopicState, fence_acl};
+use highwater_security::{Acl, AclFilter, Operation, PatternFilter, PatternType, ResourceType};
+use highwater_types::{ErrorCode, PartitionId, RequestError, TopicPartition};
+use highwater_views::{MirrorGroupState, MirrorStatus, MirrorVerification};
+
+pub use self::create::NewMirror;
+pub(crate) use self::create::check_adoption;
+pub use self::cut_over::CutOver;
+use crate::nodes::NodeCall;
+use crate::service::{MirrorService, Patterns, RunningMirror};
+use crate::source::source_topic;
+use crate::verify::Outcome;
+
+/// Returns whether an ACL applies to the resource with this name.
+fn applies_to(acl: &Acl, resource_type: ResourceType, name: &str) -> bool {
+    let filter = AclFilter {
+        resource_type: Some(resource_type),
+        name: Some(name.to_owned()),
+        pattern_type: PatternFilter::Match,
+        ..AclFilter::ALL
+    };
+    acl.resource_type == resource_type && filter.matches(acl)
+}
+
+/// Returns whether the applications that use these topics need an ACL of the source. Those that administer it do not move.
+fn is_for_applications(acl: &Acl, patterns: &Patterns, topics: &[&highwater_types::TopicName]) -> bool {
+    match acl.resource_type {
+        ResourceType::Topic => {
+            topics.iter().any(|name| applies_to(acl, ResourceType::Topic, name.as_str()))
+                && !topics.iter().any(|name| *acl == fence_acl(name))
+        }
+        ResourceType::Group => {
+            acl.pattern_type == PatternType::Prefixed || acl.name == "*" || patterns.has_group(&acl.name)
+        }
+        ResourceType::TransactionalId => true,
+        ResourceType::Cluster => acl.operation == Operation::IdempotentWrite,
+        ResourceType::DelegationToken | ResourceType::User => false,
+    }
+}
+
+/// Returns the mirror's topics with these names.
+fn find_topics(image: &ClusterImage, mirror: &str, names: &[String]) -> Result<Vec<Arc<TopicState>>, RequestError> {
+    let find = |name: &String| {
+        let topic = image.topic_by_name(name).filter(|topic| topic.in_mirror(mirror).is_some());
+        topic.cloned().ok_or_else(|| {
+            RequestError::new(ErrorCode::InvalidRequest, format!("mirror {mirror} has no topic {name:?}"))
+        })
+    };
+    names.iter().map(find).collect()
+}
+
+impl MirrorService {
+    /// Checks the caller's permission on the cluster, and finds a mirror.
+    async fn authorized(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &str,
+    ) -> Result<Arc<RunningMirror>, RequestError> {
+        self.broker.api.link.known_image().await?;
+        self.broker.api.access.check_cluster(caller, operation)?;
+        self.running_mirror(name)
+    }
+
+    async fn execute(&self, caller: &Caller, name: &str, command: MirrorCommand) -> Result<(), RequestError> {
+        self.broker.api.admin.execute(caller, AdminCommand::Mirror { name: name.to_owned(), command }).await.map(drop)
+    }
+
+    /// Returns the status of a mirror, or of all if `name` is `None`.
+    pub async fn describe(&self, caller: &Caller, name: Option<&str>) -> Result<Vec<MirrorStatus>, RequestError> {
+        self.broker.api.link.known_image().await?;
+        self.broker.api.access.check_cluster(caller, Operation::Describe)?;
+        let mirrors =
+            name.map_or_else(|| Ok(self.running_mirrors()), |name| self.running_mirror(name).map(|one| vec![one]))?;
+        let mut all = Vec::new();
+        for mirror in mirrors {
+            all.extend(mirror.status().await);
+        }
+        Ok(all)
+    }
+
+    /// Limits the bytes that each broker fetches from the source in a second. `None` removes the limit.
+    pub async fn set_rate(
+        &self,
+        caller: &Caller,
+        name: &str,
+        bytes_per_second_max: Option<u64>,
+    ) -> Result<(), RequestError> {
+        self.authorized(caller, Operation::Alter, name).await?;
+        self.execute(caller, name, MirrorCommand::SetRate { bytes_per_second_max }).await
+    }
+
+    /// Promotes topics as they are, without a call to the source. Without `topics`, promotes all, and admits the members of
+    /// all groups. Returns the status just before, which says what was not copied.
+    pub async fn fail_over(
+        &self,
+        caller: &Caller,
+        name: &str,
+        topics: &[String],
+    ) -> Result<MirrorStatus, RequestError> {
+        let mirror = self.authorized(caller, Operation::Alter, name).await?;
+        let topics = find_topics(&self.broker.api.image(), name, topics)?.iter().map(|topic| topic.id).collect();
+        let before = mirror.status().await.unwrap_or_default();
+        self.execute(caller, name, MirrorCommand::FailOver { topics }).await.map(|()| before)
+    }
+
+    /// Deletes topics that are not promoted, and copies them again. Also takes the names of topics that were deleted here.
+    /// Deletes nothing unless the source has all of them.
+    pub async fn restart(&self, caller: &Caller, name: &str, topics: &[String]) -> Result<(), RequestError> {
+        let mirror = self.authorized(caller, Operation::Alter, name).await?;
+        if topics.is_empty() {
+            return Err(RequestError::invalid("name the topics to copy again"));
+        }
+        if let Some(other) = topics.iter().find(|topic| !mirror.patterns.has_topic(topic)) {
+            return Err(RequestError::invalid(format!("topic {other:?} does not match the pattern of mirror {name}")));
+        }
+        let metadata = mirror.source.metadata(Some(topics)).await?;
+        let names: Vec<&str> = topics.iter().map(String::as_str).collect();
+        let configs = mirror.source.topic_configs(&names).await?;
+        let describe = |(name, configs): (&&str, Result<crate::source::SourceConfigs, _>)| {
+            let topic = source_topic(&metadata, name)?;
+            Ok::<_, crate::source::SourceError>(SourceTopic { configs: Some(configs?.copied), ..topic })
+        };
+        let topics = names.iter().zip(configs).map(describe).collect::<Result<_, _>>()?;
+        self.execute(caller, name, MirrorCommand::Restart { topics, at: self.broker.now() }).await
+    }
+
+    /// Deletes a mirror. Its promoted topics stay. Fails if it has others, or groups that still run at the source,
+    /// unless `deletes_topics` is set.
+    pub async fn delete(&self, caller: &Caller, name: &str, deletes_topics: bool) -> Result<(), RequestError> {
+        let status = self.authorized(caller, Operation::Alter, name).await?.status().await.unwrap_or_default();
+        let running =
+            status.groups.iter().find(|group| group.state != MirrorGroupState::Moved && group.has_source_members);
+        if let Some(group) = running.filter(|_| !deletes_topics && !status.is_failed_over) {
+            return Err(RequestError::invalid(format!(
+                "group {} still has members at the source, and would not get its last offsets: move or stop them first, or run \
+                 `highwater mirror fail-over {name}`",
+                group.group
+            )));
+        }
+        self.execute(caller, name, MirrorCommand::Delete { deletes_topics }).await
+    }
+
+    /// Returns the source's ACLs that the applications of the mirrored topics and groups need. Creates none: the first ACL
+    /// of a cluster can turn its access control on, and a source must not grant permissions here.
+    pub async fn source_acls(&self, caller: &Caller, name: &str) -> Result<Vec<Acl>, RequestError> {
+        let mirror = self.authorized(caller, Operation::Alter, name).await?;
+        let mut acls = mirror.source.acls().await?;
+        let image = self.broker.api.image();
+        let topics: Vec<_> = image.mirror_topics(name).map(|(topic, _)| &topic.name).collect();
+        acls.retain(|acl| is_for_applications(acl, &mirror.patterns, &topics));
+        acls.sort();
+        Ok(acls)
+    }
+
+    /// Has its leader compare a partition with the source's. That reads both, and so takes as long as they are large.
+    pub async fn verify_partition(
+        &self,
+        caller: &Caller,
+        name: &str,
+        topic: &str,
+        partition: PartitionId,
+    ) -> Result<MirrorVerification, RequestError> {
+        self.authorized(caller, Operation::Alter, name).await?;
+        let topic = find_topics(&self.broker.api.image(), name, &[topic.to_owned()])?.remove(0);
+        let unknown = || {
+            RequestError::new(ErrorCode::UnknownPartition, format!("topic {} has no partition {partition}", topic.name))
+        };
+        let no_leader = || {
+            RequestError::new(ErrorCode::LeaderNotAvailable, format!("{}-{partition} has no leader now", topic.name))
+        };
+        let leader = topic.partition(partition).ok_or_else(unknown)?.leader.ok_or_else(no_leader)?;
+        let call = NodeCall::VerifyPartition(TopicPartition::new(topic.id, partition));
+        self.broker.call::<Outcome>(leader, name, &call).await.map(Into::into)
+    }
+
+    /// Has all coordinators compare the offsets of their groups with the source's.
+    pub async fn verify_groups(&self, caller: &Caller, name: &str) -> Result<MirrorVerification, RequestError> {
+        self.authorized(caller, Operation::Alter, name).await?;
+        let ask = |broker| self.broker.call::<Outcome>(broker, name, &NodeCall::VerifyGroups);
+        let mut all = MirrorVerification::default();
+        for outcome in try_join_all(self.broker.running_brokers().into_iter().map(ask)).await? {
+            all.compared += outcome.compared;
+            all.skipped += outcome.skipped;
+            all.difference = all.difference.or(outcome.difference);
+        }
+        Ok(all)
+    }
+}
+
+impl RunningMirror {
+    async fn status(&self) -> Option<MirrorStatus> {
+        let reports = self.reports().await;
+        let reports: Vec<_> = reports.iter().map(|(broker, report)| (*broker, report)).collect();
+        mirror_status(&self.broker.api.image(), &self.name, &reports, self.broker.now())
+    }
+}

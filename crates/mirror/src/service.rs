@@ -1,0 +1,269 @@
+//! Starts and stops the tasks of each mirror, as the metadata says.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use highwater_broker::coordinator::Coordinators;
+use highwater_broker::{BrokerApi, Mirrors, MirrorsLink};
+use highwater_coordination::NamePattern;
+use highwater_diagnostics::{MirrorReport, MirroredPartition};
+use highwater_kafka_client::Metadata;
+use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
+use highwater_replica::Tasks;
+use highwater_types::{FeatureLevel, GroupId, RequestError, TimestampMs, TopicPartition, is_internal_topic};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::copy::{self, Progress, Traffic};
+use crate::groups::{self, KnownGroups};
+use crate::source::{Source, SourceDirectory, quoted};
+use crate::{manager, promoted};
+
+/// Internal topics of Kafka that Highwater does not have.
+const KAFKAS_OWN_TOPICS: [&str; 3] = ["__share_group_state", "__remote_log_metadata", "__cluster_metadata"];
+
+/// The mirrors of one broker: their tasks, and the requests about them.
+pub struct MirrorService {
+    pub(crate) broker: Arc<Broker>,
+    running: Mutex<BTreeMap<String, Started>>,
+    tasks: Tasks,
+}
+
+/// A mirror, and the sender whose drop ends its tasks.
+type Started = (Arc<RunningMirror>, oneshot::Sender<()>);
+
+/// The parts of the broker that mirrors use.
+pub(crate) struct Broker {
+    pub api: BrokerApi,
+    pub coordinators: Arc<Coordinators>,
+    pub directory: Arc<dyn SourceDirectory>,
+}
+
+/// The names that a mirror copies.
+pub(crate) struct Patterns {
+    topics: NamePattern,
+    groups: NamePattern,
+}
+
+/// The state that the tasks of one mirror share.
+pub(crate) struct RunningMirror {
+    pub name: String,
+    /// The mirror when these tasks began. Its source and its patterns never change.
+    pub created: Arc<Mirror>,
+    pub patterns: Patterns,
+    pub broker: Arc<Broker>,
+    pub source: Source,
+    /// The partitions that this broker leads.
+    pub progress: Mutex<BTreeMap<TopicPartition, Arc<Mutex<Progress>>>>,
+    pub traffic: Mutex<Traffic>,
+    /// The groups that this broker coordinates.
+    pub groups: KnownGroups,
+    /// The problems that each task has found in its last round, by the task's name.
+    problems: Mutex<BTreeMap<&'static str, Vec<String>>>,
+}
+
+impl Patterns {
+    pub fn new(mirror: &Mirror) -> Result<Self, RequestError> {
+        let parse = |what: &str, pattern: &str| {
+            let invalid =
+                |error| RequestError::invalid(format!("the pattern {pattern:?} for {what} is not valid: {error}"));
+            NamePattern::parse(pattern).map_err(invalid)
+        };
+        Ok(Self { topics: parse("topics", &mirror.topics)?, groups: parse("groups", &mirror.groups)? })
+    }
+
+    /// Returns the names of the source's topics that match.
+    pub fn topics<'a>(&self, metadata: &'a Metadata) -> Vec<&'a str> {
+        metadata.topics.keys().map(String::as_str).filter(|name| self.has_topic(name)).collect()
+    }
+
+    pub fn has_topic(&self, name: &str) -> bool {
+        !is_internal_topic(name) && !KAFKAS_OWN_TOPICS.contains(&name) && self.topics.matches(name)
+    }
+
+    pub fn has_group(&self, group: &str) -> bool {
+        self.groups.matches(group)
+    }
+}
+
+impl Broker {
+    pub fn now(&self) -> TimestampMs {
+        self.api.clock.cluster_timestamp()
+    }
+
+    pub fn refresh_interval(&self) -> Duration {
+        Duration::from_millis(self.api.config.mirror.refresh_interval_ms)
+    }
+
+    /// Returns the source of a mirror that may not exist yet.
+    pub fn source(&self, name: &str, cluster_id: Option<String>) -> Source {
+        Source::new(name, cluster_id, Arc::clone(&self.directory), self.api.env.clone())
+    }
+}
+
+impl MirrorService {
+    /// Starts the mirrors of a broker that has joined its cluster, and connects them to `link`. They run until `tasks` stop.
+    pub fn start(
+        api: BrokerApi,
+        coordinators: Arc<Coordinators>,
+        directory: Arc<dyn SourceDirectory>,
+        tasks: &Tasks,
+        link: &MirrorsLink,
+    ) -> Arc<Self> {
+        let broker = Arc::new(Broker { api, coordinators, directory });
+        let this = Arc::new(Self { broker, running: Mutex::default(), tasks: tasks.clone() });
+        link.connect(Arc::downgrade(&(Arc::clone(&this) as Arc<dyn Mirrors>)));
+        let service = Arc::clone(&this);
+        tasks.spawn(async move {
+            let mut images = service.broker.api.partitions.images();
+            if images.wait_for(|image| image.feature_level >= FeatureLevel::MIRRORS).await.is_err() {
+                return;
+            }
+            service.tasks.spawn(promoted::abort_transactions(Arc::clone(&service.broker)));
+            loop {
+                service.running_mirrors();
+                if images.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+        this
+    }
+
+    /// Returns the mirrors of the newest metadata. Starts and ends tasks where that has not happened yet.
+    pub(crate) fn running_mirrors(&self) -> Vec<Arc<RunningMirror>> {
+        let mut running = self.running.lock();
+        let image = self.broker.api.image();
+        running.retain(|name, (mirror, _)| image.mirrors.get(name).is_some_and(|current| mirror.is_same(current)));
+        for (name, mirror) in &image.mirrors {
+            if !running.contains_key(name)
+                && let Ok(patterns) = Patterns::new(mirror)
+            {
+                running.insert(name.clone(), self.start_mirror(name, mirror, patterns));
+            }
+        }
+        running.values().map(|(mirror, _)| Arc::clone(mirror)).collect()
+    }
+
+    pub(crate) fn running_mirror(&self, name: &str) -> Result<Arc<RunningMirror>, RequestError> {
+        let found = self.running_mirrors().into_iter().find(|mirror| mirror.name == name);
+        found.ok_or_else(|| RequestError::invalid(format!("there is no mirror {:?}", quoted(name))))
+    }
+
+    fn start_mirror(&self, name: &str, created: &Arc<Mirror>, patterns: Patterns) -> Started {
+        let mirror = Arc::new(RunningMirror {
+            name: name.to_owned(),
+            created: Arc::clone(created),
+            patterns,
+            broker: Arc::clone(&self.broker),
+            source: self.broker.source(name, Some(created.source_cluster_id.clone())),
+            progress: Mutex::default(),
+            traffic: Mutex::default(),
+            groups: KnownGroups::default(),
+            problems: Mutex::default(),
+        });
+        let (keep_running, ended) = oneshot::channel();
+        let ended = futures::FutureExt::shared(ended);
+        let tasks: [BoxFuture<'static, ()>; 4] = [
+            Box::pin(copy::run(Arc::clone(&mirror))),
+            Box::pin(groups::run(Arc::clone(&mirror))),
+            Box::pin(manager::run(Arc::clone(&mirror))),
+            Box::pin(promoted::watch_source(Arc::clone(&mirror))),
+        ];
+        for task in tasks {
+            let ended = ended.clone();
+            self.tasks.spawn(async move { _ = futures::future::select(ended, task).await });
+        }
+        (mirror, keep_running)
+    }
+}
+
+impl Mirrors for MirrorService {
+    fn admit_member<'a>(&'a self, group: &'a GroupId) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            for mirror in self.running_mirrors() {
+                Box::pin(groups::admit(&mirror, group)).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn reports(&self) -> BTreeMap<String, MirrorReport> {
+        self.running_mirrors().iter().map(|mirror| (mirror.name.clone(), mirror.report())).collect()
+    }
+}
+
+impl RunningMirror {
+    /// Returns whether these tasks fit a mirror of the same name, which may have been deleted and created again.
+    fn is_same(&self, other: &Mirror) -> bool {
+        let Mirror { source_cluster_id, topics, groups, adopts, .. } = &*self.created;
+        (source_cluster_id, topics, groups, adopts)
+            == (&other.source_cluster_id, &other.topics, &other.groups, &other.adopts)
+    }
+
+    /// Returns the metadata that this broker's partitions have applied.
+    pub fn image(&self) -> Arc<ClusterImage> {
+        self.broker.api.partitions.image()
+    }
+
+    /// Returns whether the mirror copies topics and offsets.
+    pub fn is_active(&self, image: &ClusterImage) -> bool {
+        image.mirrors.get(&self.name).is_some_and(|mirror| !mirror.is_failed_over)
+    }
+
+    /// Returns whether a topic of the source belongs to the mirror, and does not exist here yet.
+    pub fn is_to_be_created(&self, image: &ClusterImage, topic: &str) -> bool {
+        let is_excluded = image.mirrors.get(&self.name).is_none_or(|mirror| mirror.excluded.contains(topic));
+        self.patterns.has_topic(topic) && !is_excluded && image.topic_by_name(topic).is_none()
+    }
+
+    pub async fn update(&self, update: MirrorUpdate) -> Result<(), RequestError> {
+        self.broker.api.link.execute(NodeCommand::UpdateMirror { name: self.name.clone(), update }).await.map(drop)
+    }
+
+    /// Replaces the problems of a task, and logs the new ones.
+    pub fn set_problems(&self, task: &'static str, mut problems: Vec<String>) {
+        const REPORTED_MAX: usize = 20;
+        problems.dedup();
+        if problems.len() > REPORTED_MAX {
+            let more = problems.split_off(REPORTED_MAX).len();
+            problems.push(format!("{more} more problems with {task} are not shown"));
+        }
+        let mut all = self.problems.lock();
+        let known = all.entry(task).or_default();
+        for problem in problems.iter().filter(|problem| !known.contains(problem)) {
+            tracing::warn!(mirror = self.name, problem, "the mirror can't copy all {task}");
+        }
+        *known = problems;
+    }
+
+    pub fn report(&self) -> MirrorReport {
+        let image = self.image();
+        let now = self.broker.now();
+        let progress = self.progress.lock().clone();
+        let describe = |tp: TopicPartition| -> Option<MirroredPartition> {
+            let partition = self.broker.api.partitions.find(tp).ok()?;
+            let high_watermark = partition.leader_positions().ok()?.high_watermark;
+            let copied_to = partition.cut_offset().unwrap_or(high_watermark);
+            Some(
+                progress
+                    .get(&tp)
+                    .map_or_else(|| Progress::new(now), |known| known.lock().clone())
+                    .report(tp, copied_to, now),
+            )
+        };
+        let partitions = image.mirror_topics(&self.name).flat_map(|(topic, _)| topic.iter());
+        let led = partitions.filter(|(_, state)| state.leader == Some(self.broker.api.partitions.me()));
+        let (copied_bytes, bytes_per_second) = self.traffic.lock().totals(self.broker.api.clock.now());
+        MirrorReport {
+            source_problem: self.source.problem().filter(|_| self.source.failures() > 1),
+            problems: self.problems.lock().values().flatten().cloned().collect(),
+            copied_bytes,
+            bytes_per_second,
+            partitions: led.filter_map(|(tp, _)| describe(tp)).collect(),
+            groups: self.groups.report(),
+        }
+    }
+}

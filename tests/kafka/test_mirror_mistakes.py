@@ -1,0 +1,154 @@
+"""Operators do things in the wrong order, or on the wrong cluster. A mirror rejects or reports what would lose records."""
+
+import pytest
+
+import mirrors
+from backups import attempt, committed, delete_records
+from cluster import until
+from members import ConfluentMember
+from mirrors import Mirror, create_topic, member, numbered, until_seen, values, write
+
+CUT_OVER = ("cut-over", "--no-fence", "--force")
+
+
+def started(binary, directory):
+    with mirrors.created(binary, directory, 1) as single:
+        single.start()
+        yield single
+
+
+@pytest.fixture(scope="module")
+def source(binary, tmp_path_factory):
+    yield from started(binary, tmp_path_factory.mktemp("source"))
+
+
+@pytest.fixture(scope="module")
+def cluster(binary, tmp_path_factory):
+    yield from started(binary, tmp_path_factory.mktemp("target"))
+
+
+@pytest.fixture
+def mirror(cluster, source, request):
+    with Mirror(cluster, mirrors.name_of(request)) as new:
+        new.point_at(source.kafka)
+        yield new
+
+
+@pytest.fixture
+def back(cluster, source, mirror):
+    """A mirror in the other direction that is not created yet."""
+    with Mirror(source, mirror.name) as new:
+        new.point_at(cluster.kafka)
+        yield new
+
+
+@pytest.fixture
+def topic(source, mirror):
+    """A topic with ten records, which `mirror` has copied."""
+    name = create_topic(source, mirror.named("orders"))
+    write(source, name, range(10))
+    mirror.run("create", "--wait")
+    return name
+
+
+def until_offset(cluster, group, topic, offset):
+    until(f"{group} has offset {offset}", lambda: committed(cluster, group, topic) == offset)
+
+
+def test_the_active_cluster_does_not_adopt_from_its_standby(source, back, topic):
+    assert "only mirrors" in back.rejection("create", "--adopt")
+    write(source, topic, [10])
+
+
+def test_deleting_a_mirror_keeps_adopted_topics(source, mirror, back, topic):
+    mirror.run(*CUT_OVER)
+    back.run("create", "--adopt", "--wait")
+    assert "is adopted" in back.rejection("delete", "--delete-topics", "--yes")
+    back.run(*CUT_OVER)
+    assert values(source, topic) == numbered(range(10))
+
+
+def test_adoption_does_not_rewind_a_group(source, cluster, mirror, back, topic):
+    group, witness = mirror.named("billing"), mirror.named("witness")
+    committed(source, group, topic, 3)
+    until_offset(cluster, group, topic, 3)
+    mirror.run("fail-over", "--yes")
+    committed(source, group, topic, 8)
+    committed(cluster, witness, topic, 1)
+    back.run("create", "--adopt", "--wait")
+    until_offset(source, witness, topic, 1)
+    committed(cluster, witness, topic, 2)
+    until_offset(source, witness, topic, 2)
+    assert committed(source, group, topic) == 8
+
+
+def test_a_cut_over_of_all_topics_leaves_none_behind(source, cluster, mirror, topic):
+    clash = create_topic(cluster, mirror.named("payments"))
+    create_topic(source, clash)
+    assert f"topic {clash} is not mirrored" in mirror.rejection(*CUT_OVER)
+    mirror.run(*CUT_OVER, topic)
+
+
+def test_a_mirror_is_not_deleted_while_a_group_runs_at_the_source(source, mirror, topic):
+    group = mirror.named("billing")
+    committed(source, group, topic, 3)
+    with member(ConfluentMember, source, group, topic) as old:
+        until_seen(old, 7)
+        mirror.run(*CUT_OVER)
+        mirror.until_listed("group", group, "runs at the source", lambda it: it["has_source_members"])
+        assert "still has members at the source" in mirror.rejection("delete", "--yes")
+
+
+def test_a_group_in_use_on_both_clusters_is_reported_and_can_follow_again(source, cluster, mirror, topic):
+    group = mirror.named("billing")
+    committed(source, group, topic, 3)
+    with member(ConfluentMember, cluster, group, topic) as trial:
+        assert until_seen(trial, 7) == list(range(3, 10))
+    with member(ConfluentMember, source, group, topic) as old:
+        until_seen(old, 7)
+        mirror.until_listed("group", group, "is reported", lambda it: "still in use at the source" in (it["reason"] or ""))
+        assert mirror.attempt("verify").returncode == 4
+    committed(source, group, topic, 6)
+    cluster.command("group", "delete", group, "--yes")
+    until_offset(cluster, group, topic, 6)
+
+
+def test_offsets_of_a_recreated_topic_are_not_copied(source, cluster, mirror, topic):
+    group, witness = mirror.named("billing"), mirror.named("witness")
+    other = create_topic(source, mirror.named("payments"))
+    write(source, other, range(5))
+    committed(source, group, topic, 3)
+    until_offset(cluster, group, topic, 3)
+    mirror.run(*CUT_OVER, topic)
+    source.command("topic", "delete", topic, "--yes")
+    write(source, create_topic(source, topic), range(100, 110))
+    committed(source, group, topic, 9)
+    for offset in (1, 2):
+        committed(source, witness, other, offset)
+        until_offset(cluster, witness, other, offset)
+    assert committed(cluster, group, topic) == 3
+
+
+def test_partitions_that_the_source_gets_after_a_promotion_are_reported(source, mirror, topic):
+    mirror.run(*CUT_OVER)
+    source.command("topic", "alter", topic, "--partitions", 2, "--yes")
+    mirror.until_source_problem("has got partitions at the source")
+
+
+def test_verify_agrees_after_the_mirrored_records_are_deleted(cluster, mirror, topic):
+    mirror.run(*CUT_OVER)
+    write(cluster, topic, range(10, 20))
+    mirror.run("verify")
+    delete_records(cluster, topic, 15)
+    mirror.run("verify")
+
+
+def test_a_producer_that_was_left_at_the_source_shows_in_findings_and_metrics(source, cluster, mirror, topic):
+    [broker] = cluster.brokers.values()
+    assert broker.metric("highwater_mirror_copied_bytes_total", mirror=mirror.name) > 0
+    assert broker.metric("highwater_mirror_topics", mirror=mirror.name, state="following") == 1
+    mirror.run(*CUT_OVER)
+    write(source, topic, range(10, 13))
+    until("the metric counts the records", lambda: broker.metric("highwater_mirror_offsets_after_promotion", mirror=mirror.name) == 3)
+    assert "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout
+    cluster.command("cluster", "health")
