@@ -19,6 +19,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -163,6 +164,17 @@ fn remove_unfinished_snapshots(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Waits until sled has closed the database file. A thread of its pool may hold the file, and so its lock, for a moment
+/// after the database is dropped. Gives up after about 5 s, because another process may have taken the lock.
+fn wait_until_unlocked(file: &File) {
+    for _ in 0..5000 {
+        if flock(file, FlockOperation::NonBlockingLockExclusive) != Err(Errno::WOULDBLOCK) {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// The state of the database's thread.
 struct DatabaseThread {
     db: sled::Db,
@@ -191,6 +203,8 @@ impl DatabaseThread {
             // No caller waits for these last writes, so an error changes nothing.
             let _ = self.sync_files();
         }
+        drop(self.db);
+        wait_until_unlocked(&self.file);
     }
 
     fn serve_group(&mut self, group: Vec<StoreRequest>) {
