@@ -9,8 +9,11 @@ import confluent_kafka
 import wire
 from backups import attempt, kill
 from clients import Confluent, KafkaPython, Record
-from cluster import SOON_S, Cluster, until
+from cluster import SOON_S, Cluster, reserve_ports, until
 from conftest import NOTHING_MOVES_BY_ITSELF, numbers
+
+# Nothing listens here.
+NOWHERE = f"127.0.0.1:{reserve_ports()}"
 
 
 @contextlib.contextmanager

@@ -11,15 +11,13 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 import mirrors
 from backups import attempt, committed, copy_disks, delete_records, kill, tier_status
 from clients import CODECS, Confluent, KafkaPython, Record
-from cluster import SOON_S, reserve_ports, run_command, until
+from cluster import SOON_S, run_command, until
 from loads import ConfluentLoad, all_in_sync
 from members import ConfluentMember, KafkaPythonMember
-from mirrors import Mirror, copied_to, create_topic, fetched_batches, member, numbered, offsets, read, topics, until_seen, values, write
+from mirrors import NOWHERE, Mirror, copied_to, create_topic, fetched_batches, member, numbered, offsets, read, topics, until_seen, values, write
 from test_transactions import ConfluentTransactions
 
 PASSWORD = "correct horse"
-# Nothing listens here.
-NOWHERE = f"127.0.0.1:{reserve_ports()}"
 # The ACLs of the source's users. `reader` has exactly what a mirror needs until its cut-over.
 READS = ["read,describe-configs --topic *", "describe,describe-configs --group *", "describe --cluster"]
 USERS = {
@@ -257,10 +255,29 @@ def test_only_the_mirror_changes_its_topic(source, cluster, mirror):
 def test_copy_acls_copies_those_of_applications(source, cluster, mirror):
     topic, group = create_topic(source, mirror.named("orders")), mirror.named("billing")
     allow(source, "shop", f"write --topic {topic}", f"read --group {group}", "write --topic unmirrored", "alter --cluster")
+    later, frozen = mirror.named("secret-"), create_topic(source, mirror.named("frozen"))
+    source.command("acl", "create", "--deny", "User:shop", "--operation", "read", "--topic", later, "--prefix")
+    source.command("acl", "create", "--deny", "User:*", "--operation", "write", "--topic", frozen)
     mirror.run("create")
     mirror.run("copy-acls", "--yes")
     copied = [line for line in cluster.command("acl", "list").splitlines() if "User:shop" in line]
-    assert len(copied) == 2 and topic in "".join(copied) and group in "".join(copied), copied
+    assert len(copied) == 3 and all(name in "".join(copied) for name in (topic, group, later)), copied
+    assert fences(cluster, frozen)
+
+
+def test_a_group_that_the_mirror_may_no_longer_see_is_reported(source, cluster, mirror):
+    topic, group = create_topic(source, mirror.named("orders")), mirror.named("billing")
+    write(source, topic, range(10))
+    committed(source, group, topic, 5)
+    source.command("user", "create", "demoted", stdin=PASSWORD)
+    allow(source, "demoted", *READS)
+    log_in(mirror, source, "demoted")
+    mirror.run("create")
+    mirror.until_group(group, "following")
+    for resource in (["--cluster"], ["--group", group]):
+        source.command("acl", "create", "--deny", "User:demoted", "--operation", "describe", *resource)
+    mirror.until_source_problem(f"group {group}")
+    assert mirror.attempt("verify").returncode != 0
 
 
 def test_a_tiered_mirror_topic_is_read_from_the_bucket(source, cluster, mirror):

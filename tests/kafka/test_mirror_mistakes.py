@@ -1,12 +1,14 @@
 """Operators do things in the wrong order, or on the wrong cluster. A mirror rejects or reports what would lose records."""
 
+import grpc
 import pytest
 
 import mirrors
 from backups import attempt, committed, delete_records
-from cluster import until
+from cluster import SOON_S, until
+from generated import records_pb2, records_pb2_grpc
 from members import ConfluentMember
-from mirrors import Mirror, create_topic, member, numbered, until_seen, values, write
+from mirrors import NOWHERE, Mirror, copied_to, create_topic, member, numbered, until_seen, values, write
 
 CUT_OVER = ("cut-over", "--no-fence", "--force")
 
@@ -55,6 +57,14 @@ def until_offset(cluster, group, topic, offset):
     until(f"{group} has offset {offset}", lambda: committed(cluster, group, topic) == offset)
 
 
+def publish(cluster, topic, sequence):
+    """Stores a request of the publisher `shop`. Its one record has the sequence number."""
+    records = [records_pb2.PublishRecord(value=b"%d" % sequence)]
+    request = records_pb2.PublishRequest(topic=topic, records=records, publisher_id="shop", sequence=sequence)
+    with grpc.insecure_channel(cluster.bootstrap) as channel:
+        records_pb2_grpc.RecordsStub(channel).Publish(request, timeout=SOON_S)
+
+
 def test_the_active_cluster_does_not_adopt_from_its_standby(source, back, topic):
     assert "only mirrors" in back.rejection("create", "--adopt")
     write(source, topic, [10])
@@ -97,6 +107,40 @@ def test_a_mirror_is_not_deleted_while_a_group_runs_at_the_source(source, mirror
         mirror.run(*CUT_OVER)
         mirror.until_listed("group", group, "runs at the source", lambda it: it["has_source_members"])
         assert "still has members at the source" in mirror.rejection("delete", "--yes")
+
+
+def test_deleting_a_mirror_copies_the_last_offsets_or_fails(source, cluster, mirror, topic):
+    group = mirror.named("billing")
+    mirror.run(*CUT_OVER)
+    mirror.point_at(NOWHERE)
+    mirror.until_source_problem(NOWHERE)
+    committed(source, group, topic, 7)
+    assert "may lack their last offsets" in mirror.rejection("delete", "--yes")
+    mirror.point_at(source.kafka)
+    until("the mirror is deleted", lambda: mirror.attempt("delete", "--yes").returncode == 0)
+    assert committed(cluster, group, topic) == 7
+
+
+def test_a_throttled_partition_shows_what_it_lacks_and_goes_on_without_the_limit(source, mirror, topic):
+    mirror.run("throttle", 1)
+    write(source, topic, range(10, 100))
+    copied = mirror.until_listed("topic", topic, "gets records", lambda it: copied_to(it)[0] > 10)
+    write(source, topic, range(100, 110))
+    mirror.until_listed("topic", topic, "knows the source's end", lambda it: it["partitions"][0]["source_end"] == 110)
+    assert copied_to(copied)[0] < 110
+    mirror.run("throttle", "none")
+    mirror.until_copied(topic, 110)
+
+
+def test_a_publisher_goes_on_after_the_way_back(source, cluster, mirror, back, topic):
+    publish(source, topic, 1)
+    mirror.run(*CUT_OVER)
+    mirror.run("delete", "--yes")
+    publish(cluster, topic, 2)
+    back.run("create", "--adopt", "--wait")
+    back.run(*CUT_OVER)
+    publish(source, topic, 3)
+    assert values(source, topic)[10:] == numbered([1, 2, 3])
 
 
 def test_a_group_in_use_on_both_clusters_is_reported_and_can_follow_again(source, cluster, mirror, topic):
@@ -150,5 +194,5 @@ def test_a_producer_that_was_left_at_the_source_shows_in_findings_and_metrics(so
     mirror.run(*CUT_OVER)
     write(source, topic, range(10, 13))
     until("the metric counts the records", lambda: broker.metric("highwater_mirror_offsets_after_promotion", mirror=mirror.name) == 3)
-    assert "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout
+    until("explain reports them", lambda: "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout)
     cluster.command("cluster", "health")

@@ -200,6 +200,11 @@ pub fn throttle_mirror(mirror: &str, bytes_per_second: u64) -> String {
     format!("highwater mirror throttle {mirror} {}MiB", bytes_per_second.div_ceil(1 << 20))
 }
 
+/// Promotes all topics of a mirror, and ends its copies of offsets.
+pub fn fail_over_mirror(mirror: &str) -> String {
+    format!("highwater mirror fail-over {mirror}")
+}
+
 /// Deletes a mirror whose topics are all promoted. The topics stay.
 pub fn delete_mirror(mirror: &str) -> String {
     format!("highwater mirror delete {mirror}")

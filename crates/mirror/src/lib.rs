@@ -7,7 +7,8 @@
 //! - `copy`: the leader of a partition fetches its records, and stops the topic if the source diverges (M1, M4).
 //! - `groups`: the coordinator of a group copies its offsets, and holds back new members (M3).
 //! - `manager`: one broker follows the source's topics and configs, and carries out cut-overs (M2).
-//! - `promoted`: the leader of a promoted partition aborts the source's open transactions, and watches the source.
+//! - `promoted`: the leader of a promoted partition aborts the source's open transactions.
+//! - `source_ends`: a leader that does not fetch watches the source's high watermark.
 //!
 //! `requests` has the commands, `verify` compares both clusters, `source` has all calls to the source, and `nodes` those
 //! to other brokers.
@@ -22,6 +23,7 @@ mod promoted;
 mod requests;
 mod service;
 mod source;
+mod source_ends;
 mod verify;
 
 pub use requests::{CutOver, NewMirror};

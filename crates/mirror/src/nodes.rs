@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use highwater_diagnostics::{MirrorReport, MirroredPartition};
 use highwater_metadata::check_mirror_name;
 use highwater_proto::internal::CallMirrorRequest;
 use highwater_proto::internal::mirror_nodes_client::MirrorNodesClient;
 use highwater_proto::{MESSAGE_SIZE_MAX, request_error};
-use highwater_types::{BrokerId, ErrorCode, RequestError, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, RequestError, TopicId, TopicPartition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -33,6 +33,10 @@ pub(crate) enum NodeCall {
     VerifyPartition(TopicPartition),
     /// Does the same for the groups that the broker coordinates.
     VerifyGroups,
+    /// Before the mirror is deleted: copies the offsets of these groups once more. Fails unless they are final.
+    CopyLastOffsets,
+    /// After these topics are adopted: deletes the sequence numbers that publishers have stored in them.
+    ForgetPublishers(Vec<TopicId>),
 }
 
 impl Broker {
@@ -51,6 +55,11 @@ impl Broker {
         let response = client.call_mirror(CallMirrorRequest { mirror: mirror.to_owned(), call }).await;
         let response = response.map_err(|status| request_error(&status))?.into_inner().response;
         serde_json::from_slice(&response).map_err(|error| RequestError::new(ErrorCode::Internal, error.to_string()))
+    }
+
+    /// Calls all brokers that are not fenced.
+    pub async fn call_all<T: DeserializeOwned>(&self, mirror: &str, call: &NodeCall) -> Result<Vec<T>, RequestError> {
+        try_join_all(self.running_brokers().into_iter().map(|broker| self.call(broker, mirror, call))).await
     }
 
     /// Returns the brokers that are not fenced.
@@ -106,6 +115,8 @@ impl MirrorService {
                 to_json(&Box::pin(verify::partition(&*self.running_mirror(mirror)?, tp)).await?)
             }
             NodeCall::VerifyGroups => to_json(&Box::pin(groups::verify(&*self.running_mirror(mirror)?)).await?),
+            NodeCall::CopyLastOffsets => to_json(&Box::pin(groups::copy_last(&*self.running_mirror(mirror)?)).await?),
+            NodeCall::ForgetPublishers(topics) => to_json(&groups::forget_publishers(&self.broker, &topics).await?),
         })
     }
 }

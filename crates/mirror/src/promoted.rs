@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_metadata::{ClusterImage, TopicState, Writer};
-use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::time::sleep;
 
-use crate::copy::Progress;
-use crate::service::{Broker, RunningMirror};
-use crate::source::{Boundary, SourcePartition};
+use crate::service::Broker;
 
 const ABORT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -53,42 +51,6 @@ pub(crate) async fn abort_transactions(broker: Arc<Broker>) {
             biased;
             changed = images.changed() => if changed.is_err() { return },
             () = sleep(ABORT_RETRY_PAUSE), if done.len() < led.len() => {}
-        }
-    }
-}
-
-/// Notes the source's high watermark of each promoted partition. If it lies above the cut offset, the source has records
-/// that this cluster will never get.
-pub(crate) async fn watch_source(mirror: Arc<RunningMirror>) {
-    loop {
-        sleep(mirror.broker.refresh_interval()).await;
-        let image = mirror.image();
-        let me = mirror.broker.api.partitions.me();
-        let topics = image.mirror_topics(&mirror.name).map(|(topic, _)| topic);
-        let led: Vec<_> =
-            topics.flat_map(|topic| led_after_promotion(topic, me).map(move |(tp, _)| (topic, tp))).collect();
-        let mut names: Vec<String> = led.iter().map(|(topic, _)| topic.name.to_string()).collect();
-        names.dedup();
-        if names.is_empty() {
-            continue;
-        }
-        let now = mirror.broker.now();
-        let progress_of = |tp| Arc::clone(mirror.progress.lock().entry(tp).or_insert_with(|| Progress::shared(now)));
-        for (_, tp) in &led {
-            let cut = mirror.broker.api.partitions.find(*tp).ok().and_then(|partition| partition.cut_offset());
-            let progress = progress_of(*tp);
-            let mut progress = progress.lock();
-            progress.cut = progress.cut.min(cut.unwrap_or(Offset::MAX));
-        }
-        let Ok(metadata) = mirror.source.metadata(Some(&names)).await else { continue };
-        let found =
-            led.iter().filter_map(|(topic, tp)| Some((*tp, SourcePartition::of(&metadata, topic, tp.partition).ok()?)));
-        let (led, at_source): (Vec<_>, Vec<_>) = found.unzip();
-        let ends = mirror.source.offsets(&at_source, Boundary::HighWatermark).await;
-        for (tp, end) in led.into_iter().zip(ends) {
-            if let Ok(end) = end {
-                progress_of(tp).lock().note_source_end(end, now);
-            }
         }
     }
 }

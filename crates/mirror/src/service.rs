@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::copy::{self, Progress, Traffic};
 use crate::groups::{self, KnownGroups};
 use crate::source::{Source, SourceDirectory, quoted};
-use crate::{manager, promoted};
+use crate::{manager, promoted, source_ends};
 
 /// Internal topics of Kafka that Highwater does not have.
 const KAFKAS_OWN_TOPICS: [&str; 3] = ["__share_group_state", "__remote_log_metadata", "__cluster_metadata"];
@@ -170,7 +170,7 @@ impl MirrorService {
             Box::pin(copy::run(Arc::clone(&mirror))),
             Box::pin(groups::run(Arc::clone(&mirror))),
             Box::pin(manager::run(Arc::clone(&mirror))),
-            Box::pin(promoted::watch_source(Arc::clone(&mirror))),
+            Box::pin(source_ends::run(Arc::clone(&mirror))),
         ];
         for task in tasks {
             let ended = ended.clone();

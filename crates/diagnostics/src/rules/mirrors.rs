@@ -201,10 +201,10 @@ impl<'a> MirrorFacts<'a> {
             ..self.about(MIRROR_SOURCE_UNUSABLE, unpromoted.map(|topic| topic.name))
         };
         if !self.topics.is_empty() && self.topics.iter().all(|topic| topic.mirror.is_promoted()) {
-            finding.advice = "All topics are promoted. If the source is shut down permanently, delete the mirror: its \
-                              topics stay. Otherwise remove the cause that the error names."
+            finding.advice = "All topics are promoted. If the source is shut down permanently, fail over and delete \
+                              the mirror: its topics stay. Otherwise remove the cause that the error names."
                 .to_owned();
-            finding.commands.push(commands::delete_mirror(self.name));
+            finding.commands.extend([commands::fail_over_mirror(self.name), commands::delete_mirror(self.name)]);
         }
         Some(finding)
     }

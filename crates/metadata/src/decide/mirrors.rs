@@ -358,15 +358,20 @@ impl MirrorDecision<'_> {
         if self.mirror()?.is_failed_over {
             return Err(invalid(format!("mirror {} has failed over, and copies nothing any more", self.name)));
         }
-        if let Some(id) = self.image.topic_by_name(name.as_str()).map(|topic| topic.id) {
-            let (_, mirror) = self.topic(id)?;
+        let mut source = source.clone();
+        if let Some(old) = self.image.topic_by_name(name.as_str()).cloned() {
+            let (_, mirror) = self.topic(old.id)?;
             if mirror.is_promoted() {
                 return Err(invalid(format!("topic {name} is promoted, so it may have records that the source lacks")));
             }
+            // What the operator has set here, such as tiered storage, also holds for the new copy.
+            let mut own = old.configs.clone();
+            own.retain(|key, _| !MIRRORED_CONFIGS.contains(&key.as_str()) && !old.defaulted.contains(key));
+            source.configs.get_or_insert_default().extend(own);
             self.delete_topic(name)?;
         }
         self.change_mirror(|mirror| _ = mirror.excluded.remove(name))?;
-        self.create_topic(source, at)
+        self.create_topic(&source, at)
     }
 
     fn delete_topic(&mut self, name: &TopicName) -> Result<(), CommandError> {

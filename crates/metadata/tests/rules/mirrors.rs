@@ -177,6 +177,15 @@ fn a_topic_that_an_operator_has_deleted_returns_only_by_a_restart() {
 }
 
 #[test]
+fn a_restarted_topic_keeps_the_configs_that_were_set_here() {
+    let mut cluster = Cluster::mirroring();
+    cluster.alter_orders(&[("min.insync.replicas", "1")], 0).unwrap();
+    let before = cluster.orders();
+    cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).unwrap();
+    assert_eq!(cluster.orders().configs, before.configs);
+}
+
+#[test]
 fn a_topic_that_exists_is_taken_only_by_adoption() {
     let mut cluster = Cluster::new(3);
     cluster.place("orders", 1, 3).unwrap();

@@ -114,7 +114,11 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
                 if changed.is_err() {
                     return;
                 }
+                let rate_before = copier.rate_max();
                 copier.image = Arc::clone(&images.borrow_and_update());
+                if copier.rate_max() != rate_before {
+                    copier.rate_used_until = Instant::now();
+                }
                 copier.assign();
             }
             Some(event) = copier.requests.next() => {

@@ -64,6 +64,11 @@ impl Progress {
         self.caught_up_at.is_some()
     }
 
+    /// Returns whether the partition had all of the source's records a moment ago.
+    pub fn is_recent(&self, now: TimestampMs) -> bool {
+        self.caught_up_at.is_some_and(|at| between(at, now) < CURRENT_FOR)
+    }
+
     /// Notes the result of the check for divergence. `None`: the log has to be checked again.
     pub fn set_checked(&mut self, source_epoch: Option<LeaderEpoch>) {
         self.checked_in = source_epoch;
@@ -131,8 +136,7 @@ impl Progress {
 
     pub fn report(self, partition: TopicPartition, copied_to: Offset, now: TimestampMs) -> MirroredPartition {
         let behind = between(self.caught_up_at.unwrap_or(self.since), now);
-        let is_current =
-            self.has_caught_up() && self.awaited.is_none() && self.problem.is_none() && behind < CURRENT_FOR;
+        let is_current = self.is_recent(now) && self.awaited.is_none() && self.problem.is_none();
         MirroredPartition {
             partition,
             copied_to: copied_to.min(self.cut),

@@ -5,8 +5,9 @@
 
 mod admission;
 mod offsets;
+mod publishers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::admission::Wait;
 pub(crate) use self::admission::admit;
 use self::offsets::{Evidence, GroupTopics};
+pub(crate) use self::publishers::forget_publishers;
 use crate::service::RunningMirror;
 use crate::source::SourceGroup;
 use crate::verify::Outcome;
@@ -41,6 +43,8 @@ const SPLIT_REPORTED_FOR: Duration = Duration::from_secs(600);
 pub(crate) struct KnownGroups {
     listed: Mutex<BTreeMap<GroupId, ListedGroup>>,
     waiting: Mutex<BTreeMap<GroupId, Arc<Wait>>>,
+    /// Locked during a round, so that no round stores older offsets than the one before.
+    round: tokio::sync::Mutex<()>,
 }
 
 /// A group of the source, as of the last round.
@@ -111,7 +115,31 @@ impl RunningMirror {
             problems.extend(self.broker.coordinators.create_groups_topic().await.err().map(|error| error.message));
         }
         groups.retain(|group| self.coordinates(&group.id));
+        if problems.is_empty() {
+            problems.extend(self.find_unlisted(&mut groups).await);
+        }
         (groups, problems)
+    }
+
+    /// Asks for the groups that have not moved, and that the source does not list any more. It also leaves out those that the
+    /// mirror has lost the permission to see. Returns the first error.
+    async fn find_unlisted(&self, groups: &mut Vec<SourceGroup>) -> Option<String> {
+        let mut unlisted: BTreeSet<GroupId> = self
+            .groups
+            .listed
+            .lock()
+            .iter()
+            .filter(|(_, one)| !one.report.has_moved)
+            .map(|(id, _)| id.clone())
+            .collect();
+        groups.iter().for_each(|group| _ = unlisted.remove(&group.id));
+        for id in unlisted.into_iter().filter(|id| self.coordinates(id)) {
+            match self.source.group(&id).await {
+                Ok(found) => groups.extend(found),
+                Err(error) => return Some(error.message),
+            }
+        }
+        None
     }
 
     fn coordinates(&self, group: &GroupId) -> bool {
@@ -123,7 +151,7 @@ impl RunningMirror {
 pub(crate) async fn run(mirror: Arc<RunningMirror>) {
     for round in 0_u64.. {
         let began = Instant::now();
-        let is_catching_up = Box::pin(copy_all(&mirror)).await || round < EARLY_ROUNDS.into();
+        let is_catching_up = Box::pin(copy_all(&mirror)).await.is_catching_up || round < EARLY_ROUNDS.into();
         let interval = mirror.broker.refresh_interval();
         sleep_until(began + if is_catching_up { interval.min(CATCH_UP_INTERVAL) } else { interval }).await;
     }
@@ -154,16 +182,35 @@ impl Round {
     }
 }
 
-/// Returns whether the next round should come early.
-async fn copy_all(mirror: &RunningMirror) -> bool {
+/// Copies all offsets now. Fails if a group that has not moved may have other offsets at the source, now or later.
+pub(crate) async fn copy_last(mirror: &RunningMirror) -> Result<(), RequestError> {
+    let RoundResult { problems, .. } = copy_all(mirror).await;
+    let unmoved = mirror.groups.report().into_iter().filter(|group| !group.has_moved);
+    let of_groups = unmoved.filter_map(|MirroredGroup { group, has_source_members, problem, .. }| match problem {
+        _ if has_source_members => Some(format!("group {group} still has members at the source, so move or stop them")),
+        problem => Some(format!("group {group}: {}", problem?)),
+    });
+    problems.into_iter().chain(of_groups).next().map_or(Ok(()), |problem| Err(RequestError::invalid(problem)))
+}
+
+#[derive(Default)]
+struct RoundResult {
+    /// The next round should come early.
+    is_catching_up: bool,
+    /// Why groups may be missing.
+    problems: Vec<String>,
+}
+
+async fn copy_all(mirror: &RunningMirror) -> RoundResult {
+    let _round = mirror.groups.round.lock().await;
     let image = mirror.image();
     let topics = GroupTopics::new(&image, mirror);
     if topics.is_empty() {
         mirror.groups.listed.lock().clear();
         mirror.set_problems("groups", Vec::new());
-        return false;
+        return RoundResult::default();
     }
-    let Round { groups, evidence, mut problems } = Round::read(mirror, &topics).await;
+    let Round { groups, evidence, problems } = Round::read(mirror, &topics).await;
     let mut copies = Vec::new();
     if let Some(evidence) = &evidence {
         copies.extend(
@@ -181,9 +228,9 @@ async fn copy_all(mirror: &RunningMirror) -> bool {
     }
     listed.extend(before.into_iter().filter(|(id, _)| !problems.is_empty() && mirror.coordinates(id)));
     drop(listed);
-    problems.retain(|problem| mirror.source.problem().as_ref() != Some(problem));
-    mirror.set_problems("groups", problems);
-    is_catching_up
+    let of_source = mirror.source.problem();
+    mirror.set_problems("groups", problems.iter().filter(|one| Some(*one) != of_source.as_ref()).cloned().collect());
+    RoundResult { is_catching_up, problems }
 }
 
 /// The result of one copy of a group's offsets.

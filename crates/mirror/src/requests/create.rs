@@ -11,7 +11,9 @@ use highwater_kafka_client::Metadata;
 use highwater_metadata::{Mirror, MirrorCommand, SourceTopic, check_mirror_name};
 use highwater_security::Operation;
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
-use highwater_types::{BrokerId, LeaderEpoch, PartitionId, RequestError, TopicConfig, TopicPartition, units, words};
+use highwater_types::{
+    BrokerId, LeaderEpoch, PUBLISHER_PREFIX, PartitionId, RequestError, TopicConfig, TopicPartition, units, words,
+};
 use highwater_views::{MirrorPlan, PlannedMirrorTopic};
 use tokio::time::timeout;
 
@@ -117,7 +119,18 @@ impl MirrorService {
         plan.topics.iter_mut().for_each(|topic| topic.is_adopted = existing.contains(&topic.topic.as_str()));
         plan.warnings.extend(self.prepare_brokers(&name, &mirror.source_cluster_id, &existing).await?);
         let create = MirrorCommand::Create { mirror, topics, at: self.broker.now(), validate_only: is_dry_run };
-        self.execute(caller, &name, create).await.map(|()| plan)
+        self.execute(caller, &name, create).await?;
+        let adopted: Vec<_> = existing.iter().filter_map(|name| Some(image.topic_by_name(name)?.id)).collect();
+        if !adopted.is_empty() && !is_dry_run {
+            let forgotten = self.broker.call_all::<()>(&name, &NodeCall::ForgetPublishers(adopted)).await;
+            plan.warnings.extend(forgotten.err().map(|error| {
+                format!(
+                    "publishers may keep their old sequence numbers ({}): delete the groups {PUBLISHER_PREFIX}* before they return",
+                    error.message
+                )
+            }));
+        }
+        Ok(plan)
     }
 
     /// Has each broker try the source, and compare the partitions of the `adopted` topics that it leads. Returns warnings.

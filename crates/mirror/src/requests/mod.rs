@@ -3,15 +3,15 @@
 mod create;
 mod cut_over;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::future::try_join_all;
 use highwater_broker::requests::Caller;
 use highwater_diagnostics::mirror_status;
 use highwater_metadata::{AdminCommand, ClusterImage, MirrorCommand, SourceTopic, TopicState, fence_acl};
-use highwater_security::{Acl, AclFilter, Operation, PatternFilter, PatternType, ResourceType};
+use highwater_security::{Acl, AclFilter, Operation, PatternFilter, PatternType, Permission, ResourceType};
 use highwater_types::{ErrorCode, PartitionId, RequestError, TopicPartition};
-use highwater_views::{MirrorGroupState, MirrorStatus, MirrorVerification};
+use highwater_views::{MirrorStatus, MirrorVerification};
 
 pub use self::create::NewMirror;
 pub(crate) use self::create::check_adoption;
@@ -33,11 +33,16 @@ fn applies_to(acl: &Acl, resource_type: ResourceType, name: &str) -> bool {
 }
 
 /// Returns whether the applications that use these topics need an ACL of the source. Those that administer it do not move.
+///
+/// Topics that the source gets later are mirrored without a look at their ACLs. So a Deny for a prefix always counts.
 fn is_for_applications(acl: &Acl, patterns: &Patterns, topics: &[&highwater_types::TopicName]) -> bool {
     match acl.resource_type {
         ResourceType::Topic => {
             topics.iter().any(|name| applies_to(acl, ResourceType::Topic, name.as_str()))
-                && !topics.iter().any(|name| *acl == fence_acl(name))
+                || match acl.pattern_type {
+                    PatternType::Prefixed => acl.permission == Permission::Deny,
+                    PatternType::Literal => acl.name == "*" || patterns.has_topic(&acl.name),
+                }
         }
         ResourceType::Group => {
             acl.pattern_type == PatternType::Prefixed || acl.name == "*" || patterns.has_group(&acl.name)
@@ -135,18 +140,20 @@ impl MirrorService {
         self.execute(caller, name, MirrorCommand::Restart { topics, at: self.broker.now() }).await
     }
 
-    /// Deletes a mirror. Its promoted topics stay. Fails if it has others, or groups that still run at the source,
-    /// unless `deletes_topics` is set.
+    /// Deletes a mirror. Its promoted topics stay, and their groups first get the source's last offsets.
+    ///
+    /// Fails if it has other topics, groups that still run at the source, or offsets that can't be copied, unless
+    /// `deletes_topics` is set.
     pub async fn delete(&self, caller: &Caller, name: &str, deletes_topics: bool) -> Result<(), RequestError> {
-        let status = self.authorized(caller, Operation::Alter, name).await?.status().await.unwrap_or_default();
-        let running =
-            status.groups.iter().find(|group| group.state != MirrorGroupState::Moved && group.has_source_members);
-        if let Some(group) = running.filter(|_| !deletes_topics && !status.is_failed_over) {
-            return Err(RequestError::invalid(format!(
-                "group {} still has members at the source, and would not get its last offsets: move or stop them first, or run \
-                 `highwater mirror fail-over {name}`",
-                group.group
-            )));
+        let mirror = self.authorized(caller, Operation::Alter, name).await?;
+        let is_promoted = self.broker.api.image().mirror_topics(name).all(|(_, state)| state.is_promoted());
+        if is_promoted && !deletes_topics {
+            self.broker.call_all::<()>(&mirror.name, &NodeCall::CopyLastOffsets).await.map_err(|error| {
+                RequestError::invalid(format!(
+                    "groups may lack their last offsets: {}; to do without them, run `highwater mirror fail-over {name}` first",
+                    error.message
+                ))
+            })?;
         }
         self.execute(caller, name, MirrorCommand::Delete { deletes_topics }).await
     }
@@ -155,10 +162,13 @@ impl MirrorService {
     /// of a cluster can turn its access control on, and a source must not grant permissions here.
     pub async fn source_acls(&self, caller: &Caller, name: &str) -> Result<Vec<Acl>, RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
+        let before = self.broker.api.image();
         let mut acls = mirror.source.acls().await?;
         let image = self.broker.api.image();
+        let fenced = before.mirror_topics(name).chain(image.mirror_topics(name)).filter(|(_, state)| state.has_fence);
+        let fences: BTreeSet<Acl> = fenced.map(|(topic, _)| fence_acl(&topic.name)).collect();
         let topics: Vec<_> = image.mirror_topics(name).map(|(topic, _)| &topic.name).collect();
-        acls.retain(|acl| is_for_applications(acl, &mirror.patterns, &topics));
+        acls.retain(|acl| is_for_applications(acl, &mirror.patterns, &topics) && !fences.contains(acl));
         acls.sort();
         Ok(acls)
     }
@@ -187,9 +197,8 @@ impl MirrorService {
     /// Has all coordinators compare the offsets of their groups with the source's.
     pub async fn verify_groups(&self, caller: &Caller, name: &str) -> Result<MirrorVerification, RequestError> {
         self.authorized(caller, Operation::Alter, name).await?;
-        let ask = |broker| self.broker.call::<Outcome>(broker, name, &NodeCall::VerifyGroups);
         let mut all = MirrorVerification::default();
-        for outcome in try_join_all(self.broker.running_brokers().into_iter().map(ask)).await? {
+        for outcome in self.broker.call_all::<Outcome>(name, &NodeCall::VerifyGroups).await? {
             all.compared += outcome.compared;
             all.skipped += outcome.skipped;
             all.difference = all.difference.or(outcome.difference);

@@ -128,7 +128,8 @@ async fn every_metric_family_of_a_broker_exists_from_the_start() {
         families::ALL.iter().filter(|family| !prefixes_of_others.iter().any(|other| family.name.starts_with(other)))
     {
         let is_there = found.families().any(|(name, kind)| (name, kind) == (family.name, family.kind.name()));
-        // The lag by partition is off by default.
-        assert_eq!(is_there, !family.labels.contains(&"partition"), "{}", family.name);
+        // The lag by partition is off by default, and this cluster has no mirror.
+        let is_optional = ["partition", "mirror"].iter().any(|label| family.labels.contains(label));
+        assert_eq!(is_there, !is_optional, "{}", family.name);
     }
 }
