@@ -17,14 +17,15 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use highwater_record::{Batch, BatchError};
+use highwater_record::{Batch, BatchError, BatchHeader};
 use highwater_types::{LeaderEpoch, Offset};
 
+use super::heal::CorruptionLocation;
 use super::lost_bytes::Likeness;
 use super::producers::{Walked, walk_segment};
 use super::{HealJob, Healed, Log};
 use crate::compaction::{self, Additions, Cleaned, OffsetSet, Pruned, Removals, lacks_records};
-use crate::disk;
+use crate::disk::{self, OpenMode};
 use crate::error::{CorruptRange, HealError, LogError};
 use crate::producers::AbortedTransaction;
 use crate::segment::SealedSegment;
@@ -291,14 +292,29 @@ impl OwnPart {
             return Ok(Self { end: Offset::MAX, ..Self::default() });
         };
         let mut own = Self { end: sealed.end, ..Self::default() };
+        let file = job.disk.open(&sealed.segment.log_path(), OpenMode::Read)?;
+        let mut result = Ok(());
         walk_segment(&*job.disk, sealed, |walked| match walked {
-            Walked::Batch(header, _) if lacks_records(&header) && header.next_offset() > offset => {
-                own.removed.push(header.base_offset..header.next_offset());
+            Walked::Batch(header, _) if header.next_offset() > offset => own.note(&header),
+            Walked::Corrupt { range, positions: Range { start, end }, .. } if range.end > offset => {
+                own.is_corrupt = true;
+                // A later job may restore these batches as they were, without the tombstones and markers of the peer.
+                let is_tail = end == sealed.len;
+                let place = CorruptionLocation { start, end, first: range.start, end_offset: range.end, is_tail };
+                match job.lost_headers(&*file, &place) {
+                    Ok(lost) => lost.iter().filter(|it| !it.attributes.is_control()).for_each(|it| own.note(it)),
+                    Err(error) => result = Err(error),
+                }
             }
-            Walked::Batch(..) => {}
-            Walked::Corrupt { range, .. } => own.is_corrupt |= range.end > offset,
+            Walked::Batch(..) | Walked::Corrupt { .. } => {}
         })?;
-        Ok(own)
+        result.map(|()| own)
+    }
+
+    fn note(&mut self, header: &BatchHeader) {
+        if lacks_records(header) {
+            self.removed.push(header.base_offset..header.next_offset());
+        }
     }
 }
 

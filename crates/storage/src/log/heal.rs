@@ -76,7 +76,7 @@ impl Healed {
 pub(super) struct CorruptionLocation {
     pub(super) start: u64,
     pub(super) end: u64,
-    first: Offset,
+    pub(super) first: Offset,
     pub(super) end_offset: Offset,
     /// No good batch follows in the segment.
     pub(super) is_tail: bool,

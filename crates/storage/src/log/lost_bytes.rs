@@ -3,6 +3,7 @@
 //! A batch is certainly the lost one if it finds its CRC in its place, or all bytes that the CRC covers. One flipped
 //! bit leaves either of them intact.
 
+use std::io;
 use std::ops::Range;
 
 use highwater_record::{Batch, BatchHeader, HEADER_LEN, filler};
@@ -11,7 +12,7 @@ use highwater_types::Offset;
 use super::HealJob;
 use super::heal::CorruptionLocation;
 use crate::compaction::lacks_records;
-use crate::disk::OpenMode;
+use crate::disk::{DiskFile, OpenMode};
 use crate::error::HealError;
 
 /// The position of the CRC in a batch. It covers all that follows it.
@@ -64,6 +65,28 @@ impl HealJob {
             return Ok((batches, if is_compacted { Likeness::Compacted } else { Likeness::Unknown }));
         }
         Ok((batches, Likeness::Same))
+    }
+
+    /// Returns the headers of the batches that were in a corrupt region, as far as its bytes tell. A header is believed only
+    /// if what follows it confirms both of its lengths.
+    pub(super) fn lost_headers(&self, file: &dyn DiskFile, place: &CorruptionLocation) -> io::Result<Vec<BatchHeader>> {
+        let mut headers = Vec::new();
+        let (mut base, mut position) = (place.first, place.start);
+        while position < place.end {
+            let lost = file.read_at(position, HEADER_LEN)?;
+            let filler = self.lost_filler(&lost, (base, position), place).map(|filler| *filler.header());
+            let parsed = BatchHeader::parse(&lost).ok().filter(|header| header.base_offset == base);
+            let Some(header) = filler.or(parsed) else { break };
+            (base, position) = (header.next_offset(), position + header.total_len() as u64);
+            let is_confirmed = filler.is_some()
+                || (base, position) == (place.end_offset, place.end)
+                || (position < place.end && file.read_at(position, size_of::<i64>())?[..] == base.get().to_be_bytes());
+            if !is_confirmed {
+                break;
+            }
+            headers.push(header);
+        }
+        Ok(headers)
     }
 
     /// Returns the filler that began at offset `base` and at `position`, if the `lost` bytes from there on prove it.

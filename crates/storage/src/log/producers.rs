@@ -251,7 +251,7 @@ impl Log {
             walk_segment(&*self.disk, sealed, |walked| match walked {
                 Walked::Batch(header, marker) if header.base_offset >= from => rebuilt.apply(&header, marker),
                 Walked::Batch(..) => {}
-                Walked::Corrupt { range, may_have_markers } => {
+                Walked::Corrupt { range, may_have_markers, .. } => {
                     corrupt.push(range);
                     let unknown = CorruptRange { start: range.start.max(from), ..range };
                     if !unknown.is_empty() {
@@ -412,7 +412,7 @@ pub(super) enum Walked {
     /// An intact batch, with the transaction marker in it.
     Batch(BatchHeader, Option<EndTransactionMarker>),
     /// Offsets that can't be read. `may_have_markers` is false if they are one batch that is too large for a marker.
-    Corrupt { range: CorruptRange, may_have_markers: bool },
+    Corrupt { range: CorruptRange, positions: std::ops::Range<u64>, may_have_markers: bool },
 }
 
 /// Passes all parts of a segment to `visit`, in order.
@@ -444,7 +444,7 @@ pub(super) fn walk_segment(disk: &dyn Disk, sealed: &SealedSegment, mut visit: i
                 };
                 let head = file.read_at(scanner.position(), HEADER_LEN)?;
                 let may_have_markers = !BatchHeader::parse(&head).is_ok_and(is_one_data_batch);
-                visit(Walked::Corrupt { range, may_have_markers });
+                visit(Walked::Corrupt { range, positions: scanner.position()..position, may_have_markers });
                 scanner.seek(position, end);
             }
         }

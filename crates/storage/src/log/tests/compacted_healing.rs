@@ -131,6 +131,23 @@ fn each_batch_is_healed_from_a_peer_that_has_compacted_more_or_less() {
 }
 
 #[test]
+fn a_record_stays_removed_if_the_place_of_its_tombstone_or_marker_is_corrupt_too() {
+    let keep = || put(&[("c", "1")]);
+    let by_tombstone = [put(&[("a", "1"), ("gone", "secret")]), put(&[("b", "1")]), put(&[("gone", "-")]), keep()];
+    let aborted = from(Some((1, 0, 0, true)), &[("k", "aborted")]);
+    let by_marker = [aborted, put(&[("b", "1"), ("d", "1")]), end_of(1, 1, false), keep()];
+    for (batches, case) in [(by_tombstone, "tombstone"), (by_marker, "marker")] {
+        let original = log_of(batches.into());
+        for flips in FLIPS {
+            let mut f = replica_of(&original, 3);
+            corrupt_bytes(&mut f, flips, |at| at == 0 || at == 3);
+            heal_all(&mut f, &original);
+            check(f, &table(&original), &format!("{case}, {flips:?}"));
+        }
+    }
+}
+
+#[test]
 fn the_lost_batch_itself_is_written_without_a_comparison() {
     let peer = history();
     let mut f = replica_of(&peer, 0);
