@@ -102,7 +102,7 @@ pub struct TopicMirror {
     pub missed: Option<MissedRecords>,
 }
 
-/// See the [module](self).
+/// The stage of a mirrored topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum MirrorState {
