@@ -41,7 +41,7 @@ struct SaslSection {
 /// The settings of a source, with the contents of all files from which they were made.
 type Loaded = (Vec<Vec<u8>>, Arc<SourceSettings>);
 
-/// The files of a process. They are read again for each request for metadata, so a new password needs no restart.
+/// The files of a process. They are read again for each request to any broker, so a new password needs no restart.
 #[derive(Default)]
 pub(crate) struct SourceFiles {
     /// `None`: the setting is not set.

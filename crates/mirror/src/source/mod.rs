@@ -217,7 +217,13 @@ impl Source {
     }
 
     /// Returns the shared connection to a broker, for a request of `api`.
+    ///
+    /// A request to any broker may follow no request for metadata. So it reads the settings again: an operator may just have
+    /// changed to a user who can create the fence.
     pub async fn shared_connection(&self, broker: Option<i32>, api: ApiKey) -> Result<Connection, SourceError> {
+        if broker.is_none() {
+            self.reload().await?;
+        }
         let cluster = self.client().await?.cluster;
         let connection = match broker {
             Some(broker) => cluster.broker(broker).await,
