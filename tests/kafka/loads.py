@@ -224,8 +224,12 @@ class Reader(threading.Thread):
         self.consumer.close()
 
     def end(self, count):
-        until(f"{count} records read", lambda: self.seen >= count or self.failures)
-        self.stopping.set()
+        try:
+            until(f"{count} records read", lambda: self.seen >= count or self.failures)
+        except AssertionError as error:
+            raise AssertionError(f"{error}; read {self.seen}, up to {self.offsets}; running: {self.is_alive()}") from None
+        finally:
+            self.stopping.set()
         self.join(30)
         assert not self.failures, self.failures[:5]
         assert self.seen == count
