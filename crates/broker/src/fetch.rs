@@ -82,6 +82,13 @@ pub struct FetchReply {
     pub share: ResponseShare,
 }
 
+/// The outcome of reading the records of an attempt.
+struct ReadOutcome {
+    reply: FetchReply,
+    /// The partitions of the attempt, if one of them lacks its records because their file is gone.
+    outdated: Option<Vec<FetchFrom>>,
+}
+
 /// The permission to read the records of an attempt from files.
 #[derive(Default)]
 struct ReadPermit {
@@ -181,20 +188,36 @@ impl RecordRequests {
     /// Returns the response of an attempt at `request`. Reads the records that are in files, once the read budget has
     /// room for them. If `memory` has no room for the response, makes a new attempt at the same partitions for a small one.
     ///
+    /// Compaction or retention may have removed a file since the attempt. One more attempt then finds the new file, or the
+    /// new log start. So the consumer gets no response without records while there are some.
+    ///
     /// The future holds a share of the read budget at times, so the caller must not stop polling it.
     pub async fn respond(
         &self,
         request: &FetchRequest,
-        mut attempt: Attempt,
+        attempt: Attempt,
         memory: &Arc<ConnectionMemory>,
     ) -> FetchReply {
+        let ReadOutcome { reply, outdated } = self.read_within_budgets(request, attempt, memory).await;
+        let Some(partitions) = outdated else { return reply };
+        drop(reply);
+        tokio::time::sleep(MISSING_FILE_PAUSE).await;
+        self.read_within_budgets(request, self.fetch(request, &partitions), memory).await.reply
+    }
+
+    async fn read_within_budgets(
+        &self,
+        request: &FetchRequest,
+        mut attempt: Attempt,
+        memory: &Arc<ConnectionMemory>,
+    ) -> ReadOutcome {
         loop {
             // The read budget comes first, so that attempts that wait for it hold no share of the budget for responses.
             let turn = self.acquire_read_permit(&attempt).await;
             if let Some(share) = memory.try_reserve(attempt.response_bytes_max()) {
                 return self.read(attempt, turn, share).await;
             }
-            let partitions: Vec<FetchFrom> = attempt.found.iter().map(|(from, _)| *from).collect();
+            let partitions = attempt.partitions();
             drop((attempt, turn));
             if let Some(share) = memory.wait_for_small_response().await {
                 let max_bytes = request.max_bytes.min(SMALL_RESPONSE_BYTES);
@@ -220,10 +243,11 @@ impl RecordRequests {
     }
 
     /// Returns the response of an attempt, after reading the records that are in files.
-    async fn read(&self, attempt: Attempt, turn: ReadPermit, share: ResponseShare) -> FetchReply {
+    async fn read(&self, attempt: Attempt, turn: ReadPermit, share: ResponseShare) -> ReadOutcome {
         if !attempt.needs_read {
-            return attempt.into_response(share);
+            return ReadOutcome { reply: attempt.into_response(share), outdated: None };
         }
+        let partitions = attempt.partitions();
         let ReadPermit { _permit, mut trace } = turn;
         let mut response = Vec::with_capacity(attempt.found.len());
         let mut is_file_missing = false;
@@ -241,11 +265,7 @@ impl RecordRequests {
         if let Some(trace) = trace {
             trace.finish();
         }
-        if is_file_missing {
-            // The consumer asks again as soon as it has this response.
-            tokio::time::sleep(MISSING_FILE_PAUSE).await;
-        }
-        FetchReply::new(response, share)
+        ReadOutcome { reply: FetchReply::new(response, share), outdated: is_file_missing.then_some(partitions) }
     }
 
     /// Reads the records of one partition from its file, if that is where they are. Sets `is_file_missing` if the file
@@ -262,8 +282,6 @@ impl RecordRequests {
             |records| Fetched { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred };
         match records.read().await {
             Ok(pieces) => Ok(fetched(pieces)),
-            // Retention or compaction has removed the file. The consumer asks again, and is told where the log
-            // starts now.
             Err(ReadError::Gone) => {
                 *is_file_missing = true;
                 if let Ok(partition) = self.partitions.find(from.partition) {
@@ -325,6 +343,10 @@ impl Attempt {
             Some(share) => Ok(self.into_response(share)),
             None => Err(self),
         }
+    }
+
+    fn partitions(&self) -> Vec<FetchFrom> {
+        self.found.iter().map(|(from, _)| *from).collect()
     }
 
     /// Returns the bytes to reserve for the response.

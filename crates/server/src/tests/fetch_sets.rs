@@ -7,6 +7,7 @@ use highwater_broker::requests::Caller;
 use highwater_env::{Entropy, SeededEntropy};
 use highwater_metadata::{BrokerState, Record};
 use highwater_proto::v1::Acks;
+use highwater_record::{BatchBuilder, BatchHeader, Compression};
 use highwater_replica::partition::{FetchFrom, PartitionError};
 use highwater_storage::sim::SimDisk;
 use highwater_transport::ConnectionMemory;
@@ -163,6 +164,34 @@ async fn a_kept_set_responds_as_a_fresh_fetch_does_whatever_changes() {
         }
         assert!(idle > 250, "seed {seed} has skipped only {idle} reads");
     }
+}
+
+#[tokio::test]
+async fn a_fetch_whose_file_compaction_has_replaced_gets_the_records_of_the_new_file() {
+    let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
+        config.settings.cache_bytes = 0;
+        config.settings.compaction_interval_ms = 10;
+    })
+    .await;
+    let configs = [("cleanup.policy", "compact"), ("segment.bytes", "1024"), ("min.cleanable.dirty.ratio", "0")];
+    let tp = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
+    // Each record fills a segment.
+    let write = async |key: &str| {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.append(TimestampMs::new(1_000), Some(key.as_bytes()), Some(&[b'v'; 900]), &[]).unwrap();
+        assert_eq!(test.produce_to(tp, Acks::All, builder.build().unwrap()).await.error, None);
+    };
+    write("a").await;
+    write("b").await;
+    let request = request(None);
+    let attempt = test.parts.records.fetch(&request, &[from_start(tp)]);
+    write("a").await;
+    write("c").await;
+    soon(async { while test.read(tp, 0).await.first().is_some_and(|(offset, _)| *offset == 0) {} }).await;
+
+    let fetched = respond(&test, &request, attempt).await.remove(0).result.unwrap();
+    let first = fetched.records.first().and_then(|piece| BatchHeader::parse_all(piece).next());
+    assert_eq!(first.map(|header| (header.base_offset, header.record_count)), Some((Offset::ZERO, 0)), "a filler");
 }
 
 #[tokio::test]
