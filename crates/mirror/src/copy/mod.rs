@@ -38,7 +38,7 @@ use crate::source::{FetchOptions, SourcePartition, fetch};
 
 /// The bytes that all fetches of a mirror ask for together, and the range of one fetch's share.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
-const FETCH_BYTES: std::ops::RangeInclusive<usize> = 512 << 10..=4 << 20;
+const FETCH_BYTES: std::ops::RangeInclusive<usize> = 512 << 10..=2 << 20;
 /// The time for which the source holds a fetch that finds no records.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// The same, while some of the broker's partitions are left out of the fetch for a moment.

@@ -115,6 +115,11 @@ impl LockedState {
         self.mirror.as_deref().is_some_and(|mirror| !mirror.is_promoted())
     }
 
+    /// Returns whether the mirror has yet to catch up with the source for the first time.
+    pub(super) fn is_in_first_copy(&self) -> bool {
+        self.is_mirrored() && self.mirror.as_deref().is_some_and(|mirror| !mirror.has_caught_up)
+    }
+
     fn cut_offset(&self) -> Option<Offset> {
         let last_mirrored = LeaderEpoch::new(self.mirror.as_ref()?.promotion_epoch()?.get() - 1);
         let log = self.log.open().filter(|_| self.role.leader().is_some())?;
@@ -206,6 +211,25 @@ mod tests {
         }
         let position = partition.mirror_position(MIRROR_EPOCH).unwrap();
         assert_eq!((position.log_start, position.log_end), (Offset::ZERO, Offset::new(2)));
+    }
+
+    #[tokio::test]
+    async fn the_cache_keeps_records_except_during_the_first_copy() {
+        let mut test = TestReplicas::start().await;
+        let tp = test.create_mirrored_topic(&[ME], &[]).await;
+        let partition = test.partition(tp);
+        for (offset, has_caught_up) in [(0, false), (1, true)] {
+            let mirror = TopicMirror {
+                has_caught_up,
+                ..TopicMirror::clone(test.image.topics[&tp.topic].mirror.as_ref().unwrap())
+            };
+            test.replay(Record::TopicMirrorChanged { topic: tp.topic, mirror });
+            test.apply().await;
+            partition.append_mirrored(MIRROR_EPOCH, &mirrored(batch(&["a"]), offset)).unwrap();
+            let plan =
+                partition.lock().log.open().unwrap().read(Offset::new(offset), Offset::new(offset + 1), 1 << 20, true);
+            assert_eq!(plan.unwrap().cached_bytes().is_some(), has_caught_up);
+        }
     }
 
     #[tokio::test]

@@ -140,6 +140,7 @@ impl LockedState {
                 return self.become_leader(partition, assignment, leader_config, wakeups);
             };
             let effects = leader.on_view(view, leader_config, alive, partition.context.clock.now());
+            self.set_leader_cache_bytes(partition);
             self.apply_effects(partition, effects, wakeups);
             self.complete_deletes();
         } else {
@@ -169,7 +170,7 @@ impl LockedState {
             return;
         }
         let Assignment { view, alive, .. } = assignment;
-        self.set_cache_bytes(partition.context.cache_bytes);
+        self.set_leader_cache_bytes(partition);
         let Some(log) = self.log.open_mut() else { return };
         log.set_page_cache_use(PageCacheUse::Keep);
         match log.begin_epoch(view.leader_epoch) {
@@ -236,8 +237,13 @@ impl LockedState {
         let _ = partition.context.following.send(change);
     }
 
+    /// A mirror's first copy would fill the cache with old records, which its followers read as fast from the page cache.
+    fn set_leader_cache_bytes(&mut self, partition: &Partition) {
+        self.set_cache_bytes(if self.is_in_first_copy() { 0 } else { partition.context.cache_bytes });
+    }
+
     fn set_cache_bytes(&mut self, cache_bytes: usize) {
-        if let Some(log) = self.log.open_mut() {
+        if let Some(log) = self.log.open_mut().filter(|log| log.config().cache_bytes != cache_bytes) {
             let config = LogConfig { cache_bytes, ..log.config().clone() };
             log.update_config(config);
         }
