@@ -40,13 +40,13 @@ impl From<PartitionError> for Failure {
     }
 }
 
-/// The result of a check that has found no different record.
+/// The result of a check that has found no different record. `source_end` is the end of the leader's log at the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Checked {
     /// The source continues the log. `last_timestamp` is that of the log's last record.
-    Continues { last_timestamp: Option<TimestampMs> },
+    Continues { last_timestamp: Option<TimestampMs>, source_end: Offset },
     /// The source has deleted all records up to `source_start`, which lies beyond the log's end.
-    StartsLater { log_end: Offset, source_start: Offset },
+    StartsLater { log_end: Offset, source_start: Offset, source_end: Offset },
     /// The source's log ends before this one. That is a divergence, unless the broker there is an outdated leader.
     EndsEarlier { log_end: Offset, source_end: Offset },
 }
@@ -114,7 +114,7 @@ pub(crate) async fn check(
     let (source_start, source_end) =
         tokio::try_join!(source.offset(at, Boundary::LogStart), source.offset(at, Boundary::LogEnd))?;
     if log_end < source_start {
-        return Ok(Checked::StartsLater { log_end, source_start });
+        return Ok(Checked::StartsLater { log_end, source_start, source_end });
     }
     let mut expected = &tail.records[..];
     let mut from = source_start;
@@ -138,7 +138,7 @@ pub(crate) async fn check(
     Ok(if source_end < log_end {
         Checked::EndsEarlier { log_end, source_end }
     } else {
-        Checked::Continues { last_timestamp: tail.last_timestamp }
+        Checked::Continues { last_timestamp: tail.last_timestamp, source_end }
     })
 }
 

@@ -213,12 +213,14 @@ impl Copier {
 
 impl Cursor {
     fn on_checked(&mut self, checked: Checked) -> Result<(), Failure> {
-        self.phase = match checked {
-            Checked::Continues { last_timestamp } => {
+        let (phase, source_end) = match checked {
+            Checked::Continues { last_timestamp, source_end } => {
                 self.last_timestamp = last_timestamp;
-                Phase::Copying
+                (Phase::Copying, source_end)
             }
-            Checked::StartsLater { source_start, .. } => Phase::Filling { to: source_start, is_log_start: true },
+            Checked::StartsLater { source_start, source_end, .. } => {
+                (Phase::Filling { to: source_start, is_log_start: true }, source_end)
+            }
             Checked::EndsEarlier { log_end, source_end } => {
                 let why = format!(
                     "the source's log ends at offset {source_end}, so it has lost records that were copied up to offset {log_end}"
@@ -227,8 +229,9 @@ impl Cursor {
                 return Err(if has_lasted { Failure::Stop(why) } else { Failure::Retry(why) });
             }
         };
+        self.phase = phase;
         self.short_since = None;
-        self.progress.lock().set_checked(self.at.as_ref().map(|at| at.leader_epoch));
+        self.progress.lock().set_checked(self.at.as_ref().map(|at| (at.leader_epoch, source_end)));
         Ok(())
     }
 }

@@ -283,7 +283,7 @@ impl Copier {
         self.requests.push(Box::pin(async move {
             let mut checked = check(&mirror.source, &at, &partition, first_epoch, is_compacted).await;
             match checked {
-                Ok(Checked::StartsLater { log_end, source_start }) if has_caught_up || log_end > Offset::ZERO => {
+                Ok(Checked::StartsLater { log_end, source_start, .. }) if has_caught_up || log_end > Offset::ZERO => {
                     // The loss is stored before the fillers hide it.
                     let missed = MissedRecords {
                         partition: tp.partition,
@@ -296,7 +296,7 @@ impl Copier {
                     }
                 }
                 Err(Failure::Stop(_)) if mutation::is_on(Mutation::MirrorSkipsDivergenceCheck) => {
-                    checked = Ok(Checked::Continues { last_timestamp: None });
+                    checked = Ok(Checked::Continues { last_timestamp: None, source_end: Offset::ZERO });
                 }
                 _ => {}
             }

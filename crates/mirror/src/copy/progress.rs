@@ -29,8 +29,8 @@ pub(crate) struct Progress {
     caught_up_at: Option<TimestampMs>,
     /// The source's last stable offset in the previous response.
     source_stable: Offset,
-    /// The source's leader epoch in which the log was found to be a prefix of the source's.
-    checked_in: Option<LeaderEpoch>,
+    /// The source's leader epoch in which the log was found to be a prefix of the source's, and the source's log end then.
+    checked: Option<(LeaderEpoch, Offset)>,
     /// The lowest cut offset that the partition has named. It names its log's start once that has passed the cut.
     pub cut: Offset,
     pub problem: Option<String>,
@@ -50,7 +50,7 @@ impl Progress {
             awaited: None,
             caught_up_at: None,
             source_stable: Offset::ZERO,
-            checked_in: None,
+            checked: None,
             cut: Offset::MAX,
             problem: None,
         }
@@ -70,8 +70,8 @@ impl Progress {
     }
 
     /// Notes the result of the check for divergence. `None`: the log has to be checked again.
-    pub fn set_checked(&mut self, source_epoch: Option<LeaderEpoch>) {
-        self.checked_in = source_epoch;
+    pub fn set_checked(&mut self, source_epoch_and_end: Option<(LeaderEpoch, Offset)>) {
+        self.checked = source_epoch_and_end;
         self.source_stable = Offset::ZERO;
     }
 
@@ -107,6 +107,9 @@ impl Progress {
     /// Takes a response whose records were appended. Fails if a transaction is open here although it has ended at the source.
     ///
     /// Kafka does not read the offsets of a response at one moment. So the last stable offset counts with the next response.
+    ///
+    /// After a restart of the source, its high watermark may fall back into a transaction that has ended, and take the last
+    /// stable offset with it. The marker is then still to come, but below the source's log end at the check.
     pub fn on_appended(
         &mut self,
         fetched: &FetchedPartition,
@@ -126,7 +129,8 @@ impl Progress {
             return Ok(());
         }
         self.caught_up_at = Some(now);
-        if last_stable.max(fetched.log_start) >= stable_before.min(log_end) {
+        let may_lack_markers = self.checked.is_some_and(|(_, source_end)| log_end < source_end);
+        if may_lack_markers || last_stable.max(fetched.log_start) >= stable_before.min(log_end) {
             return Ok(());
         }
         Err(Failure::Stop(format!(
@@ -145,7 +149,7 @@ impl Progress {
             behind: Some(if is_current { Duration::ZERO } else { behind }),
             caught_up_at: self.caught_up_at,
             source_written_ago: self.source_written_at.map(|at| between(at, now)),
-            checked_in: self.checked_in,
+            checked_in: self.checked.map(|(epoch, _)| epoch),
             problem: self.problem,
         }
     }

@@ -216,6 +216,17 @@ async fn m4_a_transaction_whose_marker_is_gone_stops_the_topic() {
 }
 
 #[tokio::test]
+async fn a_high_watermark_that_a_restart_has_put_inside_a_transaction_stops_nothing() {
+    let mut mirrored = Mirrored::new("delete").await;
+    // The source's log has the marker at offset 1.
+    mirrored.cursor.progress.lock().set_checked(Some((LeaderEpoch::new(2), Offset::new(2))));
+    let inside = response(&[(0, producer_batch((7, 0), 0, &["a"], true))]);
+    assert_eq!(inside.last_stable, Offset::new(1));
+    assert_eq!(mirrored.take(&inside), Ok(1));
+    assert_eq!(mirrored.take(&FetchedPartition { records: Bytes::new(), ..inside }), Ok(1));
+}
+
+#[tokio::test]
 async fn m1_responses_without_records_fill_nothing() {
     for (policy, phase) in [("delete", Phase::Copying), ("compact", Phase::Unprobed)] {
         let mut mirrored = Mirrored::new(policy).await;
