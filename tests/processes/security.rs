@@ -225,9 +225,13 @@ impl SecureCluster {
 }
 
 /// Calls each service that only nodes may call. Each call gets a response, or does harm, if it reaches its service.
+///
+/// The calls and their connection share one thread. hyper never ends a call that one thread sends while another drops the
+/// closed connection (<https://github.com/hyperium/hyper/issues/4122>), and a timeout would look like a silent server.
 async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str, Result<(), Status>); 5] {
-    let channel = channel(net, "127.0.0.1", port);
-    let calls = async {
+    let net = Arc::clone(net);
+    let calls = async move {
+        let channel = channel(&net, "127.0.0.1", port);
         let fetch = ReplicaFetchRequest { broker_id: 2, broker_epoch: 1, ..ReplicaFetchRequest::default() };
         let replicate = ReplicationClient::new(channel.clone()).replicate(stream::iter([fetch])).await;
         let markers = WriteMarkersRequest::default();
@@ -246,7 +250,12 @@ async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str
             ("Raft", vote.map(drop)),
         ]
     };
-    timeout(SOON, calls).await.expect("a response, or the end of the connection")
+    let on_one_thread = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(async { timeout(SOON, calls).await })
+    };
+    let responses = tokio::task::spawn_blocking(on_one_thread).await.expect("the calls do not panic");
+    responses.expect("a response, or the end of the connection")
 }
 
 /// Fails if one of the services responds on a port for nodes.
