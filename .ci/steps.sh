@@ -25,6 +25,8 @@ quietly() { # name, command...
     return
   fi
   echo "== $name: FAILED (exit $code) after $((SECONDS - start)) s: $*"
+  # librdkafka logs each refused connection, which would push the failure out of the output.
+  sed -i '/|FAIL|rdkafka#.*Connection refused/d' "$logs/$name"
   grep -anE '^(error|warning: unused)|panicked at|FAILED|failed' "$logs/$name" | grep -av 'ok\. .* 0 failed\|\.\.\. ok$' |
     cut -c 1-300 | head -n 40 || true
   echo "--- the end of its output:"

@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import json
 import subprocess
 import threading
 
@@ -201,12 +202,21 @@ class Reader(threading.Thread):
         """Every error is a failure, except for those about a missing broker if `brokers_stop`."""
         super().__init__(daemon=True)
         self.brokers_stop = brokers_stop
+        self.state = None
+        statistics = {"statistics.interval.ms": 1000, "stats_cb": lambda text: self.note_state(json.loads(text), topic)}
         self.consumer = confluent_kafka.Consumer(
-            {"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False, **(settings or {})}
+            {"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False, **statistics, **(settings or {})}
         )
         self.consumer.assign([confluent_kafka.TopicPartition(topic, it, 0) for it in range(6)])
         self.seen, self.offsets, self.stopping = 0, {}, threading.Event()
         self.failures = []
+
+    def note_state(self, statistics, topic):
+        """Keeps librdkafka's view of the brokers and partitions, which a stall reports."""
+        fields = ("leader", "broker", "leader_epoch", "fetch_state", "next_offset", "hi_offset")
+        partitions = statistics["topics"].get(topic, {}).get("partitions", {})
+        self.state = {name: broker["state"] for name, broker in statistics["brokers"].items()}
+        self.state |= {number: {field: partition.get(field) for field in fields} for number, partition in partitions.items()}
 
     def run(self):
         while not self.stopping.is_set():
@@ -227,7 +237,7 @@ class Reader(threading.Thread):
         try:
             until(f"{count} records read", lambda: self.seen >= count or self.failures)
         except AssertionError as error:
-            raise AssertionError(f"{error}; read {self.seen}, up to {self.offsets}; running: {self.is_alive()}") from None
+            raise AssertionError(f"{error}; read {self.seen}, up to {self.offsets}; running: {self.is_alive()}; {self.state}") from None
         finally:
             self.stopping.set()
         self.join(30)
