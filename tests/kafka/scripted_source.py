@@ -1,6 +1,6 @@
 """A Kafka broker that only serves a mirror, and sends whatever a test has put into its logs.
 
-It has no flexible versions and no topic ids. Each topic has one partition.
+As Kafka 2.8 does, it has topic ids in Metadata, but not in Fetch. Each topic has one partition.
 """
 
 import contextlib
@@ -8,6 +8,7 @@ import socketserver
 import struct
 import threading
 import time
+import uuid
 from dataclasses import dataclass, field
 
 import wire
@@ -17,7 +18,7 @@ from cluster import reserve_ports
 APIS = {
     1: ("Fetch", 11),
     2: ("ListOffsets", 5),
-    3: ("Metadata", 8),
+    3: ("Metadata", 10),
     16: ("ListGroups", 2),
     23: ("OffsetForLeaderEpoch", 3),
     32: ("DescribeConfigs", 2),
@@ -34,6 +35,9 @@ class Log:
     start: int = 0
     end: int = 0
     leader_epoch: int = 0
+    topic_id: bytes = field(default_factory=lambda: uuid.uuid4().bytes)
+    # Kafka stores no leader epochs with `message.format.version` below 0.11.
+    has_epochs: bool = True
     # The offset after each batch, and its bytes.
     batches: list = field(default_factory=list)
     # Fields that replace those in the partition's responses to Fetch.
@@ -86,12 +90,17 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
         if key == API_VERSIONS:
             name, served = "ApiVersions", [{"ApiKey": key, "MinVersion": it, "MaxVersion": it} for key, (_, it) in APIS.items()]
             body = {"ApiKeys": [*served, {"ApiKey": API_VERSIONS, "MinVersion": 0, "MaxVersion": 4}]}
+            tags = b""
         else:
             name = APIS[key][0]
-            request = wire.Decoder(frame[10 + client_id_size :], version, False).struct(wire.schema(f"{name}Request")["fields"])
+            schema = wire.schema(f"{name}Request")
+            is_flexible = wire.covers(schema["flexibleVersions"], version)
+            # The headers of flexible versions end with the number of their tagged fields.
+            tags = b"\0" if is_flexible else b""
+            request = wire.Decoder(frame[10 + client_id_size + len(tags) :], version, is_flexible).struct(schema["fields"])
             body = getattr(self, name)(request)
         schema = wire.schema(f"{name}Response")
-        response = frame[4:8] + wire.encode_struct(schema["fields"], body, version, wire.covers(schema["flexibleVersions"], version))
+        response = frame[4:8] + tags + wire.encode_struct(schema["fields"], body, version, wire.covers(schema["flexibleVersions"], version))
         response = struct.pack(">i", len(response)) + response
         corrupt = self.corrupt
         return corrupt(response) if corrupt and name == "Fetch" else response
@@ -101,7 +110,7 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
             if name not in self.logs:
                 return {"Name": name, "ErrorCode": UNKNOWN_TOPIC}
             partition = {"LeaderId": 1, "LeaderEpoch": self.logs[name].leader_epoch, "ReplicaNodes": [1], "IsrNodes": [1]}
-            return {"Name": name, "Partitions": [partition]}
+            return {"Name": name, "TopicId": self.logs[name].topic_id, "Partitions": [partition]}
 
         names = list(self.logs) if request["Topics"] is None else [topic["Name"] for topic in request["Topics"]]
         brokers = [{"NodeId": 1, "Host": "127.0.0.1", "Port": self.port}]
@@ -132,7 +141,10 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
         return {"Topics": self.for_each_log(request, "Name", lambda log, asked: {"Offset": log.start if asked["Timestamp"] == EARLIEST else log.end})}
 
     def OffsetForLeaderEpoch(self, request):
-        return {"Topics": self.for_each_log(request, "Topic", lambda log, _: {"LeaderEpoch": log.leader_epoch, "EndOffset": log.end})}
+        def end(log, _):
+            return {"LeaderEpoch": log.leader_epoch, "EndOffset": log.end} if log.has_epochs else {"LeaderEpoch": -1, "EndOffset": -1}
+
+        return {"Topics": self.for_each_log(request, "Topic", end)}
 
     def Fetch(self, request):
         throttle_ms = self.throttle_ms

@@ -9,6 +9,7 @@ import zlib
 import pytest
 
 import mirrors
+import wire
 from clients import Confluent, KafkaPython, Record
 from cluster import until
 from loads import all_in_sync
@@ -150,6 +151,36 @@ def test_an_old_message_format_stops_the_topic_at_its_offset(source, cluster, mi
     assert offsets(cluster, topic) == [0, 1, 2]
 
 
+def test_a_log_without_leader_epochs_is_copied_up_to_its_first_old_record(source, cluster, mirror):
+    topic, log = new_log(source, mirror, configs={"message.format.version": "0.10.2-IV0"}, has_epochs=False)
+    log.add(0, 3)
+    assert any("raise it at the source" in warning for warning in mirror.json("create")["warnings"])
+    mirror.until_copied(topic, 3)
+    mirror.run("verify")
+    log.add_bytes(4, message_in_format_1(3))
+    assert "offset 3 has message format 1" in mirror.until_stopped(topic)
+
+
+def test_a_topic_that_is_recreated_between_two_fetches_adds_no_record(source, cluster, mirror):
+    topic, log = new_log(source, mirror)
+    log.add(0, 3)
+    mirror.run("create", "--wait")
+    # The new topic has the same leader epoch, and a batch where the old one ends.
+    recreated = Log()
+    recreated.add(0, 3, value=b"new")
+    recreated.add(3, 3, value=b"new")
+    source.logs[topic] = recreated
+    assert "created again" in mirror.until_stopped(topic)
+    assert offsets(cluster, topic) == [0, 1, 2]
+
+
+def test_a_topic_without_an_id_is_copied_with_a_warning(source, cluster, mirror):
+    topic, log = new_log(source, mirror, topic_id=wire.NO_UUID)
+    log.add(0, 3)
+    assert any("no topic id" in warning for warning in mirror.json("create")["warnings"])
+    mirror.until_copied(topic, 3)
+
+
 def test_a_producer_id_of_this_cluster_stops_the_topic(source, cluster, mirror):
     own = create_topic(cluster, f"own-{mirror.name}")
     write(cluster, own, [0])
@@ -177,7 +208,7 @@ def test_records_that_the_source_deleted_before_their_copy_are_reported(source, 
     topic, log = new_log(source, mirror)
     log.add(0, 5)
     mirror.run("create", "--wait")
-    later = Log(start=20)
+    later = Log(start=20, topic_id=log.topic_id)
     later.add(20)
     source.logs[topic] = later
     mirror.until_copied(topic, 21)

@@ -271,10 +271,16 @@ impl<'a> Survey<'a> {
                 let kept = units::format_duration(kept);
                 format!("delete.retention.ms is only {kept}, and a topic stops if its copy is behind for longer: raise it at the source")
             });
+            let no_id = topic.id.is_nil().then(|| {
+                "no topic id at the source, so the mirror may not notice if a topic is deleted and created again: raise \
+                 inter.broker.protocol.version to 2.8 there first"
+                    .to_owned()
+            });
             let not_copied = not_copied.into_iter().map(|config| format!("not copied: {config}"));
             not_copied
                 .chain(obstacle)
                 .chain(short_retention)
+                .chain(no_id)
                 .for_each(|warning| warnings.entry(warning).or_default().push(name));
             self.plan.topics.push(PlannedMirrorTopic {
                 topic: topic.name.to_string(),

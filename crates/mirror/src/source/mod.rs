@@ -294,13 +294,7 @@ impl Source {
         connection: &Connection,
         topics: Option<&[String]>,
     ) -> Result<Metadata, SourceError> {
-        let named = |topic: &String| MetadataRequestTopic::default().with_name(Some(text(topic).into()));
-        let topics = topics.map(|topics| topics.iter().map(named).collect());
-        let request = MetadataRequest::default().with_topics(topics).with_allow_auto_topic_creation(false);
-        let response =
-            connection.call(|_| request).await.map_err(|error| SourceError::of_call(ApiKey::Metadata, &error))?;
-        SourceError::check(ApiKey::Metadata, "the cluster", response.error_code)?;
-        let metadata = Metadata::from(response);
+        let metadata = request_metadata(connection, topics).await?;
         let found = metadata.cluster_id.as_deref().unwrap_or_default();
         if let Some(expected) = self.cluster_id.as_deref().filter(|expected| *expected != found) {
             return Err(SourceError::new(format!(
@@ -319,4 +313,15 @@ impl Source {
         }
         Ok(metadata)
     }
+}
+
+/// Asks one broker about these topics, or about all. Creates none.
+async fn request_metadata(connection: &Connection, topics: Option<&[String]>) -> Result<Metadata, SourceError> {
+    let named = |topic: &String| MetadataRequestTopic::default().with_name(Some(text(topic).into()));
+    let topics = topics.map(|topics| topics.iter().map(named).collect());
+    let request = MetadataRequest::default().with_topics(topics).with_allow_auto_topic_creation(false);
+    let response =
+        connection.call(|_| request).await.map_err(|error| SourceError::of_call(ApiKey::Metadata, &error))?;
+    SourceError::check(ApiKey::Metadata, "the cluster", response.error_code)?;
+    Ok(Metadata::from(response))
 }

@@ -1,6 +1,6 @@
 //! The source's records and offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderP
 use kafka_protocol::messages::{ApiKey, BrokerId, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest};
 use uuid::Uuid;
 
-use super::{Source, SourceError, SourcePartition};
+use super::{Source, SourceError, SourcePartition, request_metadata};
 
 /// The first version of Fetch that names topics by their ids. Later ones add nothing that a mirror needs.
 const FETCH_BY_ID: i16 = 13;
@@ -23,6 +23,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest pause that a quota of the source can ask for.
 const THROTTLE_MAX: Duration = Duration::from_secs(60);
 const CONSUMER: BrokerId = BrokerId(-1);
+/// The replica id for which the latest offset of ListOffsets is the log's end, and not the high watermark.
+const DEBUGGING_REPLICA: BrokerId = BrokerId(-2);
 
 /// The limits of a fetch.
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +71,7 @@ impl FetchedPartition {
 }
 
 /// Fetches from each partition at its offset, as a consumer without a fetch session. The first partitions are served first.
+/// Returns no records of a topic with another id.
 pub(crate) async fn fetch(
     connection: &Connection,
     from: &[(SourcePartition, Offset)],
@@ -121,7 +124,35 @@ pub(crate) async fn fetch(
             None => Err(SourceError::missing(ApiKey::Fetch, partition)),
         }));
     }
+    if version < FETCH_BY_ID {
+        reject_recreated(connection, from, &mut partitions).await?;
+    }
     Ok(Fetched { throttle, partitions })
+}
+
+/// Replaces the records that a fetch by name has got from another topic of that name by an error. Kafka 2.8 and 3.0 have
+/// topic ids, but not in Fetch. A broker forgets the old id before it has the new log, so it is asked after the fetch.
+async fn reject_recreated(
+    connection: &Connection,
+    from: &[(SourcePartition, Offset)],
+    results: &mut [Result<FetchedPartition, SourceError>],
+) -> Result<(), SourceError> {
+    let unconfirmed: Vec<_> = (from.iter().map(|(partition, _)| partition).zip(results))
+        .filter(|(partition, result)| {
+            !partition.topic_id.is_nil() && result.as_ref().is_ok_and(|fetched| !fetched.records.is_empty())
+        })
+        .collect();
+    if unconfirmed.is_empty() {
+        return Ok(());
+    }
+    let names: BTreeSet<_> = unconfirmed.iter().map(|(partition, _)| partition.topic.to_string()).collect();
+    let metadata = request_metadata(connection, Some(&Vec::from_iter(names))).await?;
+    for (partition, result) in unconfirmed {
+        if let Err(error) = partition.check_topic_id(&metadata) {
+            *result = Err(error);
+        }
+    }
+    Ok(())
 }
 
 impl FetchedPartition {
@@ -178,10 +209,10 @@ impl Source {
         let mut asked = Vec::new();
         for (leader, topics) in &by_leader {
             asked.push(async move {
-                let offsets = if is_by_epoch {
-                    self.epoch_ends(*leader, topics, boundary).await
-                } else {
-                    self.list_offsets(*leader, topics, boundary).await
+                let offsets = match boundary {
+                    Boundary::LogEnd => self.log_ends(*leader, topics).await,
+                    Boundary::EpochEnd(_) => self.epoch_ends(*leader, topics, boundary).await,
+                    _ => self.list_offsets(*leader, topics, boundary).await,
                 };
                 (*leader, offsets)
             });
@@ -203,6 +234,25 @@ impl Source {
         partitions.iter().map(result).collect()
     }
 
+    /// Returns where the leader's current epoch ends. Kafka stores no epochs for a log with `message.format.version` below
+    /// 0.11, nor afterwards until the next append. For such a log, ListOffsets tells the end.
+    async fn log_ends(
+        &self,
+        leader: i32,
+        topics: &BTreeMap<&str, Vec<&SourcePartition>>,
+    ) -> Result<Offsets, SourceError> {
+        let mut ends = self.epoch_ends(leader, topics, Boundary::LogEnd).await?;
+        let is_undefined = |(code, offset): &(i16, i64)| *code == 0 && *offset < 0;
+        if ends.values().any(is_undefined) {
+            for (partition, listed) in self.list_offsets(leader, topics, Boundary::LogEnd).await? {
+                if let Some(end) = ends.get_mut(&partition).filter(|end| is_undefined(end)) {
+                    *end = listed;
+                }
+            }
+        }
+        Ok(ends)
+    }
+
     async fn list_offsets(
         &self,
         leader: i32,
@@ -221,7 +271,7 @@ impl Source {
                 .with_partitions(partitions.iter().map(partition).collect())
         });
         let request = ListOffsetsRequest::default()
-            .with_replica_id(CONSUMER)
+            .with_replica_id(if boundary == Boundary::LogEnd { DEBUGGING_REPLICA } else { CONSUMER })
             .with_isolation_level(i8::from(boundary == Boundary::LastStable))
             .with_topics(topics.collect());
         let response = self.call_up_to(Some(leader), 6, |_| request).await?;

@@ -43,8 +43,18 @@ impl SourcePartition {
         if topic.mirror.as_ref().is_none_or(|mirror| mirror.has_source_id(found.topic_id)) {
             Ok(found)
         } else {
-            Err(SourceError::new(format!("topic {} was deleted at the source, and created again", topic.name)))
+            Err(found.recreated())
         }
+    }
+
+    /// Fails unless the metadata has this partition's topic with the same id.
+    pub(super) fn check_topic_id(&self, metadata: &Metadata) -> Result<(), SourceError> {
+        let is_same = described(metadata, self.topic.as_str())?.id.as_bytes() == self.topic_id.as_bytes();
+        if is_same { Ok(()) } else { Err(self.recreated()) }
+    }
+
+    fn recreated(&self) -> SourceError {
+        SourceError::new(format!("topic {} was deleted at the source, and created again", self.topic))
     }
 
     pub fn find(metadata: &Metadata, name: &TopicName, index: PartitionId) -> Result<Self, SourceError> {
@@ -123,6 +133,8 @@ impl SourceConfigs {
                     Ok(converted) => configs.copied.extend(converted),
                     Err(_) => leave_out("the value is not supported"),
                 }
+            } else if key == "message.format.version" && value.starts_with("0.") && !value.starts_with("0.11") {
+                leave_out("records in this format stop the topic: raise it at the source");
             } else if SET_ON_RESOURCE.contains(&entry.config_source) {
                 leave_out(match kafka_topic_config(key).map(|info| info.support) {
                     Ok(ConfigSupport::Honoured { .. }) => "each cluster has its own value",
@@ -194,8 +206,6 @@ impl Source {
         Ok(names.iter().map(take).collect())
     }
 
-    /// Returns a broker of the source. Reads the settings first, because an operator may change to a user who can create the
-    /// fence, and cut over at once.
     /// Returns the bytes of each topic on the source's disks, with the largest replica of each partition.
     pub async fn topic_sizes(&self) -> Result<BTreeMap<String, u64>, SourceError> {
         let ask = |broker| self.call(Some(broker), |_| DescribeLogDirsRequest::default().with_topics(None));
