@@ -107,8 +107,10 @@ hash_inputs() { # step
   # No binary is built from the integration tests of the crates.
   local product=(.cargo Cargo.toml Cargo.lock justfile crates proto ':(exclude,glob)crates/*/tests/**') paths
   case $1 in
-    simulation-long | simulation-mirror | regressions | scenarios) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
-    deliberate-bugs) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs}) ;;
+    regressions) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
+    simulation-long | simulation-mirror | scenarios | deliberate-bugs)
+      paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs} :^tests/sim/regressions)
+      ;;
     model) paths=(.cargo Cargo.toml Cargo.lock justfile crates/{types,security,record,metadata,replication-core}) ;;
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
