@@ -38,3 +38,14 @@ fn the_production_build_has_no_test_utilities() {
     let tokio = production.iter().find(|package| package.starts_with("tokio ")).expect("the binary uses tokio");
     assert!(!tokio.contains("test-util"), "{tokio}");
 }
+
+/// Tests can't show this otherwise: `crates/workspace-hack` turns the backend on for them.
+#[test]
+fn each_crate_that_is_built_alone_has_a_backend_for_its_cryptography() {
+    for member in packages(&["--workspace", "--depth", "0"]) {
+        let name = member.split(' ').next().expect("a line begins with the name");
+        let alone = packages(&["--package", name, "--edges", "no-dev"]);
+        let has = |package: &str| alone.iter().any(|line| line.starts_with(package));
+        assert_eq!(has("aws-lc-rs "), has("aws-lc-sys "), "{name} must depend on aws-lc-rs with its default features");
+    }
+}
