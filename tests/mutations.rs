@@ -84,7 +84,7 @@ const fn setup_of(mutation: Mutation) -> Setup {
         M::ExpiryByOwnClock => setup("clock", "retention"),
         M::StaleDecisions => scenario("none", "permissions", ANY),
         M::AcknowledgedBeforeSave | M::DueTimesNotSaved => setup("crash,network,restart", QUEUES),
-        M::FinishedBeforeDeadLetter => Setup { seeds: &[18], ..setup("crash,network,restart", QUEUES) },
+        M::FinishedBeforeDeadLetter => Setup { seeds: &[77], ..setup("crash,network,restart", QUEUES) },
         M::ShareLocksNotSaved => Setup { seeds: &[5], ..setup("moves,restart", QUEUES) },
         M::ShareStartNotStored => Setup { seeds: &[13], ..setup("moves,restart", QUEUES) },
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },

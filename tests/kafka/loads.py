@@ -204,8 +204,10 @@ class Reader(threading.Thread):
         self.brokers_stop = brokers_stop
         self.state = None
         statistics = {"statistics.interval.ms": 1000, "stats_cb": lambda text: self.note_state(json.loads(text), topic)}
+        # A silent reset to the end of the log would look like a stall.
+        strict = {"enable.auto.commit": False, "auto.offset.reset": "error"}
         self.consumer = confluent_kafka.Consumer(
-            {"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False, **statistics, **(settings or {})}
+            {"bootstrap.servers": bootstrap, "group.id": "unused", **strict, **statistics, **(settings or {})}
         )
         self.consumer.assign([confluent_kafka.TopicPartition(topic, it, 0) for it in range(6)])
         self.seen, self.offsets, self.stopping = 0, {}, threading.Event()

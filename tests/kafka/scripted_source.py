@@ -26,6 +26,7 @@ APIS = {
 API_VERSIONS = 18
 OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC, FENCED_LEADER_EPOCH = 1, 3, 74
 EARLIEST = -2
+CONSUMER = -1
 SET_ON_TOPIC = 1
 
 
@@ -38,6 +39,8 @@ class Log:
     topic_id: bytes = field(default_factory=lambda: uuid.uuid4().bytes)
     # Kafka stores no leader epochs with `message.format.version` below 0.11.
     has_epochs: bool = True
+    # If this is set, ListOffsets tells it to consumers instead of the log's end.
+    stale_high_watermark: int | None = None
     # The offset after each batch, and its bytes.
     batches: list = field(default_factory=list)
     # Fields that replace those in the partition's responses to Fetch.
@@ -138,7 +141,13 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
         return [{name_field: it[name_field], "Partitions": [partition(it[name_field], it["Partitions"][0])]} for it in request["Topics"]]
 
     def ListOffsets(self, request):
-        return {"Topics": self.for_each_log(request, "Name", lambda log, asked: {"Offset": log.start if asked["Timestamp"] == EARLIEST else log.end})}
+        def offset(log, asked):
+            if asked["Timestamp"] == EARLIEST:
+                return {"Offset": log.start}
+            is_stale = request["ReplicaId"] == CONSUMER and log.stale_high_watermark is not None
+            return {"Offset": log.stale_high_watermark if is_stale else log.end}
+
+        return {"Topics": self.for_each_log(request, "Name", offset)}
 
     def OffsetForLeaderEpoch(self, request):
         def end(log, _):

@@ -161,6 +161,17 @@ def test_a_log_without_leader_epochs_is_copied_up_to_its_first_old_record(source
     assert "offset 3 has message format 1" in mirror.until_stopped(topic)
 
 
+@pytest.mark.parametrize("has_epochs", [True, False])
+def test_a_stale_high_watermark_is_no_divergence(source, cluster, mirror, has_epochs):
+    topic, log = new_log(source, mirror, has_epochs=has_epochs)
+    log.add(0, 3)
+    mirror.run("create", "--wait")
+    log.stale_high_watermark = 1
+    log.leader_epoch += 1
+    log.add(3)
+    mirror.until_copied(topic, 4)
+
+
 def test_a_topic_that_is_recreated_between_two_fetches_adds_no_record(source, cluster, mirror):
     topic, log = new_log(source, mirror)
     log.add(0, 3)

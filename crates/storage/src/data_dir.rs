@@ -386,15 +386,6 @@ impl DataDir {
     }
 }
 
-/// Creates a directory and those above it that are missing, and makes their names durable (T24).
-fn create_dir_all_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !disk.exists(ancestor)).collect();
-    disk.create_dir_all(path)?;
-    let parents = missing.iter().filter_map(|made| made.parent());
-    let named = |parent: &&Path| !parent.as_os_str().is_empty();
-    parents.filter(named).try_for_each(|parent| disk.sync_dir_blocking(parent))
-}
-
 fn read_json<T: for<'de> Deserialize<'de>>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, DataDirError> {
     let bytes = disk::read_small_file(disk, path, SMALL_FILE_BYTES_MAX)
         .map_err(|source| DataDirError::Io { path: path.to_owned(), source })?;

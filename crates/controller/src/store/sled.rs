@@ -95,11 +95,7 @@ impl SledStore {
             _ => open_error(error.to_string()),
         })?;
         let file = File::open(directory.join(DATABASE)).map_err(|e| open_error(e.to_string()))?;
-        // The directory and its parent are synced too, so that the new files still have their names after a power
-        // failure (T24).
-        for path in [Some(directory), directory.parent().filter(|p| !p.as_os_str().is_empty())].into_iter().flatten() {
-            File::open(path).and_then(|dir| dir.sync_all()).map_err(|e| open_error(e.to_string()))?;
-        }
+        sync_path(directory).map_err(|e| open_error(e.to_string()))?;
         let (requests, queue) = channel();
         reserve.adjust();
         let writer = DatabaseThread {
@@ -141,6 +137,20 @@ impl MetaStore for SledStore {
         // If the store is closed, the next awaited write reports it.
         let _ = self.request(StoreRequest::Write { ops, done: None });
     }
+}
+
+/// Makes the names in `directory` durable, and the whole path to it (T24). Any directory on that path may be new.
+fn sync_path(directory: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    let sync = |path: &Path| File::open(path)?.sync_all();
+    sync(directory)?;
+    std::path::absolute(directory)?.ancestors().skip(1).try_for_each(|ancestor| match sync(ancestor) {
+        // The directory belongs to another user, or to a file system without fsync.
+        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
+    })
 }
 
 /// Removes unfinished files that an interrupted start has left.

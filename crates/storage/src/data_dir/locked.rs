@@ -11,7 +11,7 @@ use highwater_types::{BrokerEpoch, BrokerId, DataDirId};
 
 use super::meta::DataDirMeta;
 use super::service::Runs;
-use super::{CLEAN_FILE, CleanShutdown, DataDirError, LOCK_FILE, RUNS_FILE, create_dir_all_durably, read_json};
+use super::{CLEAN_FILE, CleanShutdown, DataDirError, LOCK_FILE, RUNS_FILE, read_json};
 use crate::disk::{Disk, DiskLock};
 use crate::slot_file::SlotFile;
 
@@ -32,7 +32,7 @@ impl LockedDataDir {
     /// Locks the directory `path`, which is created if it is missing. Fails if `broker` can't use it. Blocks.
     pub fn lock(disk: Arc<dyn Disk>, path: &Path, broker: BrokerId) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
-        create_dir_all_durably(&*disk, path).map_err(io)?;
+        disk.create_dir_all(path).map_err(io)?;
         let lock = disk.lock(&path.join(LOCK_FILE)).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DataDirError::Locked { path: path.to_owned() },
             _ => io(error),

@@ -50,8 +50,9 @@ impl DataDirMeta {
         }
     }
 
-    /// Durably writes the file of a new data dir. Blocks.
+    /// Durably writes the file of a new data dir, after the path to that directory is durable. Blocks.
     pub(super) fn create(disk: &dyn Disk, dir: &Path, broker: BrokerId, id: DataDirId) -> Result<Self, DataDirError> {
+        disk::sync_ancestors(disk, dir).map_err(|source| DataDirError::Io { path: dir.to_owned(), source })?;
         // The logs need their journal also if somebody has removed `meta.json`.
         let format_version =
             if disk.exists(&dir.join(JOURNAL_FILE)) { FormatVersion::JOURNAL } else { FormatVersion::FIRST };

@@ -52,6 +52,38 @@ fn a_clean_shutdown_marker_is_valid_for_one_start_only() {
 
 /// A broker can restart in its process. Then it must find its data dirs free, even if somebody still refers to the
 /// old ones.
+/// Opens the data dir after `prepare`, syncs a record, and returns whether that survives a power loss.
+fn keeps_a_synced_record(prepare: impl FnOnce(&SimDisk)) -> bool {
+    let hardware = SimDisk::new(1);
+    prepare(&hardware);
+    let (mut written, _) = log(&open(&hardware).unwrap().0, partition(1, 0));
+    let end = append(&mut written).unwrap();
+    written.flush_and_close(end).unwrap();
+    hardware.crash(Crash::PowerLosingAll);
+    log(&open(&hardware).unwrap().0, partition(1, 0)).0.end_offset() == end
+}
+
+#[test]
+fn a_data_dir_survives_a_power_loss_wherever_its_first_start_was_interrupted() {
+    let mut was_interrupted = true;
+    for calls in 0.. {
+        let interrupt = |hardware: &SimDisk| {
+            hardware.end_run_after(calls);
+            was_interrupted = open(hardware).is_err();
+            hardware.crash(Crash::Process);
+        };
+        assert!(keeps_a_synced_record(interrupt), "interrupted after {calls} calls");
+        if !was_interrupted {
+            return assert!(calls > 5);
+        }
+    }
+}
+
+#[test]
+fn a_data_dir_that_an_operator_has_just_created_survives_a_power_loss() {
+    assert!(keeps_a_synced_record(|hardware| hardware.mount().create_dir_all(Path::new(PATH)).unwrap()));
+}
+
 #[test]
 fn a_released_data_dir_can_be_opened_by_another_owner() {
     let hardware = SimDisk::new(1);

@@ -221,6 +221,19 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<
     }
 }
 
+/// Makes the name of the directory `path` durable, and those of all directories above it (T24). That they exist proves
+/// nothing: an interrupted start, or `mkdir`, may have created them just now. Blocks on fsyncs.
+pub(crate) fn sync_ancestors(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    std::path::absolute(path)?.ancestors().skip(1).try_for_each(|ancestor| match disk.sync_dir_blocking(ancestor) {
+        // The directory belongs to another user, or to a file system without fsync.
+        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
+    })
+}
+
 /// Returns the whole content of a small file, or `None` if there is no such file. Fails if the file has more than
 /// `len_max` bytes.
 pub fn read_small_file(disk: &dyn Disk, path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
