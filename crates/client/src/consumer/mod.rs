@@ -81,7 +81,7 @@ impl Drop for Consumer {
 impl Consumer {
     pub(crate) fn new(client: Arc<ClientInner>, config: ConsumerConfig) -> Self {
         let shared = Arc::new(ConsumerShared::new(client, config));
-        tokio::spawn(tasks::supervise::supervise(Arc::clone(&shared)));
+        tasks::supervise::spawn(&shared);
         Self { shared, current: None, before_last_poll: BTreeMap::new() }
     }
 

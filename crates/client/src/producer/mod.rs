@@ -101,7 +101,7 @@ impl Producer {
 
     fn start(shared: ProducerShared) -> Self {
         let shared = Arc::new(shared);
-        tokio::spawn(tasks::supervise::supervise(Arc::clone(&shared)));
+        tasks::supervise::spawn(&shared);
         Self { handle: Arc::new(ProducerHandle { shared }), known_failures: AtomicU64::new(0) }
     }
 

@@ -6,7 +6,7 @@ use crate::fake::{CLUSTER, Fake, OnProduce, error, soon, until};
 use crate::producer::{quick, record};
 use highwater_client::{
     Client, ConnectError, ConsumeError, ConsumerConfig, ErrorCode, GroupConfig, NewTopic, OffsetAt, Outcome,
-    ProducerConfig, ProducerRecord, StartAt, TopicAlteration,
+    ProducerConfig, ProducerRecord, QueueConfig, StartAt, TopicAlteration,
 };
 
 #[tokio::test]
@@ -214,6 +214,31 @@ fn a_client_outlives_its_runtime_and_its_producers_and_consumers_report_that_the
         soon(client.metadata_when(|image| image.topic("later").is_some())).await;
     });
     assert_eq!(fake.values("t", 0), ["a", "e"]);
+}
+
+#[test]
+fn the_end_of_a_runtime_is_reported_also_if_the_background_tasks_have_never_run() {
+    let brokers = tokio::runtime::Runtime::new().unwrap();
+    let fake = brokers.block_on(Fake::start(1));
+    fake.create_topic("t", &[1]);
+    let client = brokers.block_on(fake.client());
+    // This runtime runs no task outside of `block_on`.
+    let idle = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let entered = idle.enter();
+    let producer = client.producer(quick()).unwrap();
+    let mut consumer = client.consumer(ConsumerConfig::default());
+    let mut member = client.group_consumer(GroupConfig::new("g")).unwrap();
+    member.subscribe(["t"]);
+    let worker = client.queue_worker(QueueConfig::new("q", ["t"])).unwrap();
+    drop(entered);
+    drop(idle);
+    brokers.block_on(async {
+        let rejected = soon(producer.send(record("a"))).await.unwrap_err();
+        assert!(rejected.message.contains("runtime"), "{rejected}");
+        assert!(matches!(soon(consumer.poll(Duration::MAX)).await, Err(ConsumeError::RuntimeEnded)));
+        assert!(matches!(soon(member.poll(Duration::MAX)).await, Err(ConsumeError::RuntimeEnded)));
+        assert!(matches!(soon(worker.recv()).await, Err(ConsumeError::RuntimeEnded)));
+    });
 }
 
 #[tokio::test]

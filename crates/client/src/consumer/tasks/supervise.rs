@@ -32,9 +32,13 @@ impl Drop for RuntimeEndGuard {
     }
 }
 
+/// Starts the supervisor. The guard is created here, because a runtime can end before it has polled the task.
+pub(crate) fn spawn(shared: &Arc<ConsumerShared>) {
+    tokio::spawn(supervise(Arc::clone(shared), RuntimeEndGuard(Arc::clone(shared))));
+}
+
 /// Runs until the consumer is dropped. Its fetchers end with it.
-pub(crate) async fn supervise(shared: Arc<ConsumerShared>) {
-    let _on_end = RuntimeEndGuard(Arc::clone(&shared));
+async fn supervise(shared: Arc<ConsumerShared>, _on_end: RuntimeEndGuard) {
     let mut image = shared.client.watch_image();
     let mut done = shared.done.subscribe();
     let mut fetchers = JoinSet::new();

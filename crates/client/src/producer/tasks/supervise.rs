@@ -21,9 +21,13 @@ impl Drop for RuntimeEndGuard {
     }
 }
 
+/// Starts the supervisor. The guard is created here, because a runtime can end before it has polled the task.
+pub(crate) fn spawn(shared: &Arc<ProducerShared>) {
+    tokio::spawn(supervise(Arc::clone(shared), RuntimeEndGuard(Arc::clone(shared))));
+}
+
 /// Runs until the producer is closed and everything is settled.
-pub(crate) async fn supervise(shared: Arc<ProducerShared>) {
-    let _on_end = RuntimeEndGuard(Arc::clone(&shared));
+async fn supervise(shared: Arc<ProducerShared>, _on_end: RuntimeEndGuard) {
     let mut image = shared.client.watch_image();
     let mut done = shared.done.subscribe();
     let mut senders = JoinSet::new();
