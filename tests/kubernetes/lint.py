@@ -40,14 +40,14 @@ VARIANTS = [
 ]
 
 
-def helm(*args, values, chart=CHART):
-    command = [f"{os.environ['KUBE_TOOLS']}/bin/helm", *args, chart, "--kube-version", OLDEST_KUBERNETES, "--values", "-"]
+def helm(*args, values, chart=CHART, kubernetes=OLDEST_KUBERNETES):
+    command = [f"{os.environ['KUBE_TOOLS']}/bin/helm", *args, chart, "--kube-version", kubernetes, "--values", "-"]
     return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, timeout=60)
 
 
-def render(values, release="hw", namespace="streams"):
+def render(values, release="hw", namespace="streams", **options):
     """The objects of a release, by kind and name."""
-    done = helm("template", release, "--namespace", namespace, values=values)
+    done = helm("template", release, "--namespace", namespace, values=values, **options)
     assert done.returncode == 0, done.stderr
     objects = filter(None, yaml.load_all(done.stdout, yaml.CSafeLoader))
     return {(found["kind"], found["metadata"]["name"]): found for found in objects}
@@ -154,7 +154,11 @@ class Chart(unittest.TestCase):
     def test_pods_have_enough_time_to_stop(self):
         source = (ROOT / "crates/server/src/process.rs").read_text()
         shutdown_seconds = int(re.search(r"SHUTDOWN_MAX: Duration = Duration::from_secs\((\d+)\)", source)[1])
-        self.assertGreater(pod_of(render({}), "StatefulSet", "hw-broker")["terminationGracePeriodSeconds"], shutdown_seconds)
+        pod = pod_of(render({}, kubernetes="1.30.0-eks-1"), "StatefulSet", "hw-broker")
+        pause_seconds = pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
+        self.assertGreater(pod["terminationGracePeriodSeconds"], pause_seconds + shutdown_seconds)
+        # Older versions reject the action `sleep`.
+        self.assertNotIn("lifecycle", pod_of(RENDERED[0], "StatefulSet", "hw-broker")["containers"][0])
 
     def test_pod_templates_are_merged_by_name(self):
         containers = [{"name": "highwater", "env": [{"name": "TZ", "value": "UTC"}], "livenessProbe": None}, {"name": "sidecar"}]

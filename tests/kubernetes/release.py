@@ -145,6 +145,9 @@ class Load:
         # The last line may be incomplete.
         return [json.loads(line) for line in Path("outcomes").read_text().split("\n")[:-1]]
 
+    def recent_log(self):
+        return "\n".join(Path("producer.log").read_text().splitlines()[-12:])
+
     def outcomes_since(self, start):
         """Waits for the outcomes of all writes from `start` until now, and returns them."""
         end = time.monotonic()

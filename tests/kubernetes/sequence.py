@@ -195,7 +195,7 @@ def take_step(step, load):
     broken = [event for event in unplanned_fencings() - fenced_before if f"broker {lost_broker} " not in event]
     broken += {f"a write has failed: {outcome['error']}" for outcome in outcomes if outcome["error"]}
     if lost_broker is None and slowest > PLANNED_WRITE_MAX_S:
-        broken.append(f"a write took {slowest:.2f} s")
+        broken.append(f"a write took {slowest:.2f} s; the producer has logged:\n{load.recent_log()}")
     return [f"{step.__name__}: {promise}" for promise in broken]
 
 

@@ -174,6 +174,10 @@ spec:
         periodSeconds: 10
         timeoutSeconds: 5
         failureThreshold: 6
+      {{- if and (eq $role "broker") (semverCompare ">=1.30.0-0" $root.Capabilities.KubeVersion.Version) }}
+      # A client that loses its last connection bootstraps again. By then, the Service must no longer lead to this pod.
+      lifecycle: {preStop: {sleep: {seconds: 5}}}
+      {{- end }}
       resources: {{ toJson $values.resources }}
       volumeMounts:
         - {name: data, mountPath: /data}
