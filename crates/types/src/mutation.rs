@@ -90,6 +90,12 @@ mutations! {
         "delete-records is carried out for a topic whose cleanup.policy is only compact";
     LastEndedOffsetWins = "last-ended-offset-wins", "T55", "P4 P5",
         "of two transactions that commit an offset the one that ends last wins, until the compacted log is loaded";
+    RedundantMarkerSkipped = "redundant-marker-skipped", "T82", "P4",
+        "a marker that ends no transaction is skipped, so its partition accepts late markers of the former coordinator";
+    RetentionOnStaleMetadata = "retention-on-stale-metadata", "T83", "P1 P2",
+        "retention and compaction use topic configs that the controllers have not confirmed";
+    IsolatedBrokerKeepsClients = "isolated-broker-keeps-clients", "T84", "liveness",
+        "a broker that is isolated from the other nodes keeps its Kafka clients and thin clients";
     AcknowledgedBeforeSave = "acknowledged-before-save", "T66", "Q2",
         "the acknowledgement of a queue's record is confirmed before the coordinator has stored it";
     ShareLocksNotSaved = "share-locks-not-saved", "T69", "Q3 Q4",

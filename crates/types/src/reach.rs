@@ -85,6 +85,7 @@ marks! {
         SealedSegmentLost = "a sealed segment was removed under a running broker";
         ActiveSegmentRestored = "a removed active segment is copied from its open file";
         HealRewritesSegment = "the leader's batches do not fit into the corrupt region";
+        UnreadableSegmentReplaced = "a segment with unreadable blocks is copied to a new file";
         HealedInPart = "a heal job repairs only the first part of a range";
         CorruptionBeginsEarlier = "the batches before a corrupt range are corrupt too";
         AbortMarkerRebuilt = "an abort marker that no replica has is rebuilt";
@@ -112,6 +113,10 @@ marks! {
         ProposalEndsLeaderEpoch = "an accepted ISR proposal begins a new leader epoch";
         DoubtfulCopyLeavesElr = "a replica leaves the ELR, because recovery has truncated its log";
         ReturnedCopyIsEligible = "a replica whose disk is back may lead again";
+        IsolatedBrokerLeft = "leadership leaves a broker that has lost its link to another broker";
+        ClientsSentAway = "an isolated broker sends its clients to other brokers";
+        DeletionUnconfirmed = "retention or compaction waits, because no controller confirms the metadata";
+        IsolatedControllerHandsOver = "the active controller has lost several brokers, and hands over";
         CutOffLeaderReplaced = "a leader that its followers can't reach is replaced";
         FullReplicaElected = "a replica that has left because its disk is full is elected, and stays unusable";
     }
@@ -192,6 +197,8 @@ marks! {
         EndWithOtherResult = "a producer asks for the opposite of how its transaction has ended";
         TransactionTimedOut = "the coordinator aborts a transaction that exceeds its timeout";
         LoadedWhilePrepared = "a coordinator loads a transaction whose markers are being written";
+        EndOnReplacedConnection = "an EndTxn request arrives on a connection that its producer may have replaced";
+        LateMarkerIgnored = "a late copy of a marker arrives while the producer's next transaction is open";
         MarkerRepeated = "a partition gets a transaction marker that it does not need";
     }
     "tier" {

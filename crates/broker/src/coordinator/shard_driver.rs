@@ -382,7 +382,12 @@ impl<S: Shard> LoadedShard<S> {
             return self.reject_call(response, &error);
         }
         let appended = match self.partition.append_own_marker(end, self.epoch) {
-            Err(error @ (PartitionError::Producer(_) | PartitionError::NoSuchTransaction { .. })) => {
+            Err(
+                error @ (PartitionError::Producer(_)
+                | PartitionError::NoSuchTransaction { .. }
+                | PartitionError::FencedLeaderEpoch { .. }
+                | PartitionError::UnknownLeaderEpoch { .. }),
+            ) => {
                 let rejected = MarkerRejected { code: error.code(), why: error.to_string() };
                 let _ = response.send(Err(rejected.into()));
                 return Ok(());

@@ -34,7 +34,7 @@ pub(crate) async fn run(
     tasks: TaskTracker,
     stopping: CancellationToken,
 ) {
-    loop {
+    for sequence in 1.. {
         let CoordinatorAction { partition, unloaded, action } = tokio::select! {
             biased;
             () = stopping.cancelled() => return,
@@ -45,7 +45,7 @@ pub(crate) async fn run(
         };
         let Action::WriteMarkers { transactional_id, producer, result, coordinator_epoch, partitions, keeps_epoch } =
             action;
-        let markers = Markers { producer, result, coordinator_epoch, partitions, keeps_epoch };
+        let markers = Markers { producer, result, coordinator_epoch, sequence, partitions, keeps_epoch };
         let reporter = MarkerReporter {
             runtime: Arc::clone(&runtime),
             entropy: Arc::clone(&entropy),

@@ -9,7 +9,7 @@
 //! Example: a transaction has written to partitions 0, 1 and 2.
 //! 1. Broker 1 leads partitions 0 and 2, and writes both markers. Broker 2 leads partition 1 and does not respond.
 //! 2. Broker 3 is elected for partition 1. In the next round, the driver asks broker 3. If broker 2 had written the
-//!    marker, and broker 3 has a copy of it, broker 3 responds with success and writes nothing.
+//!    marker, and broker 3 has a copy of it, the second marker ends nothing.
 //!
 //! A partition that the metadata lacks was deleted, and needs no marker. It can't be a partition that this broker
 //! does not know yet. The coordinator adds only partitions to a transaction that its metadata has. A new coordinator
@@ -22,9 +22,10 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use highwater_coordination::ProducerIdentity;
 use highwater_env::{Backoff, Entropy};
+use highwater_metadata::ClusterImage;
 use highwater_proto::internal::transaction_markers_client::TransactionMarkersClient;
-use highwater_proto::internal::{TransactionMarker, WriteMarkersRequest};
-use highwater_proto::{request_error, topic_id_bytes, v1};
+use highwater_proto::internal::{MarkerPartition, TransactionMarker, WriteMarkersRequest};
+use highwater_proto::{request_error, topic_id_bytes};
 use highwater_record::TransactionResult;
 use highwater_replica::Partitions;
 use highwater_transport::Peers;
@@ -44,6 +45,8 @@ pub struct Markers {
     pub result: TransactionResult,
     /// The leader epoch of the coordinator's partition. Leaders reject markers of an earlier coordinator.
     pub coordinator_epoch: LeaderEpoch,
+    /// Grows with each transaction that this broker ends, so that leaders recognize a late retry.
+    pub sequence: u64,
     pub partitions: Vec<TopicPartition>,
     /// The producer keeps its epoch for its next transaction, as
     /// [`Action::WriteMarkers`](highwater_coordination::transaction::Action::WriteMarkers) describes.
@@ -193,7 +196,7 @@ impl ClusterLeaders {
             return Err(RequestError::new(ErrorCode::UnknownBroker, format!("broker {leader} is not in the metadata")));
         };
         let mut client = TransactionMarkersClient::new(self.peers.channel(&broker.internal_endpoint));
-        let request = WriteMarkersRequest { markers: vec![to_wire(markers, to)] };
+        let request = WriteMarkersRequest { markers: vec![to_wire(markers, to, &image)] };
         let asked = tokio::time::timeout(WRITE_TIMEOUT, client.write_markers(request)).await;
         let response = match asked {
             Ok(Ok(response)) => response.into_inner(),
@@ -231,19 +234,19 @@ impl Leaders for ClusterLeaders {
     }
 }
 
-fn to_wire(markers: &Markers, to: &[TopicPartition]) -> TransactionMarker {
-    let mut partitions: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
-    for tp in to {
-        partitions.entry(tp.topic).or_default().push(tp.partition.get());
-    }
-    let of_topic = |(topic, partitions)| v1::TopicPartitions { topic_id: topic_id_bytes(topic), partitions };
+fn to_wire(markers: &Markers, to: &[TopicPartition], image: &ClusterImage) -> TransactionMarker {
+    let partitions = to.iter().filter_map(|tp| {
+        let leader_epoch = image.partition(*tp)?.leader_epoch.get();
+        Some(MarkerPartition { topic_id: topic_id_bytes(tp.topic), partition: tp.partition.get(), leader_epoch })
+    });
     TransactionMarker {
         producer_id: markers.producer.id.get(),
         producer_epoch: markers.producer.epoch.get().into(),
         commit: markers.result == TransactionResult::Commit,
         coordinator_epoch: markers.coordinator_epoch.get(),
         keeps_epoch: markers.keeps_epoch,
-        partitions: partitions.into_iter().map(of_topic).collect(),
+        sequence: markers.sequence,
+        partitions: partitions.collect(),
     }
 }
 
@@ -265,6 +268,7 @@ mod tests {
             producer: ProducerIdentity { id: ProducerId::new(7), epoch: ProducerEpoch::new(3) },
             result: TransactionResult::Commit,
             coordinator_epoch: LeaderEpoch::new(5),
+            sequence: 1,
             partitions: vec![tp(0), tp(1), tp(2)],
             keeps_epoch: false,
         }

@@ -109,9 +109,8 @@ pub enum Action {
         result: TransactionResult,
         coordinator_epoch: LeaderEpoch,
         partitions: Vec<TopicPartition>,
-        /// The markers have the epoch of the transaction itself, because the producer keeps it. A partition without an
-        /// open transaction of the producer has the marker already. The next transaction begins only after all markers
-        /// are reported.
+        /// The markers have the epoch of the transaction itself, because the producer keeps it. The next transaction
+        /// begins only after all markers are reported.
         keeps_epoch: bool,
     },
 }

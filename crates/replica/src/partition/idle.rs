@@ -53,6 +53,7 @@ impl Partition {
         let producers = log.producers().into_iter();
         state.idle_producers.update(producers.filter(|one| !young.contains(&one.last_timestamp)), now);
         let forgotten = log.expire_producers(|id| state.idle_producers.may_be_forgotten(id, now));
+        state.written_markers.expire(log);
         if forgotten > 0 {
             tracing::debug!(partition = %self.tp, forgotten, "forgot producers that have written nothing for a day");
         }

@@ -11,9 +11,16 @@
 //! 3. The producer begins its next transaction, in epoch 4. Should the old marker arrive again, it does not end that
 //!    transaction, because 4 is not below 4.
 //!
-//! Older clients keep their epoch from one transaction to the next. For those the coordinator keeps the transactions
-//! apart: see [`EndedBy::CoordinatorInEpoch`].
+//! Older clients keep their epoch from one transaction to the next, so a late marker fits the next transaction too. That
+//! transaction begins only after a leader has accepted some copy of the marker. Three fences stop all other copies (T82):
+//!
+//! | the accepted copy | fence |
+//! |---|---|
+//! | came from a later coordinator | The log has its coordinator epoch: a marker is written even if it ends nothing |
+//! | went to a later leader | Each copy names the leader epoch that it was sent to |
+//! | had the same coordinator and leader | The leader remembers its sequence number in [`WrittenMarkers`] |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use highwater_coordination::ProducerIdentity;
@@ -21,7 +28,7 @@ use highwater_record::{Batch, EndTransactionMarker, control_batch};
 use highwater_storage::{Log, ProducerDescription};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{LeaderEpoch, Offset};
+use highwater_types::{LeaderEpoch, Offset, ProducerId};
 use tokio::sync::mpsc;
 
 use super::leader_append::LeaderRecords;
@@ -35,9 +42,13 @@ pub enum EndedBy {
     /// The transaction's coordinator. The marker's epoch is one above that of the transaction.
     Coordinator,
     /// The transaction's coordinator, for a producer that keeps its epoch. The marker has the epoch of the
-    /// transaction. If no transaction is open in that epoch, the marker is there already: the next transaction can't
-    /// open before the coordinator has heard from all partitions.
-    CoordinatorInEpoch,
+    /// transaction.
+    CoordinatorInEpoch {
+        /// Grows with each transaction that this coordinator ends. Retries have the same number.
+        sequence: u64,
+        /// The partition's leader epoch when the marker was sent. A leader in any other epoch rejects it.
+        leader_epoch: LeaderEpoch,
+    },
     /// An administrator who ends a hanging transaction (KIP-664). The marker has the epoch of the transaction, which
     /// must be open.
     Administrator,
@@ -49,6 +60,32 @@ pub struct TransactionEnd {
     pub producer: ProducerIdentity,
     pub marker: EndTransactionMarker,
     pub by: EndedBy,
+}
+
+/// The newest marker that this broker has written for each producer that keeps its epoch: the leader epoch, the
+/// coordinator epoch and the sequence number.
+#[derive(Default)]
+pub(super) struct WrittenMarkers(BTreeMap<ProducerId, (LeaderEpoch, i32, u64)>);
+
+impl WrittenMarkers {
+    /// Returns whether this marker, or a later one of the same coordinator, was written in its leader epoch.
+    fn contains(&self, end: &TransactionEnd) -> bool {
+        let EndedBy::CoordinatorInEpoch { sequence, leader_epoch } = end.by else { return false };
+        self.0.get(&end.producer.id).is_some_and(|&(leader, coordinator, newest)| {
+            (leader, coordinator) == (leader_epoch, end.marker.coordinator_epoch) && sequence <= newest
+        })
+    }
+
+    fn insert(&mut self, end: &TransactionEnd) {
+        if let EndedBy::CoordinatorInEpoch { sequence, leader_epoch } = end.by {
+            self.0.insert(end.producer.id, (leader_epoch, end.marker.coordinator_epoch, sequence));
+        }
+    }
+
+    /// Forgets the producers that `log` has forgotten.
+    pub(super) fn expire(&mut self, log: &Log) {
+        self.0.retain(|id, _| log.producer_epoch(*id).is_some());
+    }
 }
 
 impl Partition {
@@ -125,7 +162,8 @@ impl LockedState {
         epoch: LeaderEpoch,
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<OwnAppend>, PartitionError> {
-        if end.by == EndedBy::CoordinatorInEpoch {
+        if let EndedBy::CoordinatorInEpoch { leader_epoch, .. } = end.by {
+            self.as_leader(partition.context.me, leader_epoch)?;
             // Responses that the coordinator gave about the old transaction are outdated now. The producer epoch does
             // not show it, because the next transaction has the same one.
             self.awaiting_verification.outdate_response(end.producer);
@@ -133,11 +171,12 @@ impl LockedState {
         self.awaiting_verification.on_transaction_end(end.producer.id);
         // A producer can add a mirrored partition to its transaction, although it can't write to it.
         let is_mirrored = self.is_mirrored() && !mutation::is_on(Mutation::MirrorWritesOwnMarker);
+        let is_written = self.written_markers.contains(end);
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;
         if is_mirrored && end.by != EndedBy::Administrator {
             return Ok(None);
         }
-        if !must_be_written(log, end)? {
+        if !must_be_written(log, end, is_written)? {
             reach::mark(Mark::MarkerRepeated);
             return Ok(None);
         }
@@ -152,6 +191,7 @@ impl LockedState {
         let batch = Batch::from_bytes(control_batch(marker, producer.id, producer.epoch, now)?)?;
         let marker = LeaderRecords::Marker(&batch);
         let appended = self.append_as_leader(partition, leader_epoch, Acks::All, marker, wakeups)?;
+        self.written_markers.insert(end);
         Ok(Some(appended.into()))
     }
 }
@@ -163,16 +203,86 @@ fn last_coordinator_epoch(log: &Log, producer: ProducerIdentity) -> i32 {
 }
 
 /// Returns whether the marker is missing. The [module](self) has an example.
-fn must_be_written(log: &Log, end: &TransactionEnd) -> Result<bool, PartitionError> {
+fn must_be_written(log: &Log, end: &TransactionEnd, is_written: bool) -> Result<bool, PartitionError> {
     let TransactionEnd { producer, by, .. } = *end;
     let open = log.ongoing_transaction(producer.id).map(|open| open.epoch);
+    let newest = open.or_else(|| log.producer_epoch(producer.id));
+    reach::mark_if(is_written && open.is_some(), Mark::LateMarkerIgnored);
     match by {
-        EndedBy::Coordinator => {
-            let newest = open.or_else(|| log.producer_epoch(producer.id));
-            Ok(newest.is_none_or(|newest| newest < producer.epoch))
+        EndedBy::Coordinator => Ok(newest.is_none_or(|newest| newest < producer.epoch)),
+        EndedBy::CoordinatorInEpoch { .. } if mutation::is_on(Mutation::RedundantMarkerSkipped) => {
+            Ok(open == Some(producer.epoch))
         }
-        EndedBy::CoordinatorInEpoch => Ok(open == Some(producer.epoch)),
+        EndedBy::CoordinatorInEpoch { .. } => Ok(!is_written && newest.is_none_or(|newest| newest <= producer.epoch)),
         EndedBy::Administrator if open == Some(producer.epoch) => Ok(true),
         EndedBy::Administrator => Err(PartitionError::NoSuchTransaction { producer, open }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use highwater_record::TransactionResult;
+    use highwater_types::{ProducerEpoch, RequestError, TransactionalId};
+
+    use super::*;
+    use crate::partition::{InTransaction, Verification, Verifier};
+    use crate::testing::{ME, TestReplicas, partition_of, producer_batch};
+
+    struct ConfirmsAll;
+
+    impl Verifier for ConfirmsAll {
+        fn verify(&self, _: Verification) -> BoxFuture<'static, Result<(), RequestError>> {
+            Box::pin(std::future::ready(Ok(())))
+        }
+    }
+
+    fn abort(coordinator_epoch: i32, sequence: u64, leader_epoch: LeaderEpoch) -> TransactionEnd {
+        TransactionEnd {
+            producer: ProducerIdentity { id: ProducerId::new(7), epoch: ProducerEpoch::new(3) },
+            marker: EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch },
+            by: EndedBy::CoordinatorInEpoch { sequence, leader_epoch },
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_copy_of_a_marker_never_ends_the_next_transaction() {
+        let mut torn = Vec::new();
+        for case in 0..16 {
+            let flags @ [has_records, first_copy_arrives, coordinator_changes, leader_changes] =
+                [1, 2, 4, 8].map(|bit| case & bit != 0);
+            let mut test = TestReplicas::start().await;
+            test.partitions.set_verifier(Arc::new(ConfirmsAll));
+            let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+            let partition = test.partition(tp);
+            let leader_epoch = || partition.leader_positions().unwrap().leader_epoch;
+            let is_open = || partition.producers().unwrap()[0].transaction_start.is_some();
+            let write = |test: &TestReplicas, sequence| {
+                let transaction = InTransaction { id: TransactionalId::new("t").unwrap(), joins: false };
+                test.append(tp, Acks::All, Some(transaction), producer_batch((7, 3), sequence, &["v"], true))
+            };
+            if has_records {
+                write(&test, 0).await.unwrap();
+            }
+            let late = abort(5, 40, leader_epoch());
+            if first_copy_arrives {
+                partition.write_marker(&late).await.unwrap();
+            }
+            if leader_changes {
+                test.change(tp, |state| state.leader_epoch = state.leader_epoch.next()).await;
+            }
+            let (coordinator_epoch, sequence) = if coordinator_changes { (6, 1) } else { (5, 40) };
+            partition.write_marker(&abort(coordinator_epoch, sequence, leader_epoch())).await.unwrap();
+            write(&test, has_records.into()).await.unwrap();
+
+            let _ = partition.write_marker(&late).await;
+            let _ = partition.write_marker(&abort(5, 40, leader_epoch())).await;
+            if !is_open() {
+                torn.push(flags);
+            }
+            partition.write_marker(&abort(coordinator_epoch, sequence + 1, leader_epoch())).await.unwrap();
+            assert!(!is_open(), "the next marker ends the transaction: {flags:?}");
+        }
+        assert!(torn.is_empty(), "{torn:?}");
     }
 }

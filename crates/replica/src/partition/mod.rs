@@ -179,6 +179,7 @@ struct LockedState {
     awaits_configs: bool,
     /// First records of transactions, until the transaction's coordinator has confirmed that the partition takes part.
     awaiting_verification: Verifications<ToAppend>,
+    written_markers: marker::WrittenMarkers,
     rejected_batches: RejectedBatches,
     idle_producers: IdleProducers,
     expired_appends: ExpiredAppends,
@@ -237,6 +238,7 @@ impl Partition {
                 config,
                 awaits_configs: false,
                 awaiting_verification: Verifications::default(),
+                written_markers: marker::WrittenMarkers::default(),
                 rejected_batches: RejectedBatches::default(),
                 idle_producers: IdleProducers::default(),
                 expired_appends: ExpiredAppends::default(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_broker::requests::{Caller, EndTransaction, names};
 use highwater_proto::internal::transaction_markers_client::TransactionMarkersClient;
-use highwater_proto::internal::{TransactionMarker, WriteMarkersRequest};
+use highwater_proto::internal::{MarkerPartition, TransactionMarker, WriteMarkersRequest};
 use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::v1::{self, Acks};
 use highwater_proto::{error_from_status, topic_id_bytes};
@@ -153,13 +153,14 @@ async fn producers(node: &Node, tp: TopicPartition) -> Vec<v1::ProducerInfo> {
 
 /// Sends a commit marker, as a transaction coordinator in `coordinator_epoch` does.
 async fn send_marker(node: &Node, tp: TopicPartition, of: Producer, coordinator_epoch: i32) -> Option<v1::Error> {
-    let topic = v1::TopicPartitions { topic_id: topic_id_bytes(tp.topic), partitions: vec![tp.partition.get()] };
+    let to = MarkerPartition { topic_id: topic_id_bytes(tp.topic), partition: tp.partition.get(), leader_epoch: 0 };
     let marker = TransactionMarker {
         producer_id: of.producer_id,
         producer_epoch: of.producer_epoch,
         commit: true,
         coordinator_epoch,
-        partitions: vec![topic],
+        sequence: 1,
+        partitions: vec![to],
         keeps_epoch: false,
     };
     let request = WriteMarkersRequest { markers: vec![marker] };

@@ -285,18 +285,21 @@ async fn a_request_that_was_verified_before_its_transaction_ended_is_not_written
         tokio::spawn(async move { runtime.call_guarded(P, request, guard).await })
     };
     // The transaction was open when its coordinator was asked. The producer keeps its epoch for the next transaction,
-    // so the epoch does not show that this request is late. And the transaction has written nothing here, so its end
-    // leaves no marker.
+    // so the epoch does not show that this request is late.
     let late = test.runtime.guard(P, of).unwrap();
     let marker = EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch: 0 };
-    let end = TransactionEnd { producer: of, marker, by: EndedBy::CoordinatorInEpoch };
-    soon(test.runtime.append_marker(P, end)).await.unwrap();
+    let by = EndedBy::CoordinatorInEpoch { sequence: 1, leader_epoch: highwater_types::LeaderEpoch::NONE };
+    let commit = async {
+        test.wait_for_log_end(1).await;
+        test.commit();
+    };
+    tokio::join!(soon(test.runtime.append_marker(P, TransactionEnd { producer: of, marker, by })), commit).0.unwrap();
     assert_eq!(soon(set(late)).await.unwrap(), Err(CallError::Outdated));
-    assert_eq!(test.log_end(), 0);
+    assert_eq!(test.log_end(), 1);
     // This request belongs to the next transaction.
     let in_time = test.runtime.guard(P, of).unwrap();
     let written = set(in_time);
-    test.wait_for_log_end(1).await;
+    test.wait_for_log_end(2).await;
     test.commit();
     soon(written).await.unwrap().unwrap();
     test.end().await;
