@@ -145,6 +145,7 @@ impl CoordinatorService {
             partitions: wire::partitions(&request.partitions)?,
             group,
             verify_only: request.verify_only,
+            connection: None,
         };
         self.requests.add_partitions_to_transaction(&caller, add).await
     }
@@ -261,6 +262,7 @@ impl Coordinator for CoordinatorService {
                 producer: names::producer(request.producer_id, request.producer_epoch)?,
                 result: if request.commit { TransactionResult::Commit } else { TransactionResult::Abort },
                 keeps_epoch: false,
+                connection: None,
             })
         };
         let next =

@@ -23,6 +23,7 @@ mod transactions;
 
 use std::sync::Arc;
 
+pub use highwater_coordination::transaction::ConnectionNumber;
 use highwater_coordination::{group, transaction};
 use highwater_diagnostics::ResourceKind;
 use highwater_env::{Entropy, LogLimiter};

@@ -1,7 +1,7 @@
 //! Requests of producers with a transactional id, and what administrators see of transactions.
 
 use highwater_coordination::ProducerIdentity;
-use highwater_coordination::transaction::{Request, Response, TransactionDescription};
+use highwater_coordination::transaction::{ConnectionNumber, Request, Response, TransactionDescription};
 use highwater_diagnostics::ResourceKind;
 use highwater_record::{EndTransactionMarker, TransactionResult};
 use highwater_replica::partition::{EndedBy, TransactionEnd, partition_error};
@@ -41,6 +41,8 @@ pub struct AddPartitions {
     pub group: Option<GroupId>,
     /// Changes nothing: the request is rejected unless all partitions are part of the transaction already.
     pub verify_only: bool,
+    /// The Kafka connection that the request came on. `None`: it came by gRPC.
+    pub connection: Option<ConnectionNumber>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub struct EndTransaction {
     pub result: TransactionResult,
     /// The client can't be told of a new epoch, so its next transaction uses the same one.
     pub keeps_epoch: bool,
+    /// The Kafka connection that the request came on. `None`: it came by gRPC.
+    pub connection: Option<ConnectionNumber>,
 }
 
 impl CoordinatorRequests {
@@ -109,7 +113,7 @@ impl CoordinatorRequests {
 
     /// Makes partitions part of the producer's transaction.
     pub async fn add_partitions_to_transaction(&self, caller: &Caller, add: AddPartitions) -> Result<(), RequestError> {
-        let AddPartitions { transactional_id, producer, mut partitions, group, verify_only } = add;
+        let AddPartitions { transactional_id, producer, mut partitions, group, verify_only, connection } = add;
         self.check_transactional_id(caller, Operation::Write, &transactional_id)?;
         let mut permissions = self.access().topics(caller, Operation::Write);
         partitions.iter().try_for_each(|tp| permissions.check(tp.topic))?;
@@ -122,7 +126,7 @@ impl CoordinatorRequests {
         }
         self.check_known(&partitions)?;
         let id = transactional_id.clone();
-        let request = Request::AddPartitions { transactional_id, producer, partitions, verify_only };
+        let request = Request::AddPartitions { transactional_id, producer, partitions, verify_only, connection };
         match self.ask_as_producer(caller, &id, request).await? {
             Response::PartitionsAdded => Ok(()),
             other => Err(unexpected_response(&other)),
@@ -152,10 +156,10 @@ impl CoordinatorRequests {
         end: EndTransaction,
     ) -> Result<ProducerIdentity, RequestError> {
         self.check_transactional_id(caller, Operation::Write, &end.transactional_id)?;
-        let EndTransaction { transactional_id, producer, result, keeps_epoch } = end;
+        let EndTransaction { transactional_id, producer, result, keeps_epoch, connection } = end;
         let fresh = self.coordinators.producer_ids.next().await?;
         let id = transactional_id.clone();
-        let request = Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch };
+        let request = Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch, connection };
         match self.ask_as_producer(caller, &id, request).await? {
             Response::Ended { next } => Ok(next),
             other => Err(unexpected_response(&other)),

@@ -44,6 +44,8 @@ pub enum Error {
     TimedOut { id: TransactionalId, found: ProducerEpoch, timeout_ms: u32 },
     #[error("the previous transaction of {id:?} is still being completed: try again soon")]
     StillCompleting { id: TransactionalId },
+    #[error("the request may be a late one for an earlier transaction of {id:?}: send it again to end the open one")]
+    PossiblyLate { id: TransactionalId },
     #[error("the transaction of {id:?} can't be {requested}: it was already {ended}")]
     AlreadyEnded { id: TransactionalId, requested: &'static str, ended: &'static str },
     #[error("partition {partition} of topic {topic} is not part of the open transaction of {id:?}")]
@@ -60,7 +62,7 @@ impl Error {
             Self::NotCurrentProducer { .. } | Self::Expired { .. } => ErrorCode::InvalidProducerIdMapping,
             Self::Fenced { .. } => ErrorCode::ProducerFenced,
             Self::EpochOver { .. } | Self::TimedOut { .. } => ErrorCode::InvalidProducerEpoch,
-            Self::StillCompleting { .. } => ErrorCode::ConcurrentTransactions,
+            Self::StillCompleting { .. } | Self::PossiblyLate { .. } => ErrorCode::ConcurrentTransactions,
             Self::AlreadyEnded { .. } => ErrorCode::InvalidTransactionState,
             Self::NotInTransaction { .. } => ErrorCode::TransactionAbortable,
         }

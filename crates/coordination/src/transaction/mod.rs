@@ -23,6 +23,7 @@
 //! - Everything that decisions depend on is in the log (T36). The state that is only in memory (timers, which markers
 //!   have been reported) can be lost at any time. The coordinator then repeats some work.
 
+mod connections;
 mod error;
 mod invariants;
 mod record;
@@ -31,6 +32,7 @@ mod shard;
 mod state;
 mod timers;
 
+pub use connections::ConnectionNumber;
 pub use error::Error;
 pub use request::{Action, Request, Response, TransactionDescription};
 pub use shard::{TransactionConfig, TransactionShard};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use highwater_record::TransactionResult;
 use highwater_types::{LeaderEpoch, ProducerId, TimestampMs, TopicPartition, TransactionalId};
 
-use super::TransactionState;
+use super::{ConnectionNumber, TransactionState};
 use crate::ProducerIdentity;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub enum Request {
         partitions: Vec<TopicPartition>,
         /// Only checks that all partitions are part of the open transaction, and adds none.
         verify_only: bool,
+        /// The Kafka connection that the request came on. `None`: it came by gRPC.
+        connection: Option<ConnectionNumber>,
     },
     /// Commits or aborts the transaction. The response comes once the result is final. The epoch changes even if the
     /// transaction has no partitions. Repeating the request with the same result gives the same response.
@@ -44,6 +46,9 @@ pub enum Request {
         fresh: ProducerId,
         /// The producer can't be told a new epoch (older Kafka clients), so its next transaction has the same one.
         keeps_epoch: bool,
+        /// The Kafka connection that the request came on. With `keeps_epoch`, the request is rejected once if the
+        /// producer may have replaced that connection.
+        connection: Option<ConnectionNumber>,
     },
     /// Reports that the markers of [`Action::WriteMarkers`] are committed in these partitions, or that the partitions
     /// were deleted.

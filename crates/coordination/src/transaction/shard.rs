@@ -8,6 +8,7 @@ use highwater_types::invariant;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicPartition, TransactionalId};
 
+use super::connections::ProducerConnections;
 use super::state::{EPOCH_MAX, EndReason, Transaction};
 use super::timers::TransactionTimeouts;
 use super::{Action, Error, Request, Response, TransactionState, record};
@@ -54,6 +55,8 @@ pub struct TransactionShard {
     unmarked_partitions: BTreeMap<TransactionalId, BTreeSet<TopicPartition>>,
     /// For each transaction in state `Prepare`, the partitions for the next transaction of the same epoch.
     early_additions: BTreeMap<TransactionalId, Vec<EarlyAddition>>,
+    /// The Kafka connections of each transaction that is open, or has early additions.
+    connections: BTreeMap<TransactionalId, ProducerConnections>,
 }
 
 /// Partitions that a producer has added too early: its previous transaction, of the same epoch, is still being
@@ -90,7 +93,13 @@ impl TransactionShard {
             next_expiry: None,
             unmarked_partitions: BTreeMap::new(),
             early_additions: BTreeMap::new(),
+            connections: BTreeMap::new(),
         }
+    }
+
+    /// Returns the state of a transactional id, if `producer` is its current producer.
+    fn state_of(&self, id: &TransactionalId, producer: ProducerIdentity) -> Option<TransactionState> {
+        self.transactions.get(id).filter(|known| known.producer == producer).map(|known| known.state)
     }
 
     /// Returns whether partitions that the producer adds now have to wait as an [`EarlyAddition`].
@@ -137,10 +146,17 @@ impl TransactionShard {
             Request::InitProducerId { transactional_id, timeout_ms, current, fresh } => {
                 self.init_producer_id(now, transactional_id, timeout_ms, current, fresh)
             }
-            Request::AddPartitions { transactional_id, producer, partitions, verify_only } => {
+            Request::AddPartitions { transactional_id, producer, partitions, verify_only, .. } => {
                 self.add_partitions(now, transactional_id, producer, &partitions, verify_only)
             }
-            Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch } => {
+            Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch, connection } => {
+                if let Some(connection) = connection.filter(|_| keeps_epoch)
+                    && self.state_of(&transactional_id, producer) == Some(TransactionState::Ongoing)
+                    && !self.connections.entry(transactional_id.clone()).or_default().admit_end(connection)
+                {
+                    reach::mark(Mark::EndOnReplacedConnection);
+                    return Err(Error::PossiblyLate { id: transactional_id });
+                }
                 let end = if keeps_epoch {
                     EndReason::RequestedKeepingEpoch(result)
                 } else {
@@ -330,6 +346,7 @@ impl TransactionShard {
             }
             TransactionState::Prepare(result) => {
                 self.timeouts.clear(id);
+                self.connections.remove(id);
                 self.unmarked_partitions.insert(id.clone(), next.partitions.clone());
                 actions.extend(self.write_markers_action(id, next, result));
             }
@@ -435,6 +452,7 @@ impl Shard for TransactionShard {
             }
             Some((id, None)) => {
                 self.transactions.remove(&id);
+                self.connections.remove(&id);
             }
             None => {}
         }
@@ -450,6 +468,7 @@ impl Shard for TransactionShard {
         self.next_expiry = Some(now.elapsed + self.expiry_interval());
         self.unmarked_partitions.clear();
         self.early_additions.clear();
+        self.connections.clear();
         let mut effects = Effects::default();
         for (id, transaction) in &self.transactions {
             match transaction.state {
@@ -469,8 +488,13 @@ impl Shard for TransactionShard {
 
     fn handle(&mut self, now: Now, request_id: RequestId, request: Request) -> Effects {
         let mut effects = Effects::default();
+        if let Request::AddPartitions { transactional_id, producer, connection: Some(connection), .. } = &request
+            && self.state_of(transactional_id, *producer).is_some()
+        {
+            self.connections.entry(transactional_id.clone()).or_default().on_partitions_added(*connection);
+        }
         let request = match request {
-            Request::AddPartitions { transactional_id, producer, partitions, verify_only: false }
+            Request::AddPartitions { transactional_id, producer, partitions, verify_only: false, .. }
                 if self.is_early_addition(&transactional_id, producer) =>
             {
                 let until = now.elapsed + EARLY_ADDITION_WAIT_MAX;

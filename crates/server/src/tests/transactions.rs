@@ -350,6 +350,7 @@ async fn a_producer_that_keeps_its_epoch_can_commit_and_abort_several_transactio
             producer: identity,
             result: if commit { TransactionResult::Commit } else { TransactionResult::Abort },
             keeps_epoch: true,
+            connection: None,
         };
         let next = soon(node.handle.api().coordinator.end_transaction(&Caller::local(), end)).await.unwrap();
         assert_eq!(next, identity);

@@ -217,7 +217,14 @@ impl Coordinator {
         result: TransactionResult,
     ) -> Request {
         let fresh = self.fresh_producer_id();
-        Request::EndTransaction { transactional_id: id.clone(), producer, result, fresh, keeps_epoch: false }
+        Request::EndTransaction {
+            transactional_id: id.clone(),
+            producer,
+            result,
+            fresh,
+            keeps_epoch: false,
+            connection: None,
+        }
     }
 
     /// Reports all markers that the current coordinator has asked for, and clears the actions.
@@ -238,6 +245,7 @@ pub fn add_request(id: &TransactionalId, producer: ProducerIdentity, partitions:
         producer,
         partitions: partitions.to_vec(),
         verify_only: false,
+        connection: None,
     }
 }
 

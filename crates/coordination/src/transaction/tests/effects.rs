@@ -320,6 +320,7 @@ fn verifying_partitions_adds_none() {
         producer,
         partitions: partitions.to_vec(),
         verify_only: true,
+        connection: None,
     };
     assert_eq!(code(c.ask(verify(&[partition(0)]))), ErrorCode::TransactionAbortable);
     c.add(&id, producer, &[partition(0)]).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use highwater_record::TransactionResult::{self, Abort, Commit};
 use highwater_types::{ErrorCode, TransactionalId};
 
-use super::super::{Action, Request, Response, TransactionState};
+use super::super::{Action, ConnectionNumber, Request, Response, TransactionState};
 use super::driver::{Coordinator, Reply, add_request, id, partition};
 use crate::ProducerIdentity;
 
@@ -23,7 +23,7 @@ fn begin(c: &mut Coordinator, id: &TransactionalId) -> ProducerIdentity {
 fn end(c: &mut Coordinator, id: &TransactionalId, producer: ProducerIdentity, result: TransactionResult) -> Reply {
     let fresh = c.fresh_producer_id();
     let transactional_id = id.clone();
-    c.ask(Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch: true })
+    c.ask(Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch: true, connection: None })
 }
 
 #[test]
@@ -44,6 +44,7 @@ fn the_next_transaction_has_the_same_epoch_and_begins_when_all_markers_are_repor
             producer,
             partitions: vec![partition(1)],
             verify_only,
+            connection: None,
         };
         // A late verification from the previous transaction does not begin the next one.
         assert_eq!(code(c.ask(asks(true))), ErrorCode::TransactionAbortable);
@@ -158,4 +159,43 @@ fn a_producer_that_keeps_its_epoch_is_still_fenced_by_a_timeout_and_by_a_success
         Ok(Response::Ended { next: successor }),
         "the producer ended a transaction that it had not begun"
     );
+}
+
+#[test]
+fn an_end_on_a_replaced_connection_does_not_end_the_next_transaction() {
+    let mut c = Coordinator::new();
+    let id = id("orders");
+    let producer = c.producer(&id, None);
+    let fresh = c.fresh_producer_id();
+    let add_on = |connection| Request::AddPartitions {
+        transactional_id: id.clone(),
+        producer,
+        partitions: vec![partition(0)],
+        verify_only: false,
+        connection: Some(ConnectionNumber(connection)),
+    };
+    let abort_on = |connection| Request::EndTransaction {
+        transactional_id: id.clone(),
+        producer,
+        result: Abort,
+        fresh,
+        keeps_epoch: true,
+        connection: Some(ConnectionNumber(connection)),
+    };
+    // The requests on connections 1 and 2 stall.
+    c.ask(add_on(1)).unwrap();
+    c.ask(abort_on(3)).unwrap();
+    c.complete();
+    c.ask(add_on(3)).unwrap();
+    for late in [1, 2] {
+        assert_eq!(code(c.ask(abort_on(late))), ErrorCode::ConcurrentTransactions);
+    }
+    assert_eq!(c.transaction(&id).state, TransactionState::Ongoing);
+    c.ask(abort_on(1)).expect("a retry proves that the client uses the connection");
+    c.complete();
+
+    // The transaction began at another coordinator, so this one knows none of its connections.
+    c.add(&id, producer, &[partition(0)]).unwrap();
+    assert_eq!(code(c.ask(abort_on(3))), ErrorCode::ConcurrentTransactions);
+    c.ask(abort_on(3)).unwrap();
 }

@@ -1,6 +1,6 @@
 //! EndTxn: commits or aborts a transaction.
 
-use highwater_broker::requests::{EndTransaction, names};
+use highwater_broker::requests::{ConnectionNumber, EndTransaction, names};
 use highwater_record::TransactionResult;
 use kafka_protocol::messages::{ApiKey, EndTxnRequest, EndTxnResponse};
 
@@ -28,6 +28,7 @@ impl Handler for EndTxn {
                 producer: names::producer(request.producer_id.0, request.producer_epoch.into())?,
                 result: if request.committed { TransactionResult::Commit } else { TransactionResult::Abort },
                 keeps_epoch: call.version < NEXT_EPOCH_SINCE,
+                connection: Some(ConnectionNumber(call.client.number)),
             };
             call.listener.api.coordinator.end_transaction(&call.caller(), end).await
         };

@@ -1,6 +1,6 @@
 //! AddPartitionsToTxn, AddOffsetsToTxn and TxnOffsetCommit: add partitions and offsets to a transaction.
 
-use highwater_broker::requests::{AddPartitions, CommitOffsets, names};
+use highwater_broker::requests::{AddPartitions, CommitOffsets, ConnectionNumber, names};
 use highwater_security::Operation;
 use highwater_types::TopicPartition;
 use kafka_protocol::error::ResponseError;
@@ -88,6 +88,7 @@ async fn add_partitions(call: &Call, request: AddPartitionsToTxnTransaction) -> 
                 partitions: partitions.iter().flatten().flatten().copied().collect(),
                 group: None,
                 verify_only: request.verify_only,
+                connection: Some(ConnectionNumber(call.client.number)),
             };
             call.listener.api.coordinator.add_partitions_to_transaction(&call.caller(), add).await
         };
@@ -140,6 +141,7 @@ impl Handler for AddOffsetsToTxn {
                 partitions: Vec::new(),
                 group: Some(names::group_id(&request.group_id)?),
                 verify_only: false,
+                connection: Some(ConnectionNumber(call.client.number)),
             };
             call.listener.api.coordinator.add_partitions_to_transaction(&call.caller(), add).await
         };
