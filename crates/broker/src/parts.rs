@@ -238,6 +238,7 @@ impl BrokerParts {
         }
         tasks.spawn(report_disks::run(partitions.clone(), link.clone()));
         tasks.spawn(report_traffic::run(partitions.clone(), clock.clone(), link.clone()));
+        partitions.confirm_metadata_with(link.newest_version());
         self.start_local_tasks();
         let verifier: Arc<dyn Verifier> = Arc::new(ClusterVerifier::new(
             partitions.clone(),

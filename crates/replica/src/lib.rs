@@ -26,7 +26,7 @@ mod traces;
 
 pub use clock::{Clock, ClusterTime};
 pub use metrics::{ReplicaMetrics, TopicCounters, Topics};
-pub use partitions::{DataDirsError, LastRun, LogDirReplica, Partitions, ReplicaFaults};
+pub use partitions::{DataDirsError, LastRun, LogDirReplica, NewestVersion, Partitions, ReplicaFaults};
 pub use replicas::{ReplicaEvents, Replicas};
 pub use replication::{FollowerContext, ReplicationService, start_following};
 pub use tasks::{Tasks, every};

@@ -11,6 +11,7 @@
 mod assigned;
 mod assignment;
 mod closing;
+mod confirm;
 mod copies;
 mod dir_choice;
 mod faults;
@@ -33,7 +34,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use crossbeam_utils::sync::ShardedLock;
@@ -54,6 +55,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::partition::{Partition, PartitionContext, PartitionError, Verifier};
 use crate::tiering::Tiering;
+pub use confirm::NewestVersion;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
@@ -92,6 +94,8 @@ pub struct Partitions {
     /// Work on the directories of partitions, such as deletions. It ends before the logs are closed.
     directory_work: TaskTracker,
     known_metadata: Arc<MetadataMemory>,
+    /// Unset until this broker can reach the controllers.
+    newest_version: OnceLock<NewestVersion>,
     log_moves: LogMoves,
     pub(crate) read_backs: ReadBacks,
 }
@@ -169,6 +173,7 @@ impl Partitions {
             local: Arc::default(),
             directory_work: TaskTracker::new(),
             known_metadata,
+            newest_version: OnceLock::new(),
             log_moves: LogMoves::default(),
             read_backs: ReadBacks::new(settings.scrub_bytes_per_second_max),
         };

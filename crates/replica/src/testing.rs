@@ -18,6 +18,7 @@ use highwater_replication_core::FollowerFetch;
 use highwater_settings::BrokerSettings;
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_types::*;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::partition::{
@@ -84,6 +85,8 @@ pub struct TestReplicas {
     pub last_run: LastRun,
     pub proposals: mpsc::UnboundedReceiver<IsrProposal>,
     pub following: mpsc::UnboundedReceiver<FollowChange>,
+    /// The metadata version that the controllers confirm. `None`: the broker can't reach them.
+    pub confirmed_version: Arc<Mutex<Option<MetadataVersion>>>,
     next_topic: u128,
 }
 
@@ -117,7 +120,10 @@ impl TestReplicas {
         image: ClusterImage,
     ) -> Self {
         let ReplicaEvents { proposals, following, .. } = events;
-        let this = Self { replicas, disk, image, last_run, proposals, following, next_topic: 0x100 };
+        let confirmed_version = Arc::new(Mutex::new(Some(MetadataVersion::ZERO)));
+        let version = Arc::clone(&confirmed_version);
+        replicas.partitions.confirm_metadata_with(Box::new(move || Box::pin(std::future::ready(*version.lock()))));
+        let this = Self { replicas, disk, image, last_run, proposals, following, confirmed_version, next_topic: 0x100 };
         this.apply().await;
         this
     }

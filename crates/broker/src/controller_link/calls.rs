@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Command, CommandResponse};
+use highwater_env::LogLimiter;
+use highwater_metadata::{ClusterImage, Command, CommandResponse, NodeCommand};
 use highwater_proto::internal::controller_client::ControllerClient;
 use highwater_proto::internal::{
     DescribeQuorumRequest, DescribeQuorumResponse, DescribeSilentRequest, DescribeSilentResponse, ExecuteRequest,
 };
 use highwater_proto::{MESSAGE_SIZE_MAX, request_error, v1};
+use highwater_replica::NewestVersion;
 use highwater_types::{ControllerId, ErrorCode, HostPort, MetadataVersion, RequestError};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -130,6 +132,27 @@ impl ClusterLink {
         // The command has succeeded, even if this broker's metadata is late.
         let _ = tokio::time::timeout_at(deadline, self.reached(version)).await;
         Ok((response, version))
+    }
+
+    /// Returns the call by which replicas confirm their metadata before they delete records.
+    pub(crate) fn newest_version(&self) -> NewestVersion {
+        let shared = (self.clone(), Arc::new(LogLimiter::every(Duration::from_secs(60))));
+        Box::new(move || {
+            let (link, warnings) = shared.clone();
+            Box::pin(async move {
+                let command = NodeCommand::ConfirmMetadata { broker: link.broker(), broker_epoch: link.broker_epoch() };
+                let confirmed = link.execute(command).await;
+                if let Err(error) = &confirmed
+                    && warnings.admit().is_some()
+                {
+                    tracing::warn!(
+                        reason = error.message,
+                        "retention and compaction are paused until the controllers confirm the topic configs"
+                    );
+                }
+                confirmed.ok().map(|(_, version)| version)
+            })
+        })
     }
 
     /// Resolves once this broker's metadata has this version or a newer one, or the link is closed.

@@ -213,7 +213,7 @@ impl ControllerService for ControllerCalls {
                 | NodeCommand::RecoverConfigs { .. }
                 | NodeCommand::UpdateMirror { .. },
             ) => command,
-            Command::Node(NodeCommand::CommitTiers { broker, .. }) => {
+            Command::Node(NodeCommand::CommitTiers { broker, .. } | NodeCommand::ConfirmMetadata { broker, .. }) => {
                 peer.check_is(NodeName::Broker(broker)).map_err(reject)?;
                 command
             }

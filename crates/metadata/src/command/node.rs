@@ -79,6 +79,12 @@ pub enum NodeCommand {
         broker_epoch: BrokerEpoch,
         epochs: Vec<(TopicPartition, LeaderEpoch)>,
     },
+    /// Changes nothing. The response has a metadata version that was the newest at some moment after the command was
+    /// sent, because a quorum confirms the active controller first (Raft's read index).
+    ConfirmMetadata {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
     /// Gives the broker a block of producer ids that nobody else gets. Each request gets another block.
     AllocateProducerIds {
         broker: BrokerId,

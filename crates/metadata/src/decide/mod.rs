@@ -256,6 +256,9 @@ fn decide_node_command(
         NodeCommand::ReportLaterEpochs { broker, broker_epoch, epochs } => {
             restored::report_later_epochs(image, *broker, *broker_epoch, epochs)
         }
+        NodeCommand::ConfirmMetadata { broker, broker_epoch } => {
+            check_broker_epoch(image, *broker, *broker_epoch).map(|_| Decision::new(Vec::new(), CommandResponse::Done))
+        }
         NodeCommand::AllocateProducerIds { broker, broker_epoch } => {
             brokers::allocate_producer_ids(image, *broker, *broker_epoch)
         }

@@ -5,9 +5,15 @@ use std::sync::Arc;
 use highwater_storage::{
     Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, LogError, Rewritten, Settlement,
 };
-use highwater_types::{Offset, TimestampMs};
+use highwater_types::{Offset, TimestampMs, TopicConfig};
 
 use super::{LockedState, Partition};
+
+/// A pass may clean up to `limits`, if `config` was in force when they were taken.
+pub(crate) struct CompactionPlan {
+    config: Arc<TopicConfig>,
+    limits: CompactionLimits,
+}
 
 impl Partition {
     /// Returns how much of the log can be compacted, if that is enough to begin a pass.
@@ -19,17 +25,23 @@ impl Partition {
         (need.is_overdue || need.dirty_millionths() >= u64::from(config.dirty_millionths_min)).then_some(need)
     }
 
-    /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass.
-    pub(crate) fn begin_compaction(
-        &self,
-        now: TimestampMs,
-        keys_max: usize,
-    ) -> Option<(CompactionJob, CompactionLimits)> {
+    pub(crate) fn plan_compaction(&self, now: TimestampMs, keys_max: usize) -> CompactionPlan {
+        let state = self.lock();
+        CompactionPlan { config: Arc::clone(&state.config), limits: state.compaction_limits(now, keys_max) }
+    }
+
+    /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass. The metadata must have been
+    /// [confirmed](crate::Partitions::confirm_metadata) since the plan.
+    pub(crate) fn begin_compaction(&self, plan: &CompactionPlan) -> Option<(CompactionJob, CompactionLimits)> {
         let mut state = self.lock();
-        if !state.may_compact() {
+        if !state.may_compact() || state.config != plan.config {
             return None;
         }
-        let limits = state.compaction_limits(now, keys_max);
+        let limits = CompactionLimits {
+            high_watermark: plan.limits.high_watermark.min(state.high_watermark()),
+            all_in_sync: state.are_all_in_sync(),
+            ..plan.limits
+        };
         Some((state.log.get_mut().ok()?.begin_compaction(limits)?, limits))
     }
 

@@ -131,37 +131,6 @@ impl Partition {
         Duration::from_secs((topic + u64::from(self.tp.partition.get())) % period)
     }
 
-    /// Starts a new segment if the current one is old enough. As leader, also deletes segments that exceed the topic's
-    /// retention. Followers delete when their leader's log start moves. In a tiered topic, each replica deletes the
-    /// uploaded segments that exceed the local retention.
-    pub(crate) fn apply_retention(&self, now: TimestampMs) {
-        self.with_state(|state, wakeups| {
-            let deletable_below = state.deletable_below(self);
-            let Some(log) = state.log.open_mut() else { return };
-            let rolled = log.roll_if_due(now).and_then(|_| match deletable_below {
-                Some(below) => log.apply_retention(now, below),
-                None => Ok(Vec::new()),
-            });
-            match rolled {
-                Ok(deleted) if deleted.is_empty() => {}
-                Ok(deleted) => {
-                    let bytes: u64 = deleted.iter().map(|segment| segment.bytes).sum();
-                    let start = log.start_offset();
-                    tracing::info!(
-                        partition = %self.tp, segments = deleted.len(), bytes, %start,
-                        "retention has deleted old segments"
-                    );
-                    state.log_start_moved(self, wakeups);
-                }
-                Err(LogError::DiskFull) => {}
-                Err(error) => {
-                    tracing::debug!(partition = %self.tp, %error, "old segments could not be deleted");
-                    wakeups.report_unusable();
-                }
-            }
-        });
-    }
-
     /// Syncs everything and closes the log. Blocks, so run it with [`highwater_storage::run_on`]. No sync may be
     /// running.
     pub fn close(&self) -> Result<(), PartitionError> {

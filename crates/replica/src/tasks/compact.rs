@@ -11,7 +11,7 @@ use highwater_types::{TimestampMs, TopicPartition};
 use super::every;
 use crate::clock::Clock;
 use crate::metrics::ReplicaMetrics;
-use crate::partition::Partition;
+use crate::partition::{CompactionPlan, Partition};
 use crate::partitions::Partitions;
 use crate::throttles::Throttles;
 
@@ -32,7 +32,11 @@ pub(crate) async fn run(
         // A log that could not be compacted is tried again in the next round.
         let mut failed = BTreeSet::new();
         while let Some(partition) = dirtiest(&partitions, clock.expiry_time(), keys_max, &failed) {
-            if !compact(&partition, &clock, keys_max, &metrics, &throttles).await {
+            let plan = partition.plan_compaction(clock.expiry_time(), keys_max);
+            if !partitions.confirm_metadata().await {
+                break;
+            }
+            if !compact(&partition, &plan, &metrics, &throttles).await {
                 failed.insert(partition.tp());
             }
         }
@@ -56,13 +60,12 @@ fn dirtiest(
 /// Runs one pass of compaction. Returns true if it has cleaned all that was due.
 async fn compact(
     partition: &Partition,
-    clock: &Clock,
-    keys_max: usize,
+    plan: &CompactionPlan,
     metrics: &ReplicaMetrics,
     throttles: &Throttles,
 ) -> bool {
     let Some(_files) = partition.try_lock_files() else { return false };
-    let Some((job, limits)) = partition.begin_compaction(clock.expiry_time(), keys_max) else {
+    let Some((job, limits)) = partition.begin_compaction(plan) else {
         return false;
     };
     let pace = |bytes| async move {
@@ -160,7 +163,7 @@ mod tests {
         let (mut test, partition) = begin_throttled_pass().await;
         // This ends the task's pass, and keeps it from beginning another one.
         let _files = soon(partition.lock_files()).await;
-        let begin = || partition.begin_compaction(TimestampMs::new(2_000), 100).unwrap();
+        let begin = || partition.begin_compaction(&partition.plan_compaction(TimestampMs::new(2_000), 100)).unwrap();
         let replaces = async |(job, limits): (CompactionJob, CompactionLimits)| {
             let swap = |rewritten| partition.swap_compacted(rewritten, &limits);
             job.run(swap, |_| std::future::ready(Some(Offset::ZERO))).await.unwrap().is_whole

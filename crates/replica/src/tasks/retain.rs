@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_types::TimestampMs;
+
 use super::every;
 use crate::clock::Clock;
-use crate::partitions::Partitions;
+use crate::partitions::{Partitions, Turn};
 
 const PRODUCERS_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -20,10 +22,24 @@ pub(crate) async fn run(partitions: Arc<Partitions>, clock: Clock, period: Durat
                 let wall = clock.expiry_time();
                 partitions.for_each(|partition| partition.expire_producers(now, wall)).await;
             }
-            _ = interval.tick() => {
-                let now = clock.expiry_time();
-                partitions.for_each(|partition| partition.apply_retention(now)).await;
-            }
+            _ = interval.tick() => delete_expired(&partitions, clock.expiry_time()).await,
+        }
+    }
+}
+
+async fn delete_expired(partitions: &Partitions, now: TimestampMs) {
+    let mut plans = Vec::new();
+    partitions
+        .for_each(|partition| plans.extend(partition.plan_retention(now).map(|plan| (partition.tp(), plan))))
+        .await;
+    if plans.is_empty() || !partitions.confirm_metadata().await {
+        return;
+    }
+    let mut turn = Turn::default();
+    for (tp, plan) in plans {
+        turn.count_partition().await;
+        if let Ok(partition) = partitions.find(tp) {
+            partition.delete_expired(&plan);
         }
     }
 }

@@ -58,7 +58,7 @@ impl TierTask {
         if (tier.start, bytes) == (view.state.start, view.state.bytes) {
             *checked =
                 Some(Checked { oldest: reader.oldest_written_at(&tier, now).await?, view, config, segments_beyond });
-        } else if self.is_current(&config) {
+        } else if self.replicas.partitions.confirm_metadata().await && self.is_current(&config) {
             // The commit is not repeated, because the configs may change meanwhile.
             self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;
         }

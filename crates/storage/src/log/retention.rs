@@ -108,10 +108,23 @@ impl Log {
         })
     }
 
-    /// Removes the oldest segments by age and size. Only whole segments below the high watermark are removed. If all
-    /// records of the active segment are too old, it is sealed first. The files are deleted by syncs, so
-    /// request one if anything is returned.
+    /// Removes the [expired segments](Self::expired_segments). The files are deleted by syncs, so request one if anything
+    /// is returned.
     pub fn apply_retention(
+        &mut self,
+        now: TimestampMs,
+        high_watermark: Offset,
+    ) -> Result<Vec<DeletedSegment>, LogError> {
+        let expired = self.expired_segments(now, high_watermark)?;
+        if let Some(last) = expired.last().filter(|last| last.end_offset > self.start) {
+            self.checked(|log| log.set_start(last.end_offset))?;
+        }
+        Ok(expired)
+    }
+
+    /// Returns the oldest segments that exceed the retention by age or size, and removes nothing. Only whole segments
+    /// below the high watermark expire. If all records of the active segment are too old, it is sealed first.
+    pub fn expired_segments(
         &mut self,
         now: TimestampMs,
         high_watermark: Offset,
@@ -137,7 +150,6 @@ impl Log {
             }
             let mut size = log.size_bytes();
             let mut deleted = Vec::new();
-            let mut start = log.start;
             for sealed in log.sealed.iter().take_while(|sealed| sealed.end <= high_watermark) {
                 let too_large = log.config.retention_bytes.is_some_and(|limit| size - sealed.len >= limit);
                 let reason = if retention_ms.is_some() && is_old(log.sealed_record_time(sealed, now)) {
@@ -148,14 +160,10 @@ impl Log {
                     break;
                 };
                 size -= sealed.len;
-                start = sealed.end;
                 let base_offset = sealed.base();
                 let end_offset = sealed.end;
                 let bytes = sealed.len;
                 deleted.push(DeletedSegment { base_offset, end_offset, bytes, reason });
-            }
-            if start > log.start {
-                log.set_start(start)?;
             }
             Ok(deleted)
         })

@@ -94,6 +94,7 @@ impl Cluster {
         let (server, _, ReplicaEvents { proposals, following, .. }) = DataServer::start(config, &disk).await;
         let DataServer { parts, port, internal_port, stop_accepting: stop } = server;
         let replicas = parts.replicas;
+        replicas.partitions.confirm_metadata_with(Box::new(|| Box::pin(async { Some(Default::default()) })));
         let records = parts.records;
         let pauses = Arc::new(Pauses::default());
         let unreachable: Arc<Mutex<BTreeSet<BrokerId>>> = Arc::default();
