@@ -149,6 +149,8 @@ pub enum LogError {
     Io(#[source] io::Error),
     #[error("can't heal {0}: they are not known to be corrupt")]
     NotCorrupt(CorruptRange),
+    #[error("the log can't be truncated until the unreadable segment with {0} is repaired")]
+    Unreadable(CorruptRange),
 }
 
 impl LogError {
@@ -158,6 +160,7 @@ impl LogError {
             Self::Offline(_) | Self::Io(_) => ErrorCode::StorageOffline,
             Self::Closed => ErrorCode::BrokerShuttingDown,
             Self::DiskFull => ErrorCode::DiskFull,
+            Self::Unreadable(_) => ErrorCode::CorruptData,
             Self::NotCorrupt(_) => ErrorCode::Internal,
         }
     }

@@ -30,11 +30,7 @@ pub(crate) struct OffsetIndex {
 impl OffsetIndex {
     /// Reads the entries up to the first one that can't be right for a segment of `segment_len` bytes.
     pub(crate) fn load(disk: &dyn Disk, path: &Path, segment_len: u64) -> io::Result<Self> {
-        let bytes = match disk.open(path, OpenMode::Read) {
-            Ok(file) => file.read_at(0, file.len()? as usize)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(error),
-        };
+        let bytes = crate::disk::read_index(disk, path)?;
         let mut index = Self::default();
         for entry in bytes.as_chunks::<ENTRY_LEN>().0 {
             let [a, b, c, d, e, f, g, h] = *entry;

@@ -72,7 +72,7 @@ pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, GiveUpJob, HealJob, Healed,
     Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, PeerLog, PeerRead, ReadPlan, Replacement,
-    RestoredFiles, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
+    RestoredFiles, SalvageJob, Salvaged, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

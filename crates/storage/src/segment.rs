@@ -36,6 +36,8 @@ pub(crate) struct Segment {
     positions: Mutex<VecDeque<(Offset, u64)>>,
     /// The file name belongs to another segment by now. Set under the lock of `open`.
     is_replaced: AtomicBool,
+    /// A read of the file has failed: see [`crate::Log::unreadable`].
+    is_unreadable: AtomicBool,
 }
 
 impl Segment {
@@ -46,6 +48,7 @@ impl Segment {
             open: Mutex::new(Weak::<MemoryFile>::new()),
             positions: Mutex::default(),
             is_replaced: AtomicBool::new(false),
+            is_unreadable: AtomicBool::new(false),
         })
     }
 
@@ -90,6 +93,20 @@ impl Segment {
     pub(crate) fn mark_replaced(&self) {
         let _open = self.open.lock();
         self.is_replaced.store(true, Ordering::Relaxed);
+    }
+
+    /// Marks the segment as unreadable, if that is what `error` means.
+    pub(crate) fn note_read_error(&self, error: &io::Error) {
+        if disk::is_unreadable(error) && !self.is_unreadable.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                path = %self.log_path().display(), %error,
+                "a segment can't be read; it will be repaired from another replica if there is one. Check the disk"
+            );
+        }
+    }
+
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.is_unreadable.load(Ordering::Relaxed)
     }
 
     /// Remembers that a reader stopped before the batch with the base offset `offset`, which is at `position`.

@@ -62,11 +62,7 @@ impl TimeIndex {
 
     /// The result also says whether the file has a CRC.
     fn read(disk: &dyn Disk, path: &Path) -> io::Result<(Self, bool)> {
-        let bytes = match disk.open(path, OpenMode::Read) {
-            Ok(file) => file.read_at(0, file.len()? as usize)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(error),
-        };
+        let bytes = crate::disk::read_index(disk, path)?;
         let mut index = Self::default();
         let (entries, rest) = bytes.as_chunks::<ENTRY_LEN>();
         let has_crc = rest.len() == CRC_LEN;

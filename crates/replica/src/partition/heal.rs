@@ -101,6 +101,30 @@ impl Partition {
         self.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
     }
 
+    /// Makes the first unreadable segment readable, if there is one: see [`highwater_storage::SalvageJob`]. Unreadable
+    /// blocks are discarded only once this replica has left the ISR, and an intact one leads.
+    pub(crate) async fn salvage(self: &Arc<Self>) -> Result<(), LogError> {
+        if self.lock().log.open().and_then(Log::unreadable).is_none() {
+            return Ok(());
+        }
+        let _files = self.lock_files().await;
+        let (job, may_discard) = {
+            let mut state = self.lock();
+            let may_discard = state.role.view().is_some_and(|view| {
+                !view.isr.contains(&self.context.me)
+                    && view.leader.is_some_and(|leader| !view.unusable.contains(&leader))
+            });
+            (state.log.open_mut().ok_or(LogError::Closed)?.begin_salvage()?, may_discard)
+        };
+        let Some(job) = job else { return Ok(()) };
+        let salvaged = job.run(may_discard).await.inspect_err(|_| self.abandon_heal()).map_err(LogError::Io)?;
+        self.with_state(|state, wakeups| {
+            state.log.open_mut().ok_or(LogError::Closed)?.finish_salvage(salvaged);
+            wakeups.report_unusable();
+            Ok(())
+        })
+    }
+
     /// See [`highwater_storage::Log::swap_pruned`].
     pub(crate) fn swap_pruned(&self, pruned: Pruned) -> Result<bool, LogError> {
         self.lock().log.open_mut().ok_or(LogError::Closed)?.swap_pruned(pruned)
@@ -133,17 +157,25 @@ impl Partition {
     }
 
     /// Returns why this replica should not lead. Its log can't be opened, files of it are missing, some of it is
-    /// corrupt, or its disk is offline, full or does not respond.
+    /// corrupt or unreadable, or its disk is offline, full or does not respond.
     pub fn unusable_because(&self) -> Option<Arc<str>> {
         let state = self.lock();
         let Some(log) = state.log.open() else { return state.log.unopened_because(self.context.clock.now()) };
         let offline = log.config().status.offline_reason();
         let corrupt = || log.corruption().map(|range| format!("{range} are corrupt").into());
+        let unreadable =
+            || log.unreadable().map(|range| format!("the disk can't read the segment with {range}").into());
         let incomplete = || log.lost_files().cloned();
         let steps_back = || state.step_back_reason(self).map(Arc::from);
         let uncreated =
             || log.lacks_for_files().map(|what| format!("the log's files can't be created: no free {what}").into());
-        offline.or_else(incomplete).or_else(|| log.failure()).or_else(corrupt).or_else(uncreated).or_else(steps_back)
+        offline
+            .or_else(incomplete)
+            .or_else(|| log.failure())
+            .or_else(corrupt)
+            .or_else(unreadable)
+            .or_else(uncreated)
+            .or_else(steps_back)
     }
 
     /// Returns whether the log has failed although its data dir works: it has run out of file descriptors.

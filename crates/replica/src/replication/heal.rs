@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_env::LogLimiter;
 use highwater_record::split_prefix;
 use highwater_storage::{CorruptRange, GiveUpError, HealError, HealJob, Healed, PeerLog, PeerRead};
 use highwater_types::reach::{self, Mark};
@@ -28,7 +29,8 @@ use super::peer_read::read_peer;
 use crate::partition::{HealPlan, Partition};
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// After a failed attempt to give up a range, the next one waits this many times as long as the attempt took.
+/// After a failed attempt to give up a range or to salvage a segment, the next one waits this many times as long as the
+/// attempt took.
 const RETRY_PAUSE_FACTOR: u32 = 10;
 
 /// Repairs corruption until the broker stops.
@@ -53,11 +55,23 @@ async fn find_unusable(context: &FollowerContext, unusable: watch::Sender<BTreeS
 
 async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver<BTreeSet<TopicPartition>>) {
     let mut noted = BTreeMap::new();
+    let mut salvage_at = BTreeMap::new();
+    let salvage_warnings = LogLimiter::every(Duration::from_secs(60));
     while published.changed().await.is_ok() {
         let unusable = published.borrow_and_update().clone();
         noted.retain(|tp, _| unusable.contains(tp));
+        salvage_at.retain(|_, at| *at > Instant::now());
         for &tp in &unusable {
             let Ok(partition) = context.partitions.find(tp) else { continue };
+            let began = Instant::now();
+            if !salvage_at.contains_key(&tp)
+                && let Err(error) = partition.salvage().await
+            {
+                salvage_at.insert(tp, Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR);
+                if let Some(suppressed) = salvage_warnings.admit() {
+                    tracing::warn!(partition = %tp, %error, suppressed, "an unreadable segment is not repaired yet; retrying");
+                }
+            }
             let unhealed = heal_from_peers(context, &partition).await;
             if !heal_from_tier(context, &partition).await {
                 give_up_lost_range(&partition, unhealed, &mut noted).await;

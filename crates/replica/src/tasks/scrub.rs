@@ -171,7 +171,7 @@ impl Scrubber {
                 }
                 Err(ReadError::Io { source, .. }) if is_out_of_descriptors(&source) => {}
                 Err(error) => {
-                    // The records are not noted as corrupt. The error may pass, and a leader would give up its only copy.
+                    // The read has marked the segment as unreadable, which starts its repair.
                     self.metrics.scrub_read_errors.inc();
                     tracing::error!(
                         partition = %tp, %error,

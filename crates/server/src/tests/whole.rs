@@ -227,6 +227,25 @@ async fn a_follower_with_a_failed_disk_leaves_the_isr_and_writes_continue() {
 }
 
 #[tokio::test]
+async fn a_leader_with_an_unreadable_block_is_replaced_and_repaired() {
+    let fake = Fake::start(1).await;
+    let scrubs = |settings: &mut BrokerSettings| settings.scrub_interval_ms = 400;
+    let sick = start_with(&fake, 1, SimDisk::new(1), scrubs).await;
+    let intact = start(&fake, 2, SimDisk::new(2)).await;
+    let tp = fake.create_topic("t", &[1, 2], &[("retention.ms", "-1")]);
+    eventually(|| sick.leads(tp)).await;
+    assert_eq!(sick.produce(tp, "a").await.error, None);
+    let segment = sick.disk.files().into_iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap();
+    let read = || highwater_storage::read_small_file(&*sick.disk.mount(), &segment, 1 << 20).ok();
+    let written = read();
+    sick.disk.make_unreadable(&segment, 10).unwrap();
+    eventually(|| intact.leads(tp)).await;
+    eventually(|| fake.image().partition(tp).unwrap().isr.len() == 2).await;
+    assert_eq!(read(), written);
+    assert_eq!(intact.read(tp).await, ["a"]);
+}
+
+#[tokio::test]
 async fn a_broker_is_not_unfenced_with_a_data_dir_that_cannot_note_the_run() {
     let fake = Fake::start(1).await;
     let mut config = config(1);

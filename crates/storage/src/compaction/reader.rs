@@ -51,7 +51,7 @@ impl SegmentsReader {
             };
             self.modified = self.modified.max(file.modified().map_err(CompactionError::Io)?);
             let mut scanner = Scanner::new(&*file, position, offset, sealed.len).with_end_offset(Some(sealed.end));
-            while let Some(batch) = next_batch(&mut scanner, sealed.end, &plan.epochs)? {
+            while let Some(batch) = next_batch(&mut scanner, sealed, &plan.epochs)? {
                 visit(&batch)?;
                 *step_bytes += batch.bytes().len() as u64;
                 if *step_bytes >= STEP_BYTES {
@@ -67,26 +67,30 @@ impl SegmentsReader {
 
 fn next_batch(
     scanner: &mut Scanner<'_>,
-    segment_end: Offset,
+    sealed: &SealedSegment,
     epochs: &EpochHistory,
 ) -> Result<Option<Batch>, CompactionError> {
+    let io = |error| {
+        sealed.segment.note_read_error(&error);
+        CompactionError::Io(error)
+    };
     let start = scanner.expected_offset();
-    let found = scanner.next().map_err(CompactionError::Io)?;
+    let found = scanner.next().map_err(io)?;
     // The CRC does not cover the leader epoch.
     let known = |header: &BatchHeader| epochs.epoch_at(start).is_none_or(|epoch| epoch == header.leader_epoch);
     match found {
-        Scanned::End if start == segment_end => Ok(None),
+        Scanned::End if start == sealed.end => Ok(None),
         Scanned::Batch { header, position } if known(&header) => {
-            let bytes = scanner.batch_bytes(position, &header).map_err(CompactionError::Io)?;
+            let bytes = scanner.batch_bytes(position, &header).map_err(io)?;
             Ok(Some(Batch::from_bytes_unchecked_crc(bytes)?))
         }
         Scanned::Batch { header, .. } => {
             Err(CompactionError::Corrupt(CorruptRange { start, end: header.next_offset() }))
         }
-        Scanned::End => Err(CompactionError::Corrupt(CorruptRange { start, end: segment_end })),
+        Scanned::End => Err(CompactionError::Corrupt(CorruptRange { start, end: sealed.end })),
         Scanned::Bad(_) => {
-            let next = scanner.find_next_good_batch(segment_end).map_err(CompactionError::Io)?;
-            let end = next.map_or(segment_end, |(_, offset)| offset).max(start.next());
+            let next = scanner.find_next_good_batch(sealed.end).map_err(io)?;
+            let end = next.map_or(sealed.end, |(_, offset)| offset).max(start.next());
             Err(CompactionError::Corrupt(CorruptRange { start, end }))
         }
     }

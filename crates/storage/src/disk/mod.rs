@@ -191,6 +191,24 @@ pub fn is_shortage(error: &io::Error) -> bool {
     is_disk_full(error) || is_out_of_descriptors(error)
 }
 
+/// Returns whether a read has failed because of the file or its device, and not because the file is gone or a resource
+/// has run out.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    !is_shortage(error) && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::OutOfMemory)
+}
+
+/// Reads an index file. One that is missing or unreadable is empty, which only makes searches longer.
+pub(crate) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = match disk.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        file => file?,
+    };
+    match file.read_at(0, file.len()? as usize) {
+        Err(error) if is_unreadable(&error) => Ok(Vec::new()),
+        bytes => bytes,
+    }
+}
+
 /// Creates the file at `path` with `content`, or overwrites it, and returns it. Syncs nothing.
 pub(crate) fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     let file = disk.open(path, OpenMode::Create)?;

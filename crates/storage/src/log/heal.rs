@@ -155,7 +155,7 @@ impl HealJob {
     }
 
     /// Runs `write`, and holds off truncations meanwhile. Fails if the log was truncated before.
-    fn write_unless_truncated<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn write_unless_truncated<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let may_write = self.may_write.lock();
         if *may_write { write() } else { Err(io::Error::other("the log was truncated meanwhile")) }
     }
@@ -366,27 +366,32 @@ impl Log {
                 Some(known) if !range.is_empty() => CorruptRange { end: range.end.min(known.end), ..range },
                 _ => return Err(LogError::NotCorrupt(range)),
             };
-            if log.segment_at(range.start).base() == log.active.base() {
-                let rolled = log.roll();
-                log.check_retriable_io(rolled)?;
-            }
-            // The job may write files with the names that tell how far a swap has got.
-            let settled = log.settle_compaction();
-            log.check_retriable_io(settled)?;
-            let sealed = log.segment_at(range.start);
-            let may_write = Arc::new(Mutex::new(true));
-            log.abandon_heal();
-            log.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
-            Ok(HealJob {
-                disk: log.disk.clone(),
-                compacted: Some(log.compacted_log(&sealed)),
-                sealed,
-                range,
-                log_start: log.start,
-                epochs: log.epochs.clone(),
-                index_interval_bytes: log.config.index_interval_bytes,
-                may_write,
-            })
+            log.begin_segment_job(range)
+        })
+    }
+
+    /// Seals the segment that has `range`, and returns the only job that may write to it.
+    pub(super) fn begin_segment_job(&mut self, range: CorruptRange) -> Result<HealJob, LogError> {
+        if self.segment_at(range.start).base() == self.active.base() {
+            let rolled = self.roll();
+            self.check_retriable_io(rolled)?;
+        }
+        // The job may write files with the names that tell how far a swap has got.
+        let settled = self.settle_compaction();
+        self.check_retriable_io(settled)?;
+        let sealed = self.segment_at(range.start);
+        let may_write = Arc::new(Mutex::new(true));
+        self.abandon_heal();
+        self.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
+        Ok(HealJob {
+            disk: self.disk.clone(),
+            compacted: Some(self.compacted_log(&sealed)),
+            sealed,
+            range,
+            log_start: self.start,
+            epochs: self.epochs.clone(),
+            index_interval_bytes: self.config.index_interval_bytes,
+            may_write,
         })
     }
 

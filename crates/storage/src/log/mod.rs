@@ -29,6 +29,7 @@ mod producers;
 mod read;
 mod restore;
 mod retention;
+mod salvage;
 mod sync;
 mod sync_job;
 mod truncate;
@@ -44,6 +45,7 @@ pub use newest::NewestSearch;
 pub use read::{FileRead, ReadPlan, TimestampFound, TimestampSearch, find_in_batch};
 pub use restore::{LogFiles, RestoredFiles};
 pub use retention::{DeletedSegment, DeletionReason};
+pub use salvage::{SalvageJob, Salvaged};
 pub use sync_job::{PageCacheUse, SyncJob};
 
 use std::collections::VecDeque;

@@ -75,12 +75,12 @@ impl NewestSearch {
                 continue;
             }
             let disk = Arc::clone(&self.disk);
-            let path = sealed.segment.log_path();
+            let segment = sealed.segment.clone();
             let first = self.start;
             let below = self.below;
             let found =
                 disk::run_on(&*self.disk, move || newest_in_segment(&*disk, &sealed, indexed, first, below)).await;
-            let found = found.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_file(path))?;
+            let found = found.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_segment(&segment))?;
             best = newer_of(best, found);
         }
         Ok(best)

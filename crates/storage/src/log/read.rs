@@ -3,7 +3,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -106,10 +105,7 @@ impl FileRead {
     }
 
     fn read(&self) -> Result<Bytes, ReadError> {
-        let io = |source: io::Error| match source.kind() {
-            io::ErrorKind::NotFound => ReadError::Gone,
-            _ => ReadError::Io { path: self.segment.log_path(), source },
-        };
+        let io = |source| SearchError::Io(source).in_segment(&self.segment);
         let file = self.segment.file(&*self.disk).map_err(io)?;
         // A consumer usually continues where its last read stopped. The segment remembers that position, so no search
         // is needed.
@@ -260,14 +256,14 @@ impl TimestampSearch {
     pub async fn run(self) -> Result<Option<TimestampFound>, ReadError> {
         let disk = self.disk.clone();
         for (sealed, start) in self.segments {
-            let path = sealed.segment.log_path();
+            let segment = sealed.segment.clone();
             let timestamp = self.timestamp;
             let first = self.start;
             let below = self.below;
             let reader = disk.clone();
             let search =
                 disk::run_on(&*disk, move || search_segment(&*reader, &sealed, start, timestamp, first, below)).await;
-            let found = search.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_file(path))?;
+            let found = search.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_segment(&segment))?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -289,11 +285,15 @@ impl From<io::Error> for SearchError {
 }
 
 impl SearchError {
-    pub(super) fn in_file(self, path: PathBuf) -> ReadError {
+    /// Returns the error for the reader. Marks `segment` if it can't be read.
+    pub(super) fn in_segment(self, segment: &Segment) -> ReadError {
         match self {
             Self::Corrupt(range) => ReadError::Corrupt(range),
             Self::Io(source) if source.kind() == io::ErrorKind::NotFound => ReadError::Gone,
-            Self::Io(source) => ReadError::Io { path, source },
+            Self::Io(source) => {
+                segment.note_read_error(&source);
+                ReadError::Io { path: segment.log_path(), source }
+            }
         }
     }
 }

@@ -16,6 +16,7 @@ mod restoring;
 mod retention;
 mod syncing;
 mod truncation;
+mod unreadable;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -43,6 +43,10 @@ impl Log {
             if offset < log.start {
                 return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
             }
+            // A read that fails in the middle of a truncation would take the whole data directory offline.
+            if let Some(range) = log.unreadable() {
+                return Err(LogError::Unreadable(range));
+            }
             log.create_files()?;
             let settled = log.settle_compaction();
             log.check_retriable_io(settled)?;

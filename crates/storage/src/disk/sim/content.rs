@@ -30,6 +30,8 @@ pub(super) struct FileContent {
     written: u64,
     /// When the content was last changed.
     pub(super) modified: Option<TimestampMs>,
+    /// Reads that include one of these positions fail.
+    pub(super) bad_bytes: Vec<u64>,
 }
 
 fn write(bytes: &mut Vec<u8>, offset: usize, data: &[u8]) {

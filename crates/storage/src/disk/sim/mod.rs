@@ -286,6 +286,14 @@ impl SimDisk {
         self.state().faults.fail_reads = path_part.map(str::to_owned);
     }
 
+    /// Lets all reads of a file fail that include the position `byte`, as a bad sector does, until the file is replaced.
+    pub fn make_unreadable(&self, path: &Path, byte: u64) -> io::Result<()> {
+        let mut state = self.state();
+        let file = state.tree.file_at(path)?;
+        state.tree.content(file).bad_bytes.push(byte);
+        Ok(())
+    }
+
     /// Lets syncs report success and do nothing. Tests use this to show that they would notice such a disk.
     pub fn lie_about_syncs(&self, lie: bool) {
         self.state().faults.lie_about_syncs = lie;

@@ -228,7 +228,10 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         self.with_state(|state| {
-            if SimState::is_hit(&state.faults.fail_reads, &self.path) {
+            let content = state.tree.content(self.node);
+            let wanted = offset..content.len().min(offset.saturating_add(len as u64));
+            let is_bad = content.bad_bytes.iter().any(|byte| wanted.contains(byte));
+            if is_bad || SimState::is_hit(&state.faults.fail_reads, &self.path) {
                 return Err(io::Error::other("simulated: the device failed to read"));
             }
             Ok(state.tree.content(self.node).read(offset, len))
