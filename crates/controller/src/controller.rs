@@ -111,6 +111,7 @@ impl Controller {
         let (proposals, commands, events) = Proposals::new();
         let membership = Membership::new(me, node.raft.clone(), Arc::clone(&node.peers), proposals.clone());
         let clocks = Clocks::new(Arc::clone(&node.env.clock));
+        let isolated_broker = watch::Sender::new(None);
         let calls = ControllerCalls {
             me,
             net: Arc::clone(&node.env.net),
@@ -120,6 +121,7 @@ impl Controller {
             proposals,
             role: role_seen.clone(),
             balancer_pause: balancer_pause.subscribe(),
+            isolated_broker: isolated_broker.subscribe(),
             membership: membership.clone(),
             connections: AtomicU64::new(0),
             applied_versions: AppliedVersions::default(),
@@ -140,6 +142,7 @@ impl Controller {
             events,
             role,
             balancer_pause,
+            isolated_broker,
             stopping,
         };
         let tasks = vec![

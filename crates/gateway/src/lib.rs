@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
+mod availability;
 mod error;
 mod publish;
 mod publisher;
@@ -28,6 +29,7 @@ use highwater_env::Env;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
+pub use availability::Availability;
 pub use highwater_settings::GatewayLimits;
 use server::RecordsService;
 use service::Service;
@@ -62,6 +64,11 @@ impl Gateway {
     #[must_use]
     pub fn join_traces(self, joins_traces: bool) -> Self {
         Self { joins_traces, ..self }
+    }
+
+    /// Returns the switch by which the broker sends thin clients away.
+    pub fn availability(&self) -> Availability {
+        self.state.availability.clone()
     }
 
     /// Adds this service to `routes`.

@@ -2,11 +2,10 @@
 //!
 //! **Invariant**: a call takes one of the slots that all clients share only after its client was authorized.
 
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
 use highwater_proto::v1;
 use highwater_proto::v1::records_server::Records;
 use highwater_security::{Operation, QuotaKey};
@@ -15,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::availability::ResponseStream;
 use crate::error::{ending, invalid, status};
 use crate::publish::{self, Accepted, Publishing};
 use crate::publisher::FailedRequests;
@@ -39,8 +39,6 @@ impl Service {
     }
 }
 
-type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Records for Service {
     async fn publish(&self, request: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
@@ -52,9 +50,11 @@ impl Records for Service {
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
         }
-        let publishing =
-            Publishing::begin(request, |request| publish::accept(&self.state, &thin_client, request, None)).await;
-        let response = publishing.respond(&thin_client).await;
+        let publish = pin!(async {
+            let accept = |request| publish::accept(&self.state, &thin_client, request, None);
+            Publishing::begin(request, accept).await.respond(&thin_client).await
+        });
+        let response = self.state.availability.guard(publish).await?;
         match response.error {
             Some(error) => Err(status(error)),
             None => Ok(Response::new(response)),
@@ -77,7 +77,7 @@ impl Records for Service {
         let state = Arc::clone(&self.state);
         tokio::spawn(accept_requests(state, thin_client.clone(), request.into_inner(), accepted, responses.clone()));
         tokio::spawn(serve_requests(thin_client, to_settle, responses));
-        Ok(Response::new(Box::pin(out)))
+        Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 
     type ReadStream = ResponseStream<v1::ReadResponse>;
@@ -90,7 +90,8 @@ impl Records for Service {
         let client = self.state.client().await.map_err(status)?;
         let topic = request.get_ref().topic.clone();
         thin_client.auto_create_topic(&topic).await;
-        let reading = Reading::open(client, thin_client.clone(), request.into_inner(), &self.state.limits).await;
+        let reading = pin!(Reading::open(client, thin_client.clone(), request.into_inner(), &self.state.limits));
+        let reading = self.state.availability.guard(reading).await?;
         let reading = reading.inspect_err(|error| thin_client.note_error(&topic, error)).map_err(status)?;
         let state = Arc::clone(&self.state);
         tokio::spawn(async move {
@@ -102,7 +103,7 @@ impl Records for Service {
             };
             responses.end(ended);
         });
-        Ok(Response::new(Box::pin(out)))
+        Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 
     type SubscribeStream = ResponseStream<v1::SubscribeResponse>;
@@ -116,7 +117,7 @@ impl Records for Service {
         let state = Arc::clone(&self.state);
         let thin_client = state.thin_client(&request);
         tokio::spawn(Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), responses)));
-        Ok(Response::new(Box::pin(out)))
+        Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 
     type WorkStream = ResponseStream<v1::WorkResponse>;
@@ -126,7 +127,7 @@ impl Records for Service {
         let (responses, out) = responses();
         let thin_client = self.state.thin_client(&request);
         tokio::spawn(Box::pin(work::work(Arc::clone(&self.state), thin_client, request.into_inner(), responses)));
-        Ok(Response::new(Box::pin(out)))
+        Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 }
 

@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Request;
 
-use crate::GatewayLimits;
 use crate::error::{IntoError as _, ending};
 use crate::publisher::Publishers;
 use crate::thin_client::{ClientControl, ThinClient};
+use crate::{Availability, GatewayLimits};
 
 /// The gateway's client may take this long to connect to the broker that it runs in.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,6 +39,7 @@ pub(crate) type CallSlot = Slot<ShareOwner>;
 pub(crate) struct GatewayState {
     pub limits: GatewayLimits,
     pub ending: CancellationToken,
+    pub availability: Availability,
     bootstrap: String,
     control: ClientControl,
     env: Env,
@@ -70,6 +71,7 @@ impl GatewayState {
             rejections: LogLimiter::default(),
             limits,
             ending,
+            availability: Availability::default(),
             bootstrap,
             control,
             env,
@@ -147,9 +149,9 @@ impl GatewayState {
         }
     }
 
-    /// Fails if the broker shuts down.
+    /// Fails if the broker shuts down or is isolated.
     pub fn check_serving(&self) -> Result<(), v1::Error> {
-        if self.ending.is_cancelled() { Err(ending()) } else { Ok(()) }
+        if self.ending.is_cancelled() { Err(ending()) } else { self.availability.check() }
     }
 
     fn admit(

@@ -4,7 +4,8 @@
 //! - A broker that has no metadata yet rejects the request. With an empty response, clients would forget their topics
 //!   (T48).
 //! - A broker that has lost the controllers for a while ends its clients' streams, so that they ask other brokers.
-//!   Its metadata may be outdated, and its clients would keep asking leaders that were replaced long ago.
+//!   Its metadata may be outdated, and its clients would keep asking leaders that were replaced long ago. This
+//!   interrupts no request, so it needs no proof that the broker is isolated.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use highwater_broker::access::{AccessControl, Caller};
-use highwater_broker::controller_link::{ClusterLink, ImageStep};
+use highwater_broker::controller_link::{ClusterLink, ISOLATION_GRACE, ImageStep};
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, TopicState};
 use highwater_proto::v1::metadata_server::Metadata;
 use highwater_proto::v1::{
@@ -28,10 +29,6 @@ use super::caller::caller_of;
 
 /// The time for which a request waits for the first metadata after the broker's start.
 const FIRST_IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time without an active controller after which the broker ends its clients' streams. It is longer than an
-/// election of controllers, so that clients stay with the broker during one. It is short, because the clients of a
-/// broker that is cut off can't find new leaders until then.
-const NO_CONTROLLER_MAX: Duration = Duration::from_secs(2);
 /// The number of topic names that a request can state.
 const TOPICS_MAX: usize = 10_000;
 /// The topic configs that producers need. Every client that may describe the topic gets them.
@@ -135,7 +132,7 @@ impl ClientView {
     }
 }
 
-/// Returns a snapshot of the metadata, and then each change. Ends with an error after [`NO_CONTROLLER_MAX`] without
+/// Returns a snapshot of the metadata, and then each change. Ends with an error after [`ISOLATION_GRACE`] without
 /// an active controller.
 fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Result<MetadataUpdate, Status>> + Send {
     let images = link.watch();
@@ -144,7 +141,7 @@ fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Resu
             let step = tokio::select! {
                 biased;
                 step = images.next() => step?,
-                () = link.wait_until_controller_lost(NO_CONTROLLER_MAX) => {
+                () = link.wait_until_controller_lost(ISOLATION_GRACE) => {
                     let message = "this broker has lost the controllers, and its metadata may be outdated; ask another";
                     let error = status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message));
                     images.close();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use highwater_broker::controller_link::ClusterLink;
 use highwater_broker::requests::SelfReport;
 use highwater_diagnostics::{CoordinatedGroups, JsonReport};
 use highwater_proto::internal::reports_server::Reports;
@@ -9,19 +10,23 @@ use highwater_proto::internal::{
     InspectPartitionsRequest, InspectPartitionsResponse, PingRequest, PingResponse, ReportBrokerRequest,
     ReportBrokerResponse, ReportGroupsRequest, ReportGroupsResponse,
 };
+use highwater_types::BrokerId;
 use tonic::{Request, Response, Status};
 
 #[derive(Clone)]
-pub(crate) struct ReportsService(pub Arc<dyn SelfReport>);
+pub(crate) struct ReportsService {
+    pub report: Arc<dyn SelfReport>,
+    pub link: ClusterLink,
+}
 
 #[tonic::async_trait]
 impl Reports for ReportsService {
     async fn report_broker(&self, _: Request<ReportBrokerRequest>) -> Result<Response<ReportBrokerResponse>, Status> {
-        Ok(Response::new(ReportBrokerResponse { report: self.0.broker().await.to_json().into() }))
+        Ok(Response::new(ReportBrokerResponse { report: self.report.broker().await.to_json().into() }))
     }
 
     async fn report_groups(&self, _: Request<ReportGroupsRequest>) -> Result<Response<ReportGroupsResponse>, Status> {
-        let CoordinatedGroups { groups, queues } = self.0.groups().await;
+        let CoordinatedGroups { groups, queues } = self.report.groups().await;
         Ok(Response::new(ReportGroupsResponse { groups: groups.to_json().into(), queues: queues.to_json().into() }))
     }
 
@@ -31,10 +36,14 @@ impl Reports for ReportsService {
     ) -> Result<Response<InspectPartitionsResponse>, Status> {
         let inspections = Vec::from_json(&request.into_inner().inspections);
         let inspections = inspections.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(Response::new(InspectPartitionsResponse { results: self.0.inspect(inspections).await.to_json().into() }))
+        Ok(Response::new(InspectPartitionsResponse {
+            results: self.report.inspect(inspections).await.to_json().into(),
+        }))
     }
 
-    async fn ping(&self, _: Request<PingRequest>) -> Result<Response<PingResponse>, Status> {
-        Ok(Response::new(PingResponse {}))
+    async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingResponse>, Status> {
+        let image = self.link.image();
+        let is_unfenced = image.is_unfenced(BrokerId::new(request.get_ref().broker_id));
+        Ok(Response::new(PingResponse { fenced_in_version: if is_unfenced { 0 } else { image.version.get() } }))
     }
 }

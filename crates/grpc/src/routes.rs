@@ -63,7 +63,10 @@ pub fn node_routes(
         .add_service(
             MirrorNodesServer::new(MirrorNodesService(Arc::clone(mirrors))).max_decoding_message_size(MESSAGE_SIZE_MAX),
         )
-        .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
+        .add_service(ReportsServer::new(ReportsService {
+            report: Arc::clone(&joined.own_report),
+            link: joined.api.link.clone(),
+        }))
 }
 
 /// Creates the services for clients. Other nodes forward requests of clients, so they need the same services.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use highwater_broker::BrokerApi;
+use highwater_broker::controller_link::Isolation;
 use highwater_env::LogLimiter;
 use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_settings::KafkaSettings;
@@ -85,16 +86,29 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
 }
 
 /// Serves each new connection in a task of its own. Returns once the broker stops and all connections have ended.
+///
+/// A broker whose metadata is stale closes all connections, also new ones. No error code sends a client away: it would ask
+/// this broker for metadata again, because clients prefer a connection that they have.
 async fn accept_connections(listener: Arc<KafkaListener>, mut connections: mpsc::Receiver<GuardedIo>) {
     let mut open = JoinSet::new();
+    let mut isolation = listener.api.link.isolation();
+    isolation.mark_changed();
+    let mut is_stale = false;
     loop {
         listener.metrics.set_open_connections(&listener.name, open.len());
         tokio::select! {
             biased;
             () = listener.api.stopping.cancelled() => break,
+            Ok(()) = isolation.changed() => {
+                is_stale = isolation.borrow_and_update().is_some_and(Isolation::has_stale_metadata);
+                if is_stale {
+                    open.abort_all();
+                }
+            }
             // Removes a connection that has ended from the set.
             Some(_) = open.join_next(), if !open.is_empty() => {}
             accepted = connections.recv() => match accepted {
+                Some(io) if is_stale => drop(io),
                 Some(io) => _ = open.spawn(connection::serve(io, Arc::clone(&listener))),
                 None => break,
             },

@@ -20,7 +20,7 @@ use highwater_broker::controller_link::{ClusterLink, LinkConfig};
 use highwater_broker::quotas::ServiceQuotas;
 use highwater_broker::{BrokerApi, BrokerConfig, BrokerParts, BrokerScrape, Fatal, FatalSignal, StartError};
 use highwater_env::{Env, Listener, ListenerRole};
-use highwater_gateway::{ClientControl, Gateway};
+use highwater_gateway::{Availability, ClientControl, Gateway};
 use highwater_grpc::{GrpcBrokers, Health, client_routes, node_routes, start_servers};
 use highwater_kafka_server::KafkaConnections;
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
@@ -116,18 +116,14 @@ impl Broker {
         let coordinators = Arc::clone(&joined.coordinators);
         let mirrors = MirrorService::start(api.clone(), coordinators, sources, &parts.replicas.tasks, &parts.mirrors);
         let for_nodes = node_routes(&parts, &joined, &mirrors, &health);
-        let for_clients = gateway(&api, internal_port).mount(client_routes(&parts, &api, &mirrors, &health));
+        let gateway = gateway(&api, internal_port);
+        parts.replicas.tasks.spawn(report_health(api.clone(), health.clone(), gateway.availability()));
+        let for_clients = gateway.mount(client_routes(&parts, &api, &mirrors, &health));
         let authentication = Arc::clone(&api.authentication);
         let [clients, nodes] =
             start_servers(grpc_connections, for_clients, for_nodes, &parts, authentication, &stop_accepting);
         let kafka = tokio::spawn(highwater_kafka_server::serve(api.clone(), kafka_connections));
         let tasks = parts.replicas.tasks;
-        let reported = health.clone();
-        tasks.spawn(async move {
-            if link.unfenced().await {
-                reported.set_serving(true).await;
-            }
-        });
         tracing::info!(broker = %api.config.settings.id, port, "the broker listens for connections");
         let scrape = joined.scrape;
         let fatal = parts.fatal;
@@ -182,8 +178,8 @@ impl BrokerHandle {
     }
 
     async fn end_in_order(self) {
-        self.health.set_serving(false).await;
         self.api.ending.cancel();
+        self.health.set_serving(false).await;
         let was_registered = self.api.link.status().borrow().broker_epoch.is_some();
         let mut is_fatal = false;
         if was_registered {
@@ -224,6 +220,23 @@ impl BrokerHandle {
         }
         self.api.access.audit().flush_all();
         tracing::info!(broker = %self.api.config.settings.id, "the broker has stopped");
+    }
+}
+
+/// Tells health checks and the gateway whether the broker serves, until its shutdown begins.
+async fn report_health(api: BrokerApi, health: Health, gateway: Availability) {
+    let mut isolation = api.link.isolation();
+    let mut has_started = false;
+    loop {
+        tokio::select! {
+            biased;
+            () = api.ending.cancelled() => return health.set_serving(false).await,
+            true = api.link.unfenced(), if !has_started => has_started = true,
+            Ok(()) = isolation.changed() => {}
+        }
+        let reason = *isolation.borrow_and_update();
+        gateway.set_unavailable(reason.map(|reason| reason.to_string()));
+        health.set_serving(has_started && reason.is_none()).await;
     }
 }
 

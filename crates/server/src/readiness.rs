@@ -1,7 +1,7 @@
 //! Decides whether a node is ready: whether it has caught up since its start, so that the next node may be restarted.
 //!
-//! **Invariant**: a node that was ready stays ready until it restarts. Otherwise the failure of one node could make all
-//! others unready, and a load balancer would send clients to none of them.
+//! **Invariant**: a node that was ready stays ready, except while its own broker is isolated. Otherwise the failure of one
+//! node or of the controllers could make all others unready, and a load balancer would send clients to none of them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,6 +32,9 @@ impl Readiness {
 
     /// Succeeds if the node is ready. Otherwise says what the node waits for.
     pub fn check(&self) -> Result<(), String> {
+        if let Some(isolation) = self.broker.as_ref().and_then(|link| *link.isolation().borrow()) {
+            return Err(isolation.to_string());
+        }
         if self.was_ready.load(Ordering::Relaxed) {
             return Ok(());
         }

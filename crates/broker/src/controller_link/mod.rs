@@ -23,6 +23,7 @@ mod candidates;
 mod controllers;
 mod convert;
 mod image_watch;
+mod isolation;
 mod proposals;
 mod report;
 mod session;
@@ -49,6 +50,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use image_watch::{ImageStep, ImageWatch};
+pub use isolation::{ISOLATION_GRACE, Isolation};
 
 pub use controllers::voter;
 pub use controllers::{Quorum, QuorumMember};
@@ -165,6 +167,11 @@ struct LinkContext {
     wake: Notify,
     /// True once the controllers have unfenced this process for the first time.
     has_served: AtomicBool,
+    isolation: watch::Sender<Option<Isolation>>,
+    /// The newest metadata version in which another broker has seen this one fenced.
+    fenced_in_version: AtomicU64,
+    /// The last heartbeat response has blamed this broker for a broken link to another one.
+    is_blamed: AtomicBool,
     metrics: LinkMetrics,
     cancel: CancellationToken,
 }
@@ -227,6 +234,9 @@ impl ClusterLink {
             report: Mutex::default(),
             wake: Notify::new(),
             has_served: AtomicBool::new(false),
+            isolation: watch::Sender::new(None),
+            fenced_in_version: AtomicU64::new(0),
+            is_blamed: AtomicBool::new(false),
             metrics: LinkMetrics::default(),
             cancel: CancellationToken::new(),
             config,
@@ -236,6 +246,7 @@ impl ClusterLink {
         let tasks = vec![
             tokio::spawn(session::run(Arc::clone(&shared))),
             tokio::spawn(proposals::run(Arc::clone(&shared), queue)),
+            tokio::spawn(isolation::run(Arc::clone(&shared))),
         ];
         Self { shared, proposals, tasks: Arc::new(Mutex::new(tasks)) }
     }

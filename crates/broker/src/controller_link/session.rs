@@ -2,6 +2,7 @@
 //! stream ends.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_metadata::{BrokerDisks, BrokerTraffic, ClusterImage, Record};
@@ -400,6 +401,7 @@ impl ControllerSession {
         match message {
             FromController::Delta(delta) => self.on_delta(shared, &delta).map_err(SessionEnd::Confused),
             FromController::Heartbeat(ack) => {
+                shared.is_blamed.store(ack.isolated, Ordering::Relaxed);
                 if ack.cluster_time_ms > 0 {
                     shared.config.cluster_time.set_from_heartbeat(ack.cluster_time_ms, shared.env.clock.now_ms());
                 }

@@ -2,6 +2,7 @@
 //!
 //! Followers notice a leader that they can't reach. Only pings notice a broker that leads nothing, such as one whose name
 //! still resolves to its old address. The controllers then keep leadership away from it, and findings name it.
+//! A broker without controllers learns from the responses whether it is [isolated](crate::controller_link::Isolation).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,9 +12,8 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_proto::internal::PingRequest;
 use highwater_proto::internal::reports_client::ReportsClient;
-use highwater_types::{BrokerEpoch, BrokerId, HostPort};
+use highwater_types::{BrokerEpoch, BrokerId, HostPort, MetadataVersion};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
 
 use crate::controller_link::ClusterLink;
 use crate::insight::Observer;
@@ -76,8 +76,8 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
 /// Returns the round trip. `None`: there is no response.
 async fn ping(link: &ClusterLink, endpoint: &HostPort) -> Option<Duration> {
     let began = Instant::now();
-    let response =
-        timeout(TIMEOUT, ReportsClient::new(link.peers().channel(endpoint)).ping(PingRequest {})).await.ok()?;
-    // A broker of an earlier release responds that it does not know the call.
-    response.err().is_none_or(|status| status.code() == Code::Unimplemented).then(|| began.elapsed())
+    let mut client = ReportsClient::new(link.peers().channel(endpoint));
+    let response = timeout(TIMEOUT, client.ping(PingRequest { broker_id: link.broker().get() })).await.ok()?.ok()?;
+    link.note_fenced_in(MetadataVersion::new(response.get_ref().fenced_in_version));
+    Some(began.elapsed())
 }

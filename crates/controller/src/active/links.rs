@@ -17,13 +17,20 @@ use tokio::time::Instant;
 const PAUSE_FIRST: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
+/// A link is broken once its pings have failed for this long. By then, all links that broke with it are reported too.
+const BROKEN_AFTER: Duration = Duration::from_secs(3);
+
 /// The leaders that brokers can't reach, as they report them, and the leaderships that were moved because of that.
 #[derive(Debug, Default)]
 pub(super) struct LeaderLinks {
     unreachable: Unreachable,
     /// Unlike `unreachable`, this also has brokers that lead nothing. A single ping is weak evidence, so it only keeps
-    /// leadership from moving to a broker, and never moves it away.
+    /// leadership from moving to a broker.
     unanswered_pings: Unreachable,
+    /// Since when pings have failed, for each pair of active brokers.
+    failing_since: BTreeMap<(BrokerId, BrokerId), Instant>,
+    /// See [`Self::update_isolated`].
+    isolated: Option<BrokerId>,
     moved: BTreeMap<TopicPartition, LeadershipMove>,
 }
 
@@ -77,13 +84,34 @@ impl LeaderLinks {
         &self.unanswered_pings
     }
 
-    /// Returns whether an in-sync replica of the partition can't reach its preferred leader.
+    /// Returns the broker that is blamed for the broken links between active brokers: the one that has lost most peers.
+    ///
+    /// Either end of a single link may be at fault, and clients make progress without either of them. So the choice stays
+    /// as it is, or falls on the one that does not respond.
+    pub(super) fn update_isolated(&mut self, image: &ClusterImage, now: Instant) -> Option<BrokerId> {
+        let failing = self.unanswered_pings.iter().filter(|(from, to)| image.is_active(*from) && image.is_active(*to));
+        self.failing_since =
+            failing.map(|link| (*link, self.failing_since.get(link).copied().unwrap_or(now))).collect();
+        let mut lost_peers = BTreeMap::<BrokerId, BTreeSet<BrokerId>>::new();
+        for &(from, to) in self.failing_since.keys() {
+            lost_peers.entry(from).or_default().insert(to);
+            lost_peers.entry(to).or_default().insert(from);
+        }
+        let broken = self.failing_since.iter().filter(|(_, since)| now.duration_since(**since) >= BROKEN_AFTER);
+        let suspects = broken.flat_map(|(&(from, to), _)| [(from, false), (to, true)]);
+        let blamed =
+            suspects.max_by_key(|&(id, is_silent)| (lost_peers[&id].len(), self.isolated == Some(id), is_silent));
+        self.isolated = blamed.map(|(id, _)| id);
+        self.isolated
+    }
+
+    /// Returns whether the partition's preferred leader is isolated, or an in-sync replica can't reach it.
     pub(super) fn is_preferred_leader_cut_off(&self, image: &ClusterImage, tp: TopicPartition) -> bool {
         let Some((preferred, isr)) = image.partition(tp).and_then(|state| Some((state.replicas.first()?, &state.isr)))
         else {
             return false;
         };
-        isr.iter().any(|from| self.unanswered_pings.contains(&(*from, *preferred)))
+        self.isolated == Some(*preferred) || isr.iter().any(|from| self.unanswered_pings.contains(&(*from, *preferred)))
     }
 
     /// Returns the partitions whose leadership has to move now, because their leaders are cut off. Counts them
@@ -207,5 +235,23 @@ mod tests {
             links.set_unanswered_pings(b(from), &silent.into_iter().collect());
             assert_eq!(links.is_preferred_leader_cut_off(&image, tp), is_cut_off);
         }
+    }
+
+    #[test]
+    fn lasting_ping_failures_isolate_the_broker_that_has_lost_most_peers() {
+        let start = Instant::now();
+        let ((mut image, tp), mut links) = (image(2), LeaderLinks::default());
+        links.set_unanswered_pings(b(1), &[b(2)].into());
+        assert_eq!(links.update_isolated(&image, start), None);
+        links.set_unanswered_pings(b(1), &[b(2), b(3)].into());
+        assert_eq!(links.update_isolated(&image, start + BROKEN_AFTER), Some(b(1)));
+        assert!(links.is_preferred_leader_cut_off(&image, tp));
+        links.set_unanswered_pings(b(1), &[b(2)].into());
+        assert_eq!(links.update_isolated(&image, start + BROKEN_AFTER), Some(b(1)), "the choice is stable");
+        for fenced in [true, false] {
+            image.brokers.get_mut(&b(2)).unwrap().fenced = fenced;
+            assert_eq!(links.update_isolated(&image, start + BROKEN_AFTER), None, "broker 2 was down");
+        }
+        assert_eq!(links.update_isolated(&image, start + BROKEN_AFTER * 2), Some(b(2)));
     }
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 use highwater_env::{Entropy, Net};
 use highwater_metadata::BalanceObstacle;
 use highwater_proto::v1;
-use highwater_types::{ControllerId, ErrorCode, MetadataVersion};
+use highwater_types::{BrokerId, ControllerId, ErrorCode, MetadataVersion};
 use openraft::ServerState;
 use tokio::sync::{mpsc, watch};
 
@@ -63,6 +63,8 @@ pub(crate) struct ActiveLoop {
     pub role: watch::Sender<Role>,
     /// The reason for which automatic balancing is paused. `None` while another controller is active.
     pub balancer_pause: watch::Sender<Option<BalanceObstacle>>,
+    /// The broker that is blamed for broken links between brokers. Its session tells it so.
+    pub isolated_broker: watch::Sender<Option<BrokerId>>,
     /// Becomes true when this controller stops.
     pub stopping: watch::Receiver<bool>,
 }

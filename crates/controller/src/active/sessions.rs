@@ -191,6 +191,12 @@ impl LivenessTracker {
         expired
     }
 
+    /// Returns whether more than one broker has an open stream, and has used up half of its session timeout.
+    pub(crate) fn have_several_fallen_silent(&self, now: Instant) -> bool {
+        let connected = self.brokers.values().filter(|session| session.connection.is_some());
+        connected.filter(|session| session.deadline.is_some_and(|at| at <= now + self.timeout / 2)).count() > 1
+    }
+
     /// Returns why a broker whose time has passed counts as gone.
     pub(crate) fn fence_reason(&self, broker: BrokerId, now: Instant) -> Option<FenceReason> {
         let session = self.brokers.get(&broker)?;
@@ -409,5 +415,19 @@ mod tests {
             sessions.on_connection_refused(BROKER, EPOCH, resumed);
             assert_eq!(sessions.take_expired(&known(), resumed + GRACE), [(BROKER, EPOCH)]);
         }
+    }
+
+    #[tokio::test]
+    async fn a_controller_suspects_itself_only_if_several_open_streams_fall_silent() {
+        let now = Instant::now();
+        let other = BrokerId::new(2);
+        let mut sessions = opened(now);
+        assert!(!sessions.have_several_fallen_silent(now + TIMEOUT));
+        sessions.on_opened(other, EPOCH, NEW, MetadataVersion::ZERO, now + ms(500));
+        assert!(sessions.have_several_fallen_silent(now + TIMEOUT));
+        sessions.on_heartbeat(other, NEW, now + TIMEOUT - ms(500));
+        assert!(!sessions.have_several_fallen_silent(now + TIMEOUT));
+        sessions.on_closed(other, NEW, now + TIMEOUT);
+        assert!(!sessions.have_several_fallen_silent(now + TIMEOUT), "the other broker has died");
     }
 }

@@ -31,6 +31,7 @@ pub(super) struct BrokerSession {
     pub version: MetadataVersion,
     pub role: watch::Receiver<Role>,
     pub activation: Role,
+    pub isolated_broker: watch::Receiver<Option<BrokerId>>,
     pub applied: AppliedState,
     pub raft: Raft,
     pub proposals: Proposals,
@@ -114,7 +115,8 @@ impl BrokerSession {
         let may_stop_now = self.may_stop(image);
         let fenced = image.broker(self.broker).is_none_or(|broker| broker.fenced);
         let cluster_time_ms = self.clocks.cluster_time_ms();
-        let ack = HeartbeatAck { fenced, controlled_shutdown_complete: may_stop_now, cluster_time_ms };
+        let isolated = *self.isolated_broker.borrow() == Some(self.broker);
+        let ack = HeartbeatAck { fenced, isolated, controlled_shutdown_complete: may_stop_now, cluster_time_ms };
         self.send(ToBroker::Heartbeat(ack)).await?;
         Ok(may_stop_now)
     }

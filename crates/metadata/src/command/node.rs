@@ -58,6 +58,10 @@ pub enum NodeCommand {
         unreachable: Unreachable,
         partitions: BTreeSet<TopicPartition>,
     },
+    /// Moves leadership away from a broker that has lost its link to another broker, where other replicas can take over.
+    LeaveIsolatedBroker {
+        broker: BrokerId,
+    },
     /// Reports where logs end, for unclean elections that wait for it ([`crate::ClusterImage::awaits_log_end`]). Other
     /// partitions are skipped, and so are [outdated reports](PartitionLogEnd#structfield.read_in).
     ReportLogEnds {

@@ -56,6 +56,28 @@ pub(super) fn leave_cut_leaders(
     Decision::new(moved.collect(), CommandResponse::Done)
 }
 
+/// Moves leadership from a broker that has lost its link to some other broker, wherever the other in-sync replicas can
+/// take writes. Its partitions may have enough followers, but transactions and queues need calls between any two leaders.
+pub(super) fn leave_isolated_broker(
+    image: &ClusterImage,
+    unanswered_pings: &Unreachable,
+    broker: BrokerId,
+) -> Decision {
+    let brokers = Brokers { unanswered_pings: Some(unanswered_pings), ..Brokers::unchanged(image) };
+    let led = image.partitions_of(broker).filter(|(_, state)| state.leader == Some(broker) && !state.recovering);
+    let moved = led.filter_map(|(partition, old)| {
+        let config = image.topic(partition.topic)?.config();
+        let others: Vec<BrokerId> = old.isr.iter().copied().filter(|member| *member != broker).collect();
+        let state = brokers.decide_leadership(old, old.clone(), &others, &CopyChanges::NONE, &config)?;
+        let leader = state.leader.filter(|leader| others.contains(leader))?;
+        let connected = old.isr.iter().filter(|member| !unanswered_pings.contains(&(**member, leader))).count();
+        let takes_writes = connected >= config.min_insync_effective(old.replication_factor());
+        reach::mark_if(takes_writes, Mark::IsolatedBrokerLeft);
+        takes_writes.then_some(Record::PartitionChanged { partition, state })
+    });
+    Decision::new(moved.collect(), CommandResponse::Done)
+}
+
 /// Returns the replica that should lead instead of a leader that is cut off; `None` if the leader should stay.
 fn find_leader_beyond_cut(
     image: &ClusterImage,

@@ -247,6 +247,7 @@ fn decide_node_command(
         NodeCommand::LeaveCutLeaders { unreachable, partitions } => {
             Ok(cut::leave_cut_leaders(image, unreachable, partitions))
         }
+        NodeCommand::LeaveIsolatedBroker { broker } => Ok(cut::leave_isolated_broker(image, unanswered_pings, *broker)),
         NodeCommand::ReportLogEnds { broker, broker_epoch, ends } => {
             partitions::report_log_ends(image, *broker, *broker_epoch, ends)
         }

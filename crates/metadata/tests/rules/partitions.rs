@@ -471,6 +471,18 @@ fn a_leader_that_is_cut_off_from_its_followers_gives_way_to_one_that_the_others_
 }
 
 #[test]
+fn leadership_leaves_an_isolated_broker_only_if_the_others_can_take_writes() {
+    for (isr, leader) in [(&[1, 2, 3][..], 2), (&[1, 2], 2), (&[1, 3], 1), (&[1], 1)] {
+        let mut cluster = Cluster::with_topic(3, &[]);
+        cluster.set_isr(isr);
+        cluster.unanswered_pings = cut(&[(1, 3), (3, 1)]);
+        cluster.run(&NodeCommand::LeaveIsolatedBroker { broker: b(1) }).unwrap();
+        assert_eq!(cluster.leader(), Some(leader), "{isr:?}");
+        assert_eq!(cluster.partition().unclean, None);
+    }
+}
+
+#[test]
 fn a_leader_stays_if_no_other_side_of_a_cut_is_better() {
     // The leader still reaches one follower, and two replicas in sync are enough.
     let mut cluster = Cluster::with_topic(3, &[]);

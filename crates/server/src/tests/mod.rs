@@ -11,6 +11,7 @@ mod group_lag;
 mod harness;
 mod held_heartbeats;
 mod insight;
+mod isolation;
 mod link;
 mod log_moves;
 mod metrics;

@@ -98,7 +98,7 @@ impl Node {
         records(&response.partitions[0], 0).into_iter().map(|(_, value)| value).collect()
     }
 
-    async fn health(&self) -> ServingStatus {
+    pub(super) async fn health(&self) -> ServingStatus {
         let mut health = HealthClient::new(self.channel());
         soon(health.check(HealthCheckRequest::default())).await.unwrap().into_inner().status()
     }
