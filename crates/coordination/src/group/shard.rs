@@ -47,6 +47,8 @@ pub struct GroupShard {
     /// The number of records in the stored windows of all share groups.
     pub(super) share_records: usize,
     next_retention: Option<Duration>,
+    /// See [`Shard::set_last_foreign_write`]. `None`: not known.
+    last_foreign_write: Option<Duration>,
 }
 
 fn non_empty_write(records: Vec<CoordinatorRecord>) -> Option<Write> {
@@ -79,6 +81,7 @@ impl GroupShard {
             lease_renewed_at: None,
             share_records: 0,
             next_retention: None,
+            last_foreign_write: None,
         }
     }
 
@@ -325,6 +328,10 @@ impl Shard for GroupShard {
         removed.iter().for_each(|(id, _)| self.update_unrecorded(id));
     }
 
+    fn set_last_foreign_write(&mut self, time: Duration) {
+        self.last_foreign_write = Some(time);
+    }
+
     fn loaded(&mut self, now: Now, _: LeaderEpoch, topics: &Topics) -> GroupEffects {
         self.topics = topics.clone();
         self.timers = GroupTimers::default();
@@ -335,7 +342,7 @@ impl Shard for GroupShard {
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
         // Members need time to find the new coordinator, so each of them gets a whole session. That begins when the
         // former coordinator has certainly stopped responding.
-        let begin = now.elapsed + self.config.lease_period();
+        let begin = now.elapsed.max(self.last_foreign_write.unwrap_or(now.elapsed) + self.config.lease_period());
         for (id, entry) in &self.groups {
             for (member, known) in &entry.group.members {
                 let session = begin + known.session_timeout(&self.config);

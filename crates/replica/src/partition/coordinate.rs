@@ -1,6 +1,8 @@
 //! Access of coordinators to the partitions that store their records. Coordinators read and append there, on the
 //! broker that leads the partition.
 
+use std::time::Duration;
+
 use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, EpochHistory};
 use highwater_storage::{Appended, ReadError, ReadPlan};
@@ -47,6 +49,12 @@ impl Partition {
             high_watermark: leader.high_watermark(),
             log_end: log.end_offset(),
         })
+    }
+
+    /// Returns when this replica of an internal topic has last copied records from another leader, by `Clock::now`.
+    /// `None` if it has not since its log was opened.
+    pub fn last_copied_at(&self) -> Option<Duration> {
+        self.lock().role.copied_at()
     }
 
     /// Returns the leader epochs of the local log, of which `epoch` is the last. Fails if this broker does not lead in it.

@@ -185,6 +185,9 @@ impl Partition {
                 };
                 tracing::info!(partition = %self.tp, %offset, end = %log.end_offset(), "truncating the log: {why}");
             }
+            if !batches.is_empty() && self.is_internal() {
+                state.role.set_copied_at(self.context.clock.now());
+            }
             let applied = state.apply_follower_effects(&effects, batches, &deleted_batches, wakeups)?;
             if applied.appended {
                 let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();

@@ -16,6 +16,8 @@ pub(super) struct RoleState {
     online_until: Duration,
     /// True if this replica has left the partition to others because its disk is full, and has not returned since.
     has_left_full_disk: bool,
+    /// When this replica has last appended records as a follower.
+    copied_at: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -95,6 +97,14 @@ impl RoleState {
 
     pub fn set_left_full_disk(&mut self, has_left: bool) {
         self.has_left_full_disk = has_left;
+    }
+
+    pub fn copied_at(&self) -> Option<Duration> {
+        self.copied_at
+    }
+
+    pub fn set_copied_at(&mut self, now: Duration) {
+        self.copied_at = Some(now);
     }
 
     pub fn stays_online(&self, now: Duration) -> bool {
