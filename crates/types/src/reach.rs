@@ -125,7 +125,7 @@ marks! {
         IsrMemberLostRecords = "a member of the ISR fetches below the high watermark";
         FollowerOutOfSpace = "a follower lacks records because its disk is full";
         ProposalOutcomeUnknown = "an ISR proposal gets no response";
-        UnknownProposalSettled = "a later response shows that an ISR proposal without a response changed nothing";
+        UnknownProposalSettled = "a new partition epoch settles an ISR proposal without a response";
         FollowerHasUnknownEpoch = "a follower's last leader epoch is not in the leader's log";
         FollowerEpochDeleted = "the leader has deleted all records of a follower's last leader epoch";
         LateTruncationIgnored = "a response asks for a truncation of a log that has changed since the fetch";

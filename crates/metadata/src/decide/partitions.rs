@@ -31,10 +31,8 @@ pub(super) fn alter_partitions(
     for proposal in proposals {
         let partition = proposal.partition;
         let result = if seen.insert(partition) {
-            decide_proposal(image, broker, proposal).and_then(|(state, changed)| {
-                if changed {
-                    records.push(Record::PartitionChanged { partition, state: state.clone() });
-                }
+            decide_proposal(image, broker, proposal).and_then(|state| {
+                records.push(Record::PartitionChanged { partition, state: state.clone() });
                 if state.leader_epoch != proposal.leader_epoch {
                     reach::mark(Mark::ProposalEndsLeaderEpoch);
                     let asked = proposal.leader_epoch;
@@ -52,14 +50,14 @@ pub(super) fn alter_partitions(
     Ok(Decision::new(records, CommandResponse::PartitionsAltered { partitions: results }))
 }
 
-/// Decides one ISR proposal. Returns the partition's state after it, and whether that has changed. The order of the
+/// Decides one ISR proposal. Returns the partition's state after it, which has a new partition epoch. The order of the
 /// checks matters: any error after the comparison of the epochs tells the leader that its view of the partition is the
 /// current one (T13).
 fn decide_proposal(
     image: &ClusterImage,
     broker: BrokerId,
     proposal: &AlterPartition,
-) -> Result<(PartitionState, bool), CommandError> {
+) -> Result<PartitionState, CommandError> {
     let partition = proposal.partition;
     let topic = image.topic(partition.topic).ok_or(CommandError::UnknownTopicId { topic: partition.topic })?;
     let old = topic.partition(partition.partition).ok_or_else(|| {
@@ -108,7 +106,8 @@ fn decide_proposal(
     }
     let brokers = Brokers::unchanged(image);
     let settled = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, &config);
-    Ok(settled.map_or_else(|| (old.clone(), false), |state| (state, true)))
+    // Even without a change, the new epoch fences the leader's earlier proposals that are still on their way (T82).
+    Ok(settled.unwrap_or_else(|| PartitionState { partition_epoch: old.partition_epoch.next(), ..old.clone() }))
 }
 
 /// Checks that a member of a proposed ISR is unfenced (T10, KIP-841), and still runs in the broker epoch in which it

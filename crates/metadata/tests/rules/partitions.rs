@@ -447,6 +447,14 @@ fn new_partitions_can_have_given_replicas_and_validate_only_adds_nothing() {
     assert_eq!(replicas[1..], [ids(&[3, 2, 1]), ids(&[2, 3, 1])]);
 }
 
+#[test]
+fn a_proposal_without_a_change_raises_the_partition_epoch() {
+    let mut cluster = Cluster::with_topic(3, &[]);
+    let before = cluster.partition().partition_epoch;
+    cluster.set_isr(&[1, 2, 3]);
+    assert_eq!(cluster.partition().partition_epoch, before.next());
+}
+
 /// Pairs of a follower and a leader that it can't fetch from.
 fn cut(pairs: &[(u32, u32)]) -> Unreachable {
     pairs.iter().map(|(from, to)| (b(*from), b(*to))).collect()

@@ -16,20 +16,11 @@ pub struct LeaderConfig {
     pub lag_time_max: Duration,
     /// The pause after each completed or failed proposal.
     pub proposal_backoff: Duration,
-    /// The time for which a proposal without a response may still reach the controller. It is longer than the call's
-    /// deadline.
-    pub proposal_lifetime: Duration,
 }
 
 impl LeaderConfig {
     pub fn new(min_insync: usize, durability: Durability, lag_time_max: Duration) -> Self {
         let durability = if mutation::is_on(Mutation::AckBeforeSync) { Durability::Replicated } else { durability };
-        Self {
-            min_insync,
-            durability,
-            lag_time_max,
-            proposal_backoff: Duration::from_millis(200),
-            proposal_lifetime: Duration::from_secs(10),
-        }
+        Self { min_insync, durability, lag_time_max, proposal_backoff: Duration::from_millis(200) }
     }
 }

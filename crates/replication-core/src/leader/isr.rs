@@ -22,9 +22,8 @@
 //!
 //! **A proposal without a response** may have been accepted, or may still arrive at the controller. No timeout settles
 //! it: if this leader is cut off and replaced, the metadata with the new ISR never reaches it. So the proposed members
-//! count as in sync until the leader has asked again, once the first attempt can't arrive any more
-//! ([`LeaderConfig::proposal_lifetime`]). A response that shows the old partition epoch proves that the first attempt
-//! changed nothing.
+//! count as in sync until the partition epoch has changed. The leader brings that about with another proposal, if need be
+//! of the same ISR: every accepted proposal raises the epoch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -93,7 +92,6 @@ enum ProposalState {
     Idle,
     InFlight {
         proposed_at: PartitionEpoch,
-        sent: Duration,
         members: Vec<BrokerId>,
     },
     /// The controller is at a later partition epoch. The leader proposes nothing until it has the metadata of that
@@ -107,9 +105,6 @@ pub(super) struct IsrProposals {
     state: ProposalState,
     /// Members of proposals at the current partition epoch that got no response.
     pending: BTreeSet<BrokerId>,
-    /// Pending proposals may still arrive at the controller until then. The response to a proposal that is sent later
-    /// settles them.
-    pending_until: Duration,
     /// The leader makes no proposal before this time.
     paused_until: Duration,
 }
@@ -129,6 +124,7 @@ impl IsrProposals {
     /// Forgets all proposals: those made at an older partition epoch are either visible in the metadata now, or void
     /// (T13).
     pub(super) fn on_newer_partition_epoch(&mut self) {
+        reach::mark_if(!self.pending.is_empty(), Mark::UnknownProposalSettled);
         *self = Self::default();
     }
 
@@ -151,10 +147,8 @@ impl IsrProposals {
         config: &LeaderConfig,
         now: Duration,
     ) {
-        let (members, sent) = match &mut self.state {
-            ProposalState::InFlight { proposed_at: at, sent, members } if *at == proposed_at => {
-                (std::mem::take(members), *sent)
-            }
+        let members = match &mut self.state {
+            ProposalState::InFlight { proposed_at: at, members } if *at == proposed_at => std::mem::take(members),
             // The metadata has arrived before this response, and has settled the proposal (T13).
             _ => return,
         };
@@ -165,26 +159,13 @@ impl IsrProposals {
                 self.state = ProposalState::AwaitsMetadata(members);
             }
             ProposalOutcome::Stale => self.state = ProposalState::AwaitsMetadata(members),
-            // The controller is at the leader's partition epoch. So no proposal that arrived before this one was
-            // accepted. That settles the pending proposals, if none of them can still arrive. (If a proposal without
-            // a change is accepted, the pause keeps the leader from repeating it in a busy loop.)
-            ProposalOutcome::Accepted { .. } | ProposalOutcome::Rejected => {
-                if sent >= self.pending_until {
-                    reach::mark_if(!self.pending.is_empty(), Mark::UnknownProposalSettled);
-                    self.pending.clear();
-                }
-            }
+            // The controller is at the leader's partition epoch, so pending proposals can still be accepted.
+            ProposalOutcome::Accepted { .. } | ProposalOutcome::Rejected => {}
             ProposalOutcome::Unknown => {
                 reach::mark(Mark::ProposalOutcomeUnknown);
                 self.pending.extend(members);
-                self.pending_until = now + config.proposal_lifetime;
             }
         }
-    }
-
-    /// Returns whether it is time to ask the controller what became of pending proposals.
-    fn must_settle_unconfirmed(&self, now: Duration) -> bool {
-        !self.pending.is_empty() && now >= self.pending_until
     }
 }
 
@@ -201,7 +182,7 @@ impl Leader {
         let joins = |broker: BrokerId| !self.view.isr.contains(&broker) && self.may_join(broker);
         // This runs for every fetch. So it allocates only if there is something to propose.
         let changes = self.view.isr.iter().any(|b| !stays(*b)) || self.followers.keys().any(|b| joins(*b));
-        if !changes && !self.view.recovering && !self.proposals.must_settle_unconfirmed(self.now) {
+        if !changes && !self.view.recovering && self.proposals.pending.is_empty() {
             return None;
         }
         let isr = self.view.isr.iter().copied().filter(|b| stays(*b));
@@ -211,8 +192,7 @@ impl Leader {
         }
         let epoch_of = |b: &BrokerId| self.followers.get(b).map_or(BrokerEpoch::NONE, |p| p.broker_epoch());
         let new_isr = isr.iter().map(|b| IsrMember { broker: *b, broker_epoch: epoch_of(b) }).collect();
-        self.proposals.state =
-            ProposalState::InFlight { proposed_at: self.view.partition_epoch, sent: self.now, members: isr };
+        self.proposals.state = ProposalState::InFlight { proposed_at: self.view.partition_epoch, members: isr };
         Some(Proposal {
             new_isr,
             leader_epoch: self.view.leader_epoch,

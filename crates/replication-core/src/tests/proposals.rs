@@ -141,17 +141,15 @@ fn with_an_unconfirmed_proposal() -> TestLeader {
 }
 
 #[test]
-fn an_unconfirmed_proposal_counts_until_the_controller_shows_that_it_changed_nothing() {
-    for no_change in [ProposalOutcome::Rejected, accepted(7)] {
-        let mut test = with_an_unconfirmed_proposal();
-        let lifetime = test.leader.config().proposal_lifetime;
-        assert_eq!(test.leader.tick(lifetime - ms(1)), no_effects(), "it may yet be on its way");
-        // There is nothing to change. But the response shows what became of the first proposal.
-        test.at(lifetime);
-        let effects = test.leader.tick(lifetime);
+fn an_unconfirmed_proposal_counts_until_the_partition_epoch_has_changed() {
+    let mut test = with_an_unconfirmed_proposal();
+    for (now, outcome) in [(ms(60_000), ProposalOutcome::Rejected), (ms(61_000), accepted(8))] {
+        // There is nothing to change. But the new epoch fences the first proposal, however late that arrives.
+        let effects = test.at(now).leader.tick(now);
         assert_eq!((members(&effects), effects.high_watermark), (vec![(1, -1), (2, 12)], None));
-        assert_eq!(test.respond_to_proposal(no_change), high_watermark(110));
+        assert_eq!(test.respond_to_proposal(outcome), no_effects());
     }
+    assert_eq!(test.on_view(&view(&[1, 2], 8), &[1, 2, 3]), high_watermark(110));
 }
 
 #[test]
@@ -168,7 +166,7 @@ fn an_unconfirmed_proposal_counts_for_as_long_as_the_controller_does_not_respond
 }
 
 #[test]
-fn the_response_to_a_proposal_that_was_sent_too_early_does_not_settle_an_unconfirmed_one() {
+fn the_rejection_of_a_later_proposal_does_not_settle_an_unconfirmed_one() {
     let mut test = with_an_unconfirmed_proposal();
     // Broker 3 is proposed again, while the first proposal may still arrive after this one.
     let _ = test.at(ms(500)).fetch(3, 110);

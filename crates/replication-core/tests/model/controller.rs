@@ -18,7 +18,6 @@ use crate::steps::Setup;
 
 pub const CLUSTER_ID: &str = "model";
 pub const LAG_TIME_MAX: Duration = Duration::from_secs(3);
-pub const PROPOSAL_LIFETIME: Duration = Duration::from_secs(4);
 const TOPIC: &str = "orders";
 
 /// A version of the metadata, with all that a replica takes from it.
@@ -53,10 +52,7 @@ impl Metadata {
         };
         let topic = image.topic(partition.topic)?.config();
         let min_insync = topic.min_insync_effective(view.replication_factor);
-        let config = LeaderConfig {
-            proposal_lifetime: PROPOSAL_LIFETIME,
-            ..LeaderConfig::new(min_insync, topic.durability, LAG_TIME_MAX)
-        };
+        let config = LeaderConfig::new(min_insync, topic.durability, LAG_TIME_MAX);
         Some(Self { index, image: image.clone(), partition, view, alive: Arc::new(image.active_brokers()), config })
     }
 

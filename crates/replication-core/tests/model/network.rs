@@ -7,7 +7,7 @@ use highwater_metadata::LeaderConfirmation;
 use highwater_replication_core::{FollowerFetch, Proposal, ProposalOutcome};
 use highwater_types::{BrokerEpoch, LeaderEpoch};
 
-use crate::controller::{self, PROPOSAL_LIFETIME};
+use crate::controller;
 use crate::coverage::State;
 use crate::invariants;
 use crate::log::index;
@@ -151,9 +151,7 @@ impl World {
                 return self.serve_fetch(leader, &fetch, self.setup.records_max).map(Body::FetchResult);
             }
             Body::Proposal(sent) => {
-                return self
-                    .decide_proposal(caller, &sent)
-                    .map(|outcome| Body::ProposalResult { id: sent.id, outcome });
+                return Some(Body::ProposalResult { id: sent.id, outcome: self.decide_proposal(caller, &sent) });
             }
             Body::AskLeader { leader } => {
                 let confirmation = self.brokers[leader].leadership()?.confirmation()?;
@@ -186,11 +184,7 @@ impl World {
         Some(result)
     }
 
-    /// Returns `None` if the deadline of the proposal has passed, so that the controller ignores it.
-    fn decide_proposal(&mut self, caller: Caller, sent: &SentProposal) -> Option<ProposalOutcome> {
-        if self.now > sent.sent_at + PROPOSAL_LIFETIME {
-            return None;
-        }
+    fn decide_proposal(&mut self, caller: Caller, sent: &SentProposal) -> ProposalOutcome {
         let before = Rc::clone(self.controller.newest());
         let leader = self.brokers[caller.broker].id;
         let command = controller::propose(before.partition, leader, caller.broker_epoch, &sent.proposal);
@@ -203,7 +197,7 @@ impl World {
         let has_left = |id| after.view.replicas.contains(id) && !after.view.isr.contains(id);
         self.coverage.count_if(before.view.isr.iter().any(has_left), State::LeftIsr);
         // If one attempt is rejected, the other one may still be accepted when it arrives.
-        Some(if outcome == ProposalOutcome::Rejected && sent.is_repeated { ProposalOutcome::Unknown } else { outcome })
+        if outcome == ProposalOutcome::Rejected && sent.is_repeated { ProposalOutcome::Unknown } else { outcome }
     }
 
     /// Passes the outcome of a proposal to its leader. Only the first outcome counts.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::controller::{LAG_TIME_MAX, PROPOSAL_LIFETIME};
+use crate::controller::LAG_TIME_MAX;
 use crate::coverage::State;
 use crate::excuses::Excuses;
 use crate::invariants;
@@ -42,7 +42,7 @@ impl World {
         assert!(is_written, "the partition takes no write after the faults: {self}");
 
         // A proposal that is not settled yet may be repeated once.
-        let settling = (LAG_TIME_MAX + PROPOSAL_LIFETIME).div_duration_f32(ROUND) as usize + 2;
+        let settling = (LAG_TIME_MAX * 2).div_duration_f32(ROUND) as usize + 2;
         (0..settling).for_each(|_| self.calm_round(silent));
         let activity = |world: &Self| (world.network.proposals, world.controller.versions.len());
         let before = activity(self);
