@@ -81,6 +81,11 @@ impl Coordinators {
         group: &GroupId,
         open: OpenSharePartition,
     ) -> Result<(StoredWindow, bool), RequestError> {
+        // The stored state has no leader epoch before the first open, and after a reset of the offsets.
+        if self.link.image().partition(open.partition).is_some_and(|state| state.leader_epoch > open.leader_epoch) {
+            let message = format!("leader epoch {} of partition {} has ended", open.leader_epoch, open.partition);
+            return Err(RequestError::new(ErrorCode::FencedLeaderEpoch, message));
+        }
         let mut opened = self.ask_share(group, ShareRequest::Open(open)).await;
         if opened.as_ref().is_err_and(|error| error.code == ErrorCode::FencedLeaderEpoch) && self.is_current(open).await
         {
@@ -98,8 +103,7 @@ impl Coordinators {
     async fn is_current(&self, open: OpenSharePartition) -> bool {
         let has_epoch =
             || self.link.image().partition(open.partition).is_some_and(|state| state.leader_epoch == open.leader_epoch);
-        // The command changes nothing. It returns once this broker has the active controller's metadata.
-        has_epoch() && self.link.execute(AdminCommand::EnableQueues).await.is_ok() && has_epoch()
+        has_epoch() && self.partitions.confirm_metadata().await && has_epoch()
     }
 
     /// Returns whether the group has used up its memory at this broker.

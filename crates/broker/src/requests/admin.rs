@@ -319,7 +319,11 @@ impl AdminRequests {
         before: Option<Offset>,
     ) -> Result<Offset, RequestError> {
         let image = self.link.known_image().await?;
-        let Some(topic) = image.topic(tp.topic) else { return self.delete_at_leader(caller, tp, before).await };
+        let topic = match image.topic(tp.topic) {
+            Some(topic) => topic,
+            None if caller.is_node => return self.delete_at_leader(caller, tp, before).await,
+            None => return Err(unknown_id(tp.topic)),
+        };
         let checked = self.access.check_topic(caller, Operation::Delete, topic.name.as_str());
         self.access.hide_name(caller, topic, checked)?;
         check_not_internal(caller, "delete records", topic.name.as_str())?;

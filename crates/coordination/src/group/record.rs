@@ -50,6 +50,7 @@ enum Kind {
     ShareGroup = 7,
     ShareState = 8,
     MirrorMark = 9,
+    Barrier = 10,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -247,6 +248,11 @@ pub(super) fn group(id: &GroupId, epoch: i32, empty_since: Option<TimestampMs>) 
     record(&key(Kind::Group, id), Some(value.encode_to_vec()))
 }
 
+/// Returns a record that changes nothing. A replaced coordinator can't commit it, so a response that waits for it is current.
+pub(super) fn barrier() -> CoordinatorRecord {
+    record(&Key { kind: Kind::Barrier.into(), ..Key::default() }, None)
+}
+
 /// Returns the record of a classic group. `None` is a tombstone: the group is not a classic one any more.
 pub(super) fn classic(id: &GroupId, group: Option<&classic::StoredClassicGroup>) -> CoordinatorRecord {
     record(&key(Kind::Classic, id), group.map(classic::encode_group))
@@ -357,13 +363,13 @@ pub(super) fn parse(
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let key = Key::decode(&*found.key).map_err(|error| text(&error))?;
     let kind = Kind::try_from(key.kind).unwrap_or(Kind::Unknown);
-    if kind == Kind::Unknown {
+    if matches!(kind, Kind::Unknown | Kind::Barrier) {
         return Ok(None);
     }
     let group = GroupId::new(&key.group).map_err(|error| text(&error))?;
     let member = || MemberId::new(&key.member).map_err(|error| text(&error));
     let change = match kind {
-        Kind::Unknown => return Ok(None),
+        Kind::Unknown | Kind::Barrier => return Ok(None),
         Kind::Group => {
             let value = found.value.as_deref().map(GroupValue::decode).transpose().map_err(|error| text(&error))?;
             Change::Group(value.map(|value| (value.epoch, value.empty_since.map(TimestampMs::new))))

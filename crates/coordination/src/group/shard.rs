@@ -208,7 +208,9 @@ impl GroupShard {
             }
             Request::CommitOffsets { .. } => self.commit(now, request),
             Request::FetchOffsets { group, partitions, require_stable, member } => {
-                Ok((self.fetch(&group, partitions, require_stable, &member)?, None))
+                // An exactly-once application would repeat records from an outdated offset.
+                let barrier = require_stable.then(record::barrier).into_iter().collect();
+                Ok((self.fetch(&group, partitions, require_stable, &member)?, non_empty_write(barrier)))
             }
             Request::DeleteOffsets { group, partitions } => {
                 let records = self.delete_offsets(&group, &partitions)?;

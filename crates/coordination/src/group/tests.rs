@@ -1055,9 +1055,25 @@ fn a_replaced_coordinator_prolongs_no_session_beyond_that_at_its_successor() {
         now.elapsed += step;
         assert!(now.elapsed < session, "the coordinator never finds out that it was replaced");
     }
-    world.load();
-    world.pass(responded_at + session);
+    // The successor loads a second after the last record, and does not wait for that part of the lease again.
+    let failover = Duration::from_secs(1);
+    world.shard.set_last_foreign_write(world.now.elapsed);
+    world.now.elapsed += failover;
+    let _ = world.shard.loaded(world.now, LeaderEpoch::FIRST, &world.topics);
+    world.pass(responded_at + session - failover);
     assert_eq!(world.shard.group(&group()).members.len(), 1);
     world.pass(step);
     assert_eq!(world.shard.group(&group()).members.len(), 0);
+}
+
+#[test]
+fn stable_offsets_wait_for_a_write_that_a_replaced_coordinator_cannot_commit() {
+    let mut world = World::new();
+    for require_stable in [false, true] {
+        let request = Request::FetchOffsets { group: group(), partitions: None, require_stable, member: None };
+        let write = world.shard.handle(world.now, RequestId(0), request).write;
+        assert_eq!(write.is_some(), require_stable);
+        world.append(write);
+        assert!(world.shard.groups().is_empty());
+    }
 }

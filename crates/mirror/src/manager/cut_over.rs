@@ -88,12 +88,27 @@ async fn remove_fences(mirror: &RunningMirror, image: &ClusterImage) -> Result<(
     if topics.is_empty() {
         return Ok(());
     }
+    // The source's ACLs have no epoch. A replaced manager would remove the fence of its successor's cut-over.
+    confirm_metadata(mirror).await?;
+    let current = mirror.broker.api.image();
+    let is_abandoned = |id: &TopicId| {
+        let state = current.topic(*id).and_then(|topic| topic.mirror.as_deref());
+        state.is_none_or(|state| state.attempt().is_none() && !state.is_promoted())
+    };
+    if !topics.iter().all(is_abandoned) {
+        return Ok(());
+    }
     match mirror.source.delete_acls(&fence).await {
         // The mirror was not allowed to create the fence either.
         Err(error) if error.code.is_some() && !mirror.source.acls().await?.iter().any(|acl| fence.contains(acl)) => {}
         deleted => deleted?,
     }
     mirror.update(MirrorUpdate::FenceRemoved { topics }).await.map_err(|error| error.message)
+}
+
+async fn confirm_metadata(mirror: &RunningMirror) -> Result<(), String> {
+    let is_confirmed = mirror.broker.api.partitions.confirm_metadata().await;
+    is_confirmed.then_some(()).ok_or_else(|| "this broker can't reach a quorum of controllers".to_owned())
 }
 
 impl<'a> CutOver<'a> {
@@ -151,6 +166,8 @@ impl<'a> CutOver<'a> {
     async fn try_to_promote(&mut self) -> Result<(), Obstacle> {
         let topics = self.closing_topics()?;
         if !self.is_fence_created && !self.fence.is_empty() {
+            confirm_metadata(self.mirror).await.map_err(Obstacle::Wait)?;
+            self.closing_topics()?;
             self.mirror.source.create_acls(&self.fence).await?;
             self.is_fence_created = true;
         }

@@ -144,11 +144,12 @@ impl<Waiter> Verifications<Waiter> {
     pub fn take_waiters(&mut self, writer: &Writer, is_confirmed: bool) -> Result<Vec<Waiter>, OutdatedResponse> {
         if let Some(requests) = self.waiting.get_mut(writer)
             && std::mem::take(&mut requests.is_outdated)
+            && !requests.waiters.is_empty()
         {
             return Err(OutdatedResponse);
         }
         let Some(requests) = self.waiting.remove(writer) else { return Ok(Vec::new()) };
-        if is_confirmed {
+        if is_confirmed && !requests.waiters.is_empty() {
             self.confirmed.insert(writer.0.id, writer.1.clone());
         }
         Ok(requests.waiters)
@@ -186,7 +187,9 @@ impl<Waiter> Verifications<Waiter> {
             }
         }
         self.confirmed.clear();
-        std::mem::take(&mut self.waiting).into_values().flat_map(|requests| requests.waiters).collect()
+        // The questions stay open. If this broker leads again before a response arrives, it has missed markers.
+        self.waiting.values_mut().for_each(|requests| requests.is_outdated = true);
+        self.waiting.values_mut().flat_map(|requests| std::mem::take(&mut requests.waiters)).collect()
     }
 }
 
@@ -258,5 +261,15 @@ mod tests {
         assert!(other.is_outdated() && after.is_outdated());
         assert!(!verifications.guard(producer(1, 0)).is_outdated());
         assert_eq!(verifications.guards.len(), 1, "dropped guards are forgotten");
+    }
+
+    #[test]
+    fn a_response_from_an_earlier_leadership_does_not_count() {
+        let mut verifications = Verifications::default();
+        verifications.add_waiter(writer(1, 0), 'a');
+        assert_eq!(verifications.take_all(), ['a']);
+        verifications.add_waiter(writer(1, 0), 'b');
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Err(OutdatedResponse));
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Ok(vec!['b']));
     }
 }
