@@ -108,7 +108,7 @@ pub trait Shard {
     /// Applies one transaction marker. The driver replays markers and records in the order of the log.
     fn replay_marker(&mut self, offset: Offset, marker: EndMarker);
 
-    /// Tells the shard, before [`Self::loaded`], that every record of another coordinator was written before `time`, as
+    /// Tells the shard, before [`Self::loaded`], that every record of its predecessors was written before `time`, as
     /// [`Now::elapsed`].
     fn set_last_foreign_write(&mut self, _time: Duration) {}
 

@@ -283,7 +283,7 @@ impl<S: Shard> LoadedShard<S> {
     /// Runs the shard until it has to be discarded.
     async fn serve(mut self, calls: &mut mpsc::Receiver<QueuedCall<S>>) {
         let topics = self.topics.borrow_and_update().clone();
-        if let Some(time) = self.partition.last_copied_at() {
+        if let Some(time) = self.partition.take_last_copied_at() {
             self.shard.set_last_foreign_write(time);
         }
         let effects = self.shard.loaded(self.now(), self.epoch, &topics);

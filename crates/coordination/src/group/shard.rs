@@ -342,12 +342,14 @@ impl Shard for GroupShard {
         self.heartbeat_numbers = BTreeMap::new();
         self.holds = Holds::default();
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
-        // Members need time to find the new coordinator, so each of them gets a whole session. That begins when the
-        // former coordinator has certainly stopped responding.
-        let begin = now.elapsed.max(self.last_foreign_write.unwrap_or(now.elapsed) + self.config.lease_period());
         for (id, entry) in &self.groups {
             for (member, known) in &entry.group.members {
-                let session = begin + known.session_timeout(&self.config);
+                // A session begins when the former coordinator has certainly stopped responding. The log tells when that
+                // was only for members whose heartbeats renew its lease. They still need time to find this coordinator.
+                let renews_lease = known.classic.is_none() && known.share_session_timeout.is_none();
+                let last_write = self.last_foreign_write.filter(|_| renews_lease).unwrap_or(now.elapsed);
+                let timeout = known.session_timeout(&self.config);
+                let session = (last_write + self.config.lease_period() + timeout).max(now.elapsed + timeout / 2);
                 self.timers.set(id, Timer::Session(member.clone()), Some(session));
                 if !known.revoking.is_empty() {
                     reach::mark(Mark::LoadedWhileRevoking);

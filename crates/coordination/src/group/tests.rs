@@ -1055,8 +1055,8 @@ fn a_replaced_coordinator_prolongs_no_session_beyond_that_at_its_successor() {
         now.elapsed += step;
         assert!(now.elapsed < session, "the coordinator never finds out that it was replaced");
     }
-    // The successor loads a second after the last record, and does not wait for that part of the lease again.
-    let failover = Duration::from_secs(1);
+    // The successor counts from the last record, and not from the end of the failover.
+    let failover = Duration::from_secs(6);
     world.shard.set_last_foreign_write(world.now.elapsed);
     world.now.elapsed += failover;
     let _ = world.shard.loaded(world.now, LeaderEpoch::FIRST, &world.topics);

@@ -67,7 +67,11 @@ pub(super) fn leave_isolated_broker(
     let led = image.partitions_of(broker).filter(|(_, state)| state.leader == Some(broker) && !state.recovering);
     let moved = led.filter_map(|(partition, old)| {
         let config = image.topic(partition.topic)?.config();
-        let others: Vec<BrokerId> = old.isr.iter().copied().filter(|member| *member != broker).collect();
+        // With a leader that the broker still reaches, all replicas can be in sync again.
+        let others = old.isr.iter().copied().filter(|member| *member != broker);
+        let (lost, reached): (Vec<_>, Vec<_>) =
+            others.partition(|member| unanswered_pings.contains(&(broker, *member)));
+        let others = if reached.is_empty() { lost } else { reached };
         let state = brokers.decide_leadership(old, old.clone(), &others, &CopyChanges::NONE, &config)?;
         let leader = state.leader.filter(|leader| others.contains(leader))?;
         let connected = old.isr.iter().filter(|member| !unanswered_pings.contains(&(**member, leader))).count();

@@ -52,9 +52,9 @@ impl Partition {
     }
 
     /// Returns when this replica of an internal topic has last copied records from another leader, by `Clock::now`.
-    /// `None` if it has not since its log was opened.
-    pub fn last_copied_at(&self) -> Option<Duration> {
-        self.lock().role.copied_at()
+    /// `None` if it has not since the last call, whose coordinator may have written later records.
+    pub fn take_last_copied_at(&self) -> Option<Duration> {
+        self.lock().role.take_copied_at()
     }
 
     /// Returns the leader epochs of the local log, of which `epoch` is the last. Fails if this broker does not lead in it.

@@ -99,8 +99,8 @@ impl RoleState {
         self.has_left_full_disk = has_left;
     }
 
-    pub fn copied_at(&self) -> Option<Duration> {
-        self.copied_at
+    pub fn take_copied_at(&mut self) -> Option<Duration> {
+        self.copied_at.take()
     }
 
     pub fn set_copied_at(&mut self, now: Duration) {

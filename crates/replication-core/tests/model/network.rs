@@ -1,7 +1,6 @@
 //! The messages in flight. They can be lost, repeated and delivered in any order.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use highwater_metadata::LeaderConfirmation;
 use highwater_replication_core::{FollowerFetch, Proposal, ProposalOutcome};
@@ -29,7 +28,6 @@ struct Caller {
 struct SentProposal {
     id: u32,
     proposal: Proposal,
-    sent_at: Duration,
     /// The end of the leader's log when its epoch began.
     epoch_start: usize,
     is_repeated: bool,
@@ -101,10 +99,7 @@ impl World {
         let (leadership, _) = self.brokers[at].as_leader().unwrap();
         leadership.calls.push((id, proposal.partition_epoch));
         let epoch_start = index(leadership.leader.epoch_start());
-        self.send(
-            at,
-            Body::Proposal(SentProposal { id, proposal, sent_at: self.now, epoch_start, is_repeated: false }),
-        );
+        self.send(at, Body::Proposal(SentProposal { id, proposal, epoch_start, is_repeated: false }));
     }
 
     pub fn abandon_proposals(&mut self, at: usize) {
