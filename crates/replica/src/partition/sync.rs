@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use highwater_storage::{Flushable, Log, LogError, SyncJob};
-use highwater_types::{Durability, Offset, TimestampMs};
+use highwater_types::{Durability, Offset};
 use tokio::sync::oneshot;
 
 use super::{Partition, PartitionChange, PartitionError};

@@ -115,11 +115,13 @@ impl Log {
         now: TimestampMs,
         high_watermark: Offset,
     ) -> Result<Vec<DeletedSegment>, LogError> {
-        let expired = self.expired_segments(now, high_watermark)?;
-        if let Some(last) = expired.last().filter(|last| last.end_offset > self.start) {
-            self.checked(|log| log.set_start(last.end_offset))?;
-        }
-        Ok(expired)
+        self.checked(|log| {
+            let expired = log.expired_segments(now, high_watermark)?;
+            if let Some(last) = expired.last().filter(|last| last.end_offset > log.start) {
+                log.set_start(last.end_offset)?;
+            }
+            Ok(expired)
+        })
     }
 
     /// Returns the oldest segments that exceed the retention by age or size, and removes nothing. Only whole segments

@@ -134,12 +134,14 @@ impl Log {
     /// Takes the result of a salvage job, and notes the corruption that it has found. Does nothing if the segment was
     /// truncated or deleted meanwhile.
     pub fn finish_salvage(&mut self, Salvaged { sealed, corruption }: Salvaged) {
-        let is_current = self.may_heal_job_write();
-        self.abandon_heal();
-        if is_current && let Some(old) = self.sealed.iter_mut().find(|old| old.base() == sealed.base()) {
-            old.segment.mark_replaced();
-            *old = sealed;
-            corruption.into_iter().for_each(|range| self.note_corruption(range));
-        }
+        self.checked(|log| {
+            let is_current = log.may_heal_job_write();
+            log.abandon_heal();
+            if is_current && let Some(old) = log.sealed.iter_mut().find(|old| old.base() == sealed.base()) {
+                old.segment.mark_replaced();
+                *old = sealed;
+                corruption.into_iter().for_each(|range| log.note_corruption(range));
+            }
+        });
     }
 }

@@ -119,3 +119,19 @@ async fn metadata_that_is_older_than_the_disk_drops_no_tier() {
     tiered.commit_until(|tiered| tiered.committed_tier().end().get() == 2).await;
     assert_eq!(tiered.committed_tier().start, Offset::ZERO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tier_expires_and_is_deleted_only_with_confirmed_metadata() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    tiered.archive(batch_at(&["b"], 5)).await;
+    let tiering = tiered.replicas.tiering.clone().unwrap();
+    let progress = |tiered: &Tiered| (tiered.status().start.get(), tiering.metrics.deleted_objects.get());
+    let confirmed = tiered.replicas.confirmed_version.lock().take();
+    tiered.delete_before(1).await;
+    tiered.configure(&[("retention.ms", "1000")]).await;
+    tiered.settle().await;
+    assert_eq!(progress(&tiered), (1, 0));
+    *tiered.replicas.confirmed_version.lock() = confirmed;
+    tiered.commit_until(|tiered| progress(tiered) == (2, 2)).await;
+}
