@@ -14,10 +14,10 @@ use tonic::{Response, Status};
 use v1::coordinator_client::CoordinatorClient;
 use v1::queues_client::QueuesClient;
 
-use crate::AdminError;
 use crate::call::{call_any_broker, call_broker_once, coordinator_client, queues_client};
 use crate::client::ClientInner;
 use crate::connector::BrokerChannel;
+use crate::{AdminError, ClusterMetadata};
 
 /// The coordinator of one group or transactional id, wherever it is. `S` is the client of the gRPC service to call.
 pub(crate) struct Coordinator<S = CoordinatorClient<BrokerChannel>> {
@@ -61,7 +61,11 @@ impl<S> Coordinator<S> {
             let why = format!("the address of broker {broker}, which is the coordinator, is not known yet");
             return Err(AdminError::new(what, ErrorCode::CoordinatorNotAvailable, why));
         };
-        let response = call_broker_once(&self.client, what, broker, deadline, send((self.service)(channel))).await;
+        let response = tokio::select! {
+            biased;
+            response = call_broker_once(&self.client, what, broker, deadline, send((self.service)(channel))) => response,
+            error = until_fenced(&self.client, what, broker) => Err(error),
+        };
         if let Err(error) = &response
             && may_have_moved(error.code)
         {
@@ -123,7 +127,7 @@ impl<S> Coordinator<S> {
 
     /// Returns the broker that is the coordinator. Asks any broker if it is not known.
     pub async fn find_broker(&self, what: &str, deadline: Instant) -> Result<BrokerId, AdminError> {
-        if let Some(known) = *self.lock_broker() {
+        if let Some(known) = self.lock_broker().filter(|known| !is_fenced(&self.client.image(), *known)) {
             return Ok(known);
         }
         let request = v1::FindCoordinatorRequest { kind: self.kind.into(), key: self.key.clone() };
@@ -145,6 +149,18 @@ impl<S> Coordinator<S> {
     fn lock_broker(&self) -> parking_lot::MutexGuard<'_, Option<BrokerId>> {
         self.broker.lock()
     }
+}
+
+fn is_fenced(image: &ClusterMetadata, broker: BrokerId) -> bool {
+    image.broker(broker).is_some_and(|known| known.fenced)
+}
+
+/// Returns the error for a call to `broker` once that is fenced. An isolated coordinator would hold the call until its timeout.
+async fn until_fenced(client: &ClientInner, what: &str, broker: BrokerId) -> AdminError {
+    // This client may not have heard yet that the broker is back.
+    client.image_when(|image| !is_fenced(image, broker)).await;
+    client.image_when(|image| is_fenced(image, broker)).await;
+    AdminError::new(what, ErrorCode::Unavailable, format!("broker {broker} was fenced before it responded"))
 }
 
 /// Returns whether another broker may be the coordinator, after a response with this code.
