@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 
-use crate::active::{ActiveLoop, Proposals, Role};
+use crate::active::{ActiveLoop, Proposals, Role, SelfCheck};
 use crate::config::ControllerConfig;
 use crate::connections::note_caller;
 use crate::eligibility::VoterEligibility;
@@ -143,6 +143,7 @@ impl Controller {
             role,
             balancer_pause,
             isolated_broker,
+            self_check: SelfCheck::default(),
             stopping,
         };
         let tasks = vec![

@@ -9,7 +9,6 @@ use highwater_metadata::{
     ReplicaReport, decide_with, next_preferred_returns,
 };
 use highwater_proto::v1;
-use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -23,7 +22,6 @@ use super::rivals::Rivals;
 use super::sessions::LivenessTracker;
 use super::{ActiveLoop, Role, not_active};
 use crate::raft::MetadataChange;
-use crate::raft::election::hand_over;
 
 /// The most commands whose records go into one Raft entry.
 const COMMANDS_PER_ENTRY_MAX: usize = 512;
@@ -133,7 +131,11 @@ impl ActiveTerm {
                 }
                 () = sleep_until(self.sessions.next_deadline()) => {
                     self.check_own_pause(controller);
-                    self.hand_over_if_isolated(controller).await?;
+                    // The successor has never heard these brokers, so it fences them if they are really gone.
+                    let are_silent = self.sessions.have_several_fallen_silent(Instant::now());
+                    if are_silent && controller.hand_over_for_brokers().await {
+                        return Err(Deposed);
+                    }
                     self.fence_expired_brokers();
                 }
                 () = sleep_until(preferred_deadline) => {
@@ -149,7 +151,14 @@ impl ActiveTerm {
                     self.own_commands.extend(moves.map(Proposal::internal));
                 }
                 // With this timer the loop runs often, so that a long gap shows a pause of the process.
-                _ = heartbeat.tick() => self.leave_isolated_broker(controller),
+                _ = heartbeat.tick() => {
+                    self.leave_isolated_broker(controller);
+                    let are_lost = self.sessions.are_several_unreachable(&self.image, self.links.unanswered_pings());
+                    let is_lasting = controller.self_check.note_unreachable(are_lost, Instant::now());
+                    if is_lasting && controller.hand_over_for_brokers().await {
+                        return Err(Deposed);
+                    }
+                }
                 changed = metrics.changed() => changed.map_err(|_| Deposed)?,
             }
             self.decide_and_commit(controller, proposals).await?;
@@ -284,20 +293,6 @@ impl ActiveTerm {
             tracing::warn!(%broker, "the broker has lost its link to another broker: moving leadership away from it");
         }
         self.propose(NodeCommand::LeaveIsolatedBroker { broker });
-    }
-
-    /// Lets another controller decide if several brokers have fallen silent at once, because the fault may be in this
-    /// controller's own network. The successor has never heard these brokers, so it fences them if they are really gone.
-    async fn hand_over_if_isolated(&self, controller: &ActiveLoop) -> Result<(), Deposed> {
-        let ActiveLoop { me, raft, peers, config, .. } = controller;
-        if self.sessions.have_several_fallen_silent(Instant::now())
-            && hand_over(me.get(), raft, peers, config.lease()).await
-        {
-            reach::mark(Mark::IsolatedControllerHandsOver);
-            tracing::warn!("several brokers have fallen silent; another controller checks whether it can reach them");
-            return Err(Deposed);
-        }
-        Ok(())
     }
 
     /// Checks whether this process was paused for more than half a session timeout. If so, gives all brokers more

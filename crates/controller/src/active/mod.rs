@@ -17,6 +17,7 @@ mod pauses;
 mod probe;
 mod queue;
 mod rivals;
+mod self_check;
 mod sessions;
 
 use std::sync::Arc;
@@ -25,14 +26,18 @@ use std::time::Duration;
 use highwater_env::{Entropy, Net};
 use highwater_metadata::BalanceObstacle;
 use highwater_proto::v1;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, ControllerId, ErrorCode, MetadataVersion};
 use openraft::ServerState;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 pub(crate) use queue::{AppliedCommand, Heartbeat, Proposal, Proposals, SessionEvent};
+pub(crate) use self_check::SelfCheck;
 pub(crate) use sessions::ConnectionId;
 
 use crate::config::ControllerConfig;
+use crate::raft::election::hand_over;
 use crate::raft::network::Peers;
 use crate::raft::{AppliedState, MetadataChange, Metrics, Raft};
 use crate::services::Clocks;
@@ -65,6 +70,7 @@ pub(crate) struct ActiveLoop {
     pub balancer_pause: watch::Sender<Option<BalanceObstacle>>,
     /// The broker that is blamed for broken links between brokers. Its session tells it so.
     pub isolated_broker: watch::Sender<Option<BrokerId>>,
+    pub self_check: SelfCheck,
     /// Becomes true when this controller stops.
     pub stopping: watch::Receiver<bool>,
 }
@@ -111,6 +117,17 @@ impl ActiveLoop {
         while let Some(proposal) = self.commands.recv().await {
             proposal.reject(not_active(self.me, &metrics.borrow()));
         }
+    }
+
+    /// Lets another controller try to reach the brokers: see [`self_check`]. Returns whether one has taken over.
+    async fn hand_over_for_brokers(&mut self) -> bool {
+        let has_handed_over = self.self_check.admit_hand_over(Instant::now())
+            && hand_over(self.me.get(), &self.raft, &self.peers, self.config.lease()).await;
+        if has_handed_over {
+            reach::mark(Mark::IsolatedControllerHandsOver);
+            tracing::warn!("this controller has lost several brokers; another one checks whether it can reach them");
+        }
+        has_handed_over
     }
 
     /// Returns the current term, if this controller leads in it and has heard from a quorum lately.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, FenceCause, FenceReason, ReplicaReport};
+use highwater_metadata::{ClusterImage, FenceCause, FenceReason, ReplicaReport, Unreachable};
 use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion, TopicPartition};
 use tokio::time::Instant;
 
@@ -195,6 +195,19 @@ impl LivenessTracker {
     pub(crate) fn have_several_fallen_silent(&self, now: Instant) -> bool {
         let connected = self.brokers.values().filter(|session| session.connection.is_some());
         connected.filter(|session| session.deadline.is_some_and(|at| at <= now + self.timeout / 2)).count() > 1
+    }
+
+    /// Returns whether more than one fenced broker may be running without reaching this controller: a connected broker gets
+    /// its responses to pings. If no broker is connected, that holds for each one that was connected in this term.
+    pub(crate) fn are_several_unreachable(&self, image: &ClusterImage, unanswered_pings: &Unreachable) -> bool {
+        let connected = self.brokers.iter().filter(|(_, session)| session.connection.and(session.deadline).is_some());
+        let connected: Vec<BrokerId> = connected.map(|(id, _)| *id).collect();
+        let may_run = |id: BrokerId| match connected[..] {
+            [] => self.brokers.get(&id).is_some_and(|session| session.heard_at.is_some()),
+            _ => connected.iter().any(|witness| !unanswered_pings.contains(&(*witness, id))),
+        };
+        let fenced = image.brokers.values().filter(|broker| broker.fenced && !broker.shutting_down);
+        fenced.filter(|broker| !connected.contains(&broker.id) && may_run(broker.id)).count() > 1
     }
 
     /// Returns why a broker whose time has passed counts as gone.
@@ -429,5 +442,26 @@ mod tests {
         assert!(!sessions.have_several_fallen_silent(now + TIMEOUT));
         sessions.on_closed(other, NEW, now + TIMEOUT);
         assert!(!sessions.have_several_fallen_silent(now + TIMEOUT), "the other broker has died");
+    }
+
+    #[tokio::test]
+    async fn fenced_brokers_are_unreachable_only_while_they_may_be_running() {
+        let now = Instant::now();
+        let [two, three] = [2, 3].map(BrokerId::new);
+        let mut image = known_at(8, true);
+        for id in [two, three] {
+            image.brokers.insert(id, highwater_metadata::BrokerState { id, ..image.brokers[&BROKER].clone() });
+        }
+        let all_respond = Unreachable::new();
+        let mut sessions = opened(now);
+        assert!(sessions.are_several_unreachable(&image, &all_respond));
+        assert!(!sessions.are_several_unreachable(&image, &[(BROKER, three)].into()), "broker 3 is dead");
+        sessions.on_opened(two, EPOCH, NEW, MetadataVersion::ZERO, now);
+        assert!(!sessions.are_several_unreachable(&image, &all_respond));
+        sessions.on_closed(BROKER, OLD, now);
+        sessions.on_closed(two, NEW, now);
+        assert!(sessions.are_several_unreachable(&image, &all_respond), "all streams were reset");
+        let successor = LivenessTracker::new(&image, TIMEOUT, GRACE, now);
+        assert!(!successor.are_several_unreachable(&image, &all_respond));
     }
 }

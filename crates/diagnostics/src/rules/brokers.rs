@@ -203,7 +203,7 @@ fn unresponsive(report: &ClusterReport, broker: &BrokerState) -> Finding {
         }
     };
     let cut_off = cut_off_from(report, broker);
-    let others = report.brokers.keys().filter(|id| **id != broker.id).count();
+    let others = report.image.brokers.values().filter(|other| other.id != broker.id && !other.fenced).count();
     let whom = if (1..others).contains(&cut_off.len()) { brokers(&cut_off) } else { "the other brokers".to_owned() };
     Finding {
         subjects: vec![Subject::Broker(broker.id)],

@@ -83,6 +83,14 @@ fn a_broker_that_shuts_down_is_reported_before_it_has_stopped() {
 }
 
 #[test]
+fn an_isolated_broker_reports_only_its_own_links_as_broken() {
+    let mut fixture = Fixture::with_payments();
+    fixture.report.brokers.retain(|id, _| *id == b(3));
+    fixture.broker(3).links.insert(b(1), highwater_diagnostics::Link::Unanswered);
+    fixture.assert_says("Broker 1 does not respond to broker 3.");
+}
+
+#[test]
 fn an_online_broker_that_does_not_respond_is_reported() {
     let mut fixture = Fixture::with_payments();
     fixture.report.brokers.remove(&b(3));
