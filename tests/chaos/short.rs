@@ -15,8 +15,9 @@ fn from_env(name: &str, default: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_run_with_all_kinds_of_faults_breaks_no_guarantee_and_everything_recovers() {
-    let report = run(LocalClusterConfig::new(BINARY), FaultKind::ALL.iter().copied().collect(), 25).await;
+async fn a_short_run_with_all_short_faults_breaks_no_guarantee_and_everything_recovers() {
+    let kinds = FaultKind::ALL.iter().copied().filter(|kind| !kind.is_long()).collect();
+    let report = run(LocalClusterConfig::new(BINARY), kinds, 25).await;
     let injected = report.kinds.iter().map(|kind| kind.faults).sum::<usize>();
     assert!(injected >= 5 && report.counts.acknowledged > 1_000, "nothing was proved: {report}");
     assert!(report.counts.transactions[0] > 10, "nothing was proved of transactions: {report}");
@@ -48,6 +49,7 @@ async fn run(config: LocalClusterConfig, mut kinds: BTreeSet<FaultKind>, seconds
         kinds,
         partitions: 6,
         heals_within: Duration::from_secs(60),
+        has_kafka_producer: false,
     };
     let (_stop, mut stopping) = watch::channel(false);
     let round = chaos::round(&mut subject, &config, &mut stopping, &mut |text| println!("{text}")).await;

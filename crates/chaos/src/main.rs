@@ -37,6 +37,7 @@ const ROUND_MIN: Duration = Duration::from_secs(5);
 Examples:
   highwater-chaos --minutes 10
   highwater-chaos --seed 7 --minutes 1 --faults kill,hang,flap
+  highwater-chaos --minutes 2 --faults hang-coordinator,cut-nodes,cut-controllers
   highwater-chaos --faults=-disk-full,-kill-all --output json
   highwater-chaos --running ./data            # a cluster of `highwater cluster up --data-dir ./data`
   highwater-chaos --bootstrap kafka-1:9092 --nodes kafka-1,kafka-2,kafka-3 \\
@@ -56,8 +57,9 @@ struct Chaos {
     #[arg(long, default_value = "60", value_parser = clap::value_parser!(u64).range(5..), value_name = "SECONDS")]
     round: u64,
     /// The kinds of faults, separated by commas: kill, hang, restart, kill-brokers, kill-controllers, kill-all, cut,
-    /// one-way, isolate, flap, delay, throttle, reset, disk-full, move, drain, remove (needs 4 brokers); all; none; with
-    /// a minus sign before it, one is left out.
+    /// one-way, isolate, flap, delay, throttle, reset, disk-full, move, drain, remove (needs 4 brokers); the long faults
+    /// hang-coordinator, cut-nodes, cut-controllers (need rounds of 26 s); all; none; with a minus sign before it, one
+    /// is left out.
     #[arg(
         long,
         default_value = "all",
@@ -283,6 +285,7 @@ impl Chaos {
                 kinds: self.faults.0.clone(),
                 partitions: self.partitions,
                 heals_within: Duration::from_secs(self.heals_within),
+                has_kafka_producer: true,
             };
             eprintln!("round {}, seed {}, {} s", rounds.len() + 1, config.seed, length.as_secs());
             let mut say = |text: &str| eprintln!("{:8.2} s  {text}", start.elapsed().as_secs_f64());

@@ -1,4 +1,4 @@
-//! Finds out how long writers had to wait for acknowledgements, and which fault made them wait.
+//! Finds out how long clients had to wait, and which fault made them wait.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,13 +7,57 @@ use serde::Serialize;
 
 use super::driver::InjectedFault;
 use super::fault::FaultKind;
-use crate::history::{Event, PartitionName, Timed};
+use super::load::{FOLLOWING, KAFKA_WRITER};
+use super::verdict::ChaosFinding;
+use crate::history::{Event, PartitionName, ReportedResult, Timed};
 
 /// A partition is stalled if it acknowledges nothing for at least this long although it is written to all the time.
 /// The limit is well above the time that an fsync takes on a busy machine.
 pub const STALL_MIN: Duration = Duration::from_millis(250);
 /// A fault is blamed for a stall that begins at most this long after the fault has ended.
 const BLAMED_WITHIN: Duration = Duration::from_secs(1);
+/// Clients must make progress within this time while one broker is cut off from other nodes.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(15);
+
+/// The clients whose stalls are reported. All but the Kafka producer use the Rust client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientKind {
+    Producer,
+    Consumer,
+    Transactions,
+    KafkaProducer,
+}
+
+impl ClientKind {
+    pub const ALL: [Self; 4] = [Self::Producer, Self::Consumer, Self::Transactions, Self::KafkaProducer];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Producer => "producer",
+            Self::Consumer => "consumer",
+            Self::Transactions => "transactions",
+            Self::KafkaProducer => "Kafka producer",
+        }
+    }
+
+    /// Returns whose progress the event shows: the kind, and the partition or the writer of transactions.
+    fn progress_in(event: &Event) -> Option<(Self, u32)> {
+        match event {
+            Event::Acknowledged { id, partition, .. } => {
+                let kind = if id.writer == KAFKA_WRITER { Self::KafkaProducer } else { Self::Producer };
+                Some((kind, partition.partition.get()))
+            }
+            Event::Read { reader, partition, .. } if *reader == FOLLOWING[0] => {
+                Some((Self::Consumer, partition.partition.get()))
+            }
+            Event::Ended { transaction, reported: ReportedResult::Committed, .. } => {
+                (transaction.writer < KAFKA_WRITER).then_some((Self::Transactions, transaction.writer))
+            }
+            _ => None,
+        }
+    }
+}
 
 /// A time without an acknowledgement, from one partition or from all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +89,8 @@ pub struct Impact {
     pub partitions: usize,
     /// The longest stall of a partition, in seconds.
     pub stall: f64,
+    /// The longest stall of each kind of client, in seconds.
+    pub client_stalls: BTreeMap<ClientKind, f64>,
     /// The longest time in which no partition acknowledged anything, in seconds.
     pub stall_overall: f64,
     /// Seconds from the start of the fault until every partition that it stalled had acknowledged a write again.
@@ -67,6 +113,8 @@ pub struct Stalls {
 pub struct Availability {
     gaps: BTreeMap<PartitionName, Vec<Gap>>,
     overall: Vec<Gap>,
+    /// The times in which a client made no progress in some partition, or committed no transaction.
+    clients: BTreeMap<ClientKind, Vec<Gap>>,
 }
 
 impl Availability {
@@ -76,8 +124,13 @@ impl Availability {
         let tps = (0..partitions).map(|partition| (PartitionName::new(topic, partition), vec![from]));
         let mut times: BTreeMap<PartitionName, Vec<Duration>> = tps.collect();
         let mut all = vec![from];
+        let mut progress: BTreeMap<(ClientKind, u32), Vec<Duration>> = BTreeMap::new();
         for timed in events.iter().filter(|timed| timed.at >= from && timed.at <= to) {
-            if let Event::Acknowledged { partition: tp, .. } = &timed.event
+            if let Some(key) = ClientKind::progress_in(&timed.event) {
+                progress.entry(key).or_insert_with(|| vec![from]).push(timed.at);
+            }
+            if let Event::Acknowledged { id, partition: tp, .. } = &timed.event
+                && id.writer != KAFKA_WRITER
                 && let Some(times) = times.get_mut(tp)
             {
                 times.push(timed.at);
@@ -89,7 +142,28 @@ impl Availability {
             let gaps = times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] });
             gaps.filter(|gap| gap.lasted() >= STALL_MIN).collect()
         };
-        Self { gaps: times.into_iter().map(|(tp, times)| (tp, gaps(times))).collect(), overall: gaps(all) }
+        let mut clients: BTreeMap<ClientKind, Vec<Gap>> = BTreeMap::new();
+        for ((kind, _), times) in progress {
+            clients.entry(kind).or_default().extend(gaps(times));
+        }
+        Self { gaps: times.into_iter().map(|(tp, times)| (tp, gaps(times))).collect(), overall: gaps(all), clients }
+    }
+
+    /// Returns a finding for each kind of client that a long cut has stalled for more than [`PROGRESS_WITHIN`]. A long
+    /// pause has no such limit, because a client of a silent broker first needs its own timeout.
+    pub fn check_progress(&self, fault: &InjectedFault) -> Vec<ChaosFinding> {
+        if !matches!(fault.fault.kind(), FaultKind::CutNodes | FaultKind::CutControllers) {
+            return Vec::new();
+        }
+        let mut findings = Vec::new();
+        for (client, gaps) in &self.clients {
+            let stalls = gaps.iter().map(|gap| gap.to.min(fault.to).saturating_sub(gap.from.max(fault.from)));
+            if let Some(stall) = stalls.max().filter(|stall| *stall > PROGRESS_WITHIN) {
+                let what = format!("the {} stalled for {stall:.1?} during: {}", client.name(), fault.describe());
+                findings.push(ChaosFinding::liveness(fault.from, what));
+            }
+        }
+        findings
     }
 
     /// Returns the effect of each fault on the writers.
@@ -115,7 +189,7 @@ impl Availability {
             stall = own.iter().map(|gap| gap.lasted()).max().unwrap_or_default().max(stall);
             recovery = recovery.max(Some(first.to - fault.from));
         }
-        let overall = self.overall.iter().filter(hit).map(|gap| gap.lasted()).max().unwrap_or_default();
+        let longest = |gaps: &[Gap]| gaps.iter().filter(hit).map(|gap| gap.lasted().as_secs_f64()).fold(0.0, f64::max);
         Impact {
             kind: fault.fault.kind().name(),
             what: fault.describe(),
@@ -126,7 +200,8 @@ impl Availability {
             partitions_stalled: stalled,
             partitions: self.gaps.len(),
             stall: stall.as_secs_f64(),
-            stall_overall: overall.as_secs_f64(),
+            client_stalls: self.clients.iter().map(|(client, gaps)| (*client, longest(gaps))).collect(),
+            stall_overall: longest(&self.overall),
             recovery: recovery.map(|recovery| recovery.as_secs_f64()),
         }
     }
@@ -165,6 +240,8 @@ pub struct KindSummary {
     pub with_stall: usize,
     pub stall_p50: f64,
     pub stall_max: f64,
+    /// The longest stall of each kind of client.
+    pub client_stalls: BTreeMap<ClientKind, f64>,
     pub recovery_p50: f64,
     pub recovery_p99: f64,
     pub recovery_max: f64,
@@ -188,12 +265,18 @@ impl KindSummary {
             let stalls = sorted(those().map(|impact| impact.stall).collect());
             let recoveries = sorted(those().filter_map(|impact| impact.recovery).collect());
             let alone = || those().filter(|impact| !impact.overlapped);
+            let mut client_stalls = BTreeMap::new();
+            for (client, stall) in those().flat_map(|impact| &impact.client_stalls) {
+                let longest = client_stalls.entry(*client).or_insert(0.0);
+                *longest = stall.max(*longest);
+            }
             (!stalls.is_empty()).then(|| Self {
                 kind: kind.name(),
                 faults: stalls.len(),
                 with_stall: recoveries.len(),
                 stall_p50: quantile(&stalls, 0.5),
                 stall_max: quantile(&stalls, 1.0),
+                client_stalls,
                 recovery_p50: quantile(&recoveries, 0.5),
                 recovery_p99: quantile(&recoveries, 0.99),
                 recovery_max: quantile(&recoveries, 1.0),
@@ -253,6 +336,24 @@ mod tests {
         assert_eq!((stalls.count, stalls.p50, stalls.max), (2, 0.5, 1.0));
         let kinds = KindSummary::summaries(&impacts);
         assert_eq!((kinds.len(), kinds[0].faults, kinds[0].with_stall, kinds[0].recovery_max), (1, 2, 1, 1.1));
+    }
+
+    #[test]
+    fn a_trapped_kafka_producer_is_reported_although_others_write() {
+        let rust = (0..20_000).step_by(100).map(|at| (1, at));
+        let acknowledgements = rust.chain([(KAFKA_WRITER, 1_000), (KAFKA_WRITER, 18_000)]).map(|(writer, at)| {
+            let id = RecordId { writer, number: at };
+            let event = Event::Acknowledged { id, partition: PartitionName::new("t", 0), offset: Offset::ZERO };
+            Timed { at: ms(at), event }
+        });
+        let events: Vec<Timed> = acknowledgements.collect();
+        let availability = Availability::from_events(&events, "t", 1, ms(0), ms(20_000));
+        let cut = |to| InjectedFault { fault: Fault::CutNodes(Target::Leader(0)), ..kill(1_000, to) };
+        let kinds = KindSummary::summaries(&availability.impacts(&[cut(18_000)]));
+        let expected = BTreeMap::from([(ClientKind::Producer, 0.0), (ClientKind::KafkaProducer, 17.0)]);
+        assert_eq!(kinds[0].client_stalls, expected);
+        assert_eq!(availability.check_progress(&cut(18_000)).len(), 1);
+        assert!(availability.check_progress(&cut(10_000)).is_empty());
     }
 
     #[test]

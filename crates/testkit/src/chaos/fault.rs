@@ -45,6 +45,9 @@ kinds! {
     Move = "move", "a partition moves off its leader, and back";
     Drain = "drain", "a broker is drained, and undrained";
     Remove = "remove", "a broker is emptied, killed and unregistered, and joins again as a new one";
+    HangCoordinator = "hang-coordinator", "a long SIGSTOP of a transaction coordinator that has just sent markers";
+    CutNodes = "cut-nodes", "a long cut between a leader and all other nodes; clients still reach it";
+    CutControllers = "cut-controllers", "a long cut between a leader and the controllers";
 }
 
 impl FaultKind {
@@ -52,8 +55,20 @@ impl FaultKind {
     pub fn is_of_network(self) -> bool {
         matches!(
             self,
-            Self::Cut | Self::OneWay | Self::Isolate | Self::Flap | Self::Delay | Self::Throttle | Self::Reset
+            Self::Cut
+                | Self::OneWay
+                | Self::Isolate
+                | Self::Flap
+                | Self::Delay
+                | Self::Throttle
+                | Self::Reset
+                | Self::CutNodes
+                | Self::CutControllers
         )
+    }
+    /// Returns whether the fault lasts longer than the cluster may take to work around it. No other fault overlaps it.
+    pub fn is_long(self) -> bool {
+        matches!(self, Self::HangCoordinator | Self::CutNodes | Self::CutControllers)
     }
     /// Returns whether the fault needs a disk that can be filled.
     pub fn is_of_disk(self) -> bool {
@@ -82,6 +97,8 @@ pub enum Target {
     /// The leader of this partition of the topic under load.
     Leader(u32),
     ActiveController,
+    /// The coordinator of the first producer of transactions.
+    TransactionCoordinator,
 }
 
 impl fmt::Display for Target {
@@ -90,6 +107,7 @@ impl fmt::Display for Target {
             Self::Node(node) => node.fmt(f),
             Self::Leader(partition) => write!(f, "the leader of partition {partition}"),
             Self::ActiveController => f.write_str("the active controller"),
+            Self::TransactionCoordinator => f.write_str("a transaction coordinator"),
         }
     }
 }
@@ -146,6 +164,9 @@ pub enum Fault {
     Remove {
         broker: NodeId,
     },
+    HangCoordinator,
+    CutNodes(Target),
+    CutControllers(Target),
 }
 
 impl Fault {
@@ -168,6 +189,9 @@ impl Fault {
             Self::Move { .. } => FaultKind::Move,
             Self::Drain { .. } => FaultKind::Drain,
             Self::Remove { .. } => FaultKind::Remove,
+            Self::HangCoordinator => FaultKind::HangCoordinator,
+            Self::CutNodes(_) => FaultKind::CutNodes,
+            Self::CutControllers(_) => FaultKind::CutControllers,
         }
     }
 
@@ -182,6 +206,8 @@ impl Fault {
                 vec![Target::Node(*broker)]
             }
             Self::Move { partition } => vec![Target::Leader(*partition)],
+            Self::HangCoordinator => vec![Target::TransactionCoordinator],
+            Self::CutNodes(target) | Self::CutControllers(target) => vec![*target],
             Self::KillBrokers | Self::KillControllers | Self::KillAll => Vec::new(),
         }
     }
@@ -195,7 +221,8 @@ impl fmt::Display for Fault {
             Self::Kill(target) | Self::Hang(target) | Self::Restart(target) | Self::Reset(target) => {
                 write!(f, " {target}")
             }
-            Self::KillBrokers | Self::KillControllers | Self::KillAll => Ok(()),
+            Self::KillBrokers | Self::KillControllers | Self::KillAll | Self::HangCoordinator => Ok(()),
+            Self::CutNodes(target) | Self::CutControllers(target) => write!(f, " from {target}"),
             Self::Cut { between: [a, b], resets } => write!(f, " {a} <-> {b}{}", end(resets)),
             Self::OneWay { from, to, resets } => write!(f, " {from} -> {to}{}", end(resets)),
             Self::Isolate { node, resets } => write!(f, " {node}{}", end(resets)),

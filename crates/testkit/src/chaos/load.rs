@@ -9,9 +9,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ChaosError, ChaosFinding};
+use super::kafka_clients::{kafka_context, write_steadily};
+use super::{ChaosError, ChaosFinding, RoundConfig};
 use crate::History;
 use crate::history::{Event, Removal};
+use crate::workloads::BackgroundTask;
 use crate::workloads::appends::{Writers, WritersConfig};
 use crate::workloads::members::Member;
 use crate::workloads::readers::{Reader, Tail};
@@ -22,6 +24,8 @@ pub const REPLICAS_MAX: u32 = 3;
 const WRITERS: u32 = 3;
 /// Producers of transactions. Their writer numbers follow those of the writers of single records.
 const TRANSACTORS: u32 = 2;
+/// The writer number of the steady Kafka producer. Lower numbers are Rust clients, and higher ones aimed transactions.
+pub const KAFKA_WRITER: u32 = WRITERS + TRANSACTORS + 1;
 const MEMBERS_MAX: usize = 3;
 /// Numbers of the readers in the history. `FOLLOWING` read during the round, and `LAST` read everything back at the
 /// end. The first of each reads single records, and the second reads committed transactions.
@@ -74,6 +78,7 @@ pub struct Load {
     topics: Topics,
     history: History,
     writers: Writers,
+    kafka_writer: Option<BackgroundTask>,
     tails: [Tail; 2],
     transactors: Vec<Transactor>,
     churn: JoinHandle<Vec<Member>>,
@@ -81,7 +86,7 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(client: &Client, bootstrap: &str, history: &History, topics: &Topics, seed: u64) -> Self {
+    pub fn start(client: &Client, bootstrap: &str, history: &History, topics: &Topics, config: &RoundConfig) -> Self {
         let burst = WritersConfig {
             writers: WRITERS,
             // About 600 records a second in all. That is enough to notice a stall, and few enough to keep the whole
@@ -99,6 +104,8 @@ impl Load {
                 dense,
             });
         }
+        let write = |stopping| write_steadily(kafka_context(bootstrap, history), topics.clone(), stopping);
+        let kafka_writer = config.has_kafka_producer.then(|| BackgroundTask::start(write));
         let tails = [
             Tail::start_as(client, history, Reader::of_all(FOLLOWING[0]), &topics.events),
             Tail::start_as(client, history, Reader::of_committed(FOLLOWING[1]), &topics.ledger),
@@ -109,17 +116,29 @@ impl Load {
             .collect();
         let (stop_churn, stopping) = watch::channel(false);
         let group = GroupChurn { bootstrap: bootstrap.to_owned(), history: history.clone(), topics: topics.clone() };
-        let churn = tokio::spawn(group.churn(SeededEntropy::new(seed.rotate_left(29)), stopping));
-        Self { topics: topics.clone(), history: history.clone(), writers, tails, transactors, churn, stop_churn }
+        let churn = tokio::spawn(group.churn(SeededEntropy::new(config.seed.rotate_left(29)), stopping));
+        Self {
+            topics: topics.clone(),
+            history: history.clone(),
+            writers,
+            kafka_writer,
+            tails,
+            transactors,
+            churn,
+            stop_churn,
+        }
     }
 
     /// Stops all clients, and returns what went wrong. The group's members stop last, after `group_has_read` has
     /// returned.
     pub async fn stop(self, group_has_read: impl AsyncFnOnce() -> Option<ChaosFinding>) -> Vec<ChaosFinding> {
-        let Self { topics, history, writers, tails, transactors, churn, stop_churn } = self;
+        let Self { topics, history, writers, kafka_writer, tails, transactors, churn, stop_churn } = self;
         let mut shutdown = ClientShutdown { history: history.clone(), findings: Vec::new() };
         stop_churn.send_replace(true);
         shutdown.wait("the writers", writers.stop()).await;
+        if let Some(writer) = kafka_writer {
+            shutdown.wait("the Kafka producer", writer.stop()).await;
+        }
         for transactor in transactors {
             shutdown.wait("a producer of transactions", transactor.stop()).await;
         }
@@ -135,6 +154,11 @@ impl Load {
         }
         shutdown.findings
     }
+}
+
+/// Returns the transactional id of the first producer of transactions.
+pub fn first_transactional_id(history: &History, topics: &Topics) -> String {
+    TransactionLoad::new(history, WRITERS + 1, &topics.ledger, topics.partitions).producer.to_string()
 }
 
 fn resume<T>(error: tokio::task::JoinError) -> T {

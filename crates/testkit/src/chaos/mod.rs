@@ -10,6 +10,7 @@ mod cluster_change;
 mod cluster_under_test;
 mod driver;
 mod fault;
+mod kafka_clients;
 mod load;
 mod removal;
 mod report;
@@ -26,7 +27,7 @@ use highwater_client::{AdminError, Client, ConnectError};
 use highwater_env::{Entropy as _, OsEntropy};
 use tokio::sync::watch;
 
-pub use availability::{Impact, KindSummary, Stalls};
+pub use availability::{ClientKind, Impact, KindSummary, Stalls};
 pub use cluster_under_test::ClusterUnderTest;
 pub use driver::InjectedFault;
 pub use fault::{Fault, FaultKind, Target, parse_kinds};
@@ -60,6 +61,8 @@ pub struct RoundConfig {
     pub partitions: u32,
     /// Everything must work again within this time after the last fault.
     pub heals_within: Duration,
+    /// True if a model of librdkafka writes beside the Rust clients.
+    pub has_kafka_producer: bool,
 }
 
 /// Why a run can't go on. A fault of the cluster itself is not an error but a [`ChaosFinding`].
@@ -99,7 +102,8 @@ pub fn cluster_config(
             without.push("disk-full is left out: this process may not mount a file system (root may)".to_owned());
         }
     }
-    if kinds.iter().any(|kind| kind.is_of_network()) {
+    // A pause of a coordinator works without proxies, but is aimed better with them.
+    if kinds.iter().any(|kind| kind.is_of_network() || kind.is_long()) {
         if crate::proxy::Network::knows_origins() {
             config.proxied = true;
         } else {
@@ -134,16 +138,15 @@ pub async fn round(
     let schedule = Schedule::draw(config.seed, &shape, &config.kinds, RUN_IN, config.length);
 
     let history = History::new();
-    let load = Load::start(&client, &bootstrap, &history, &topics, config.seed);
+    let load = Load::start(&client, &bootstrap, &history, &topics, config);
     let mut watcher = Watcher::new(&client, &history, &topics);
     let mut findings = Vec::new();
-    if until(START_MAX, async || watcher.all_written_since(Duration::ZERO)).await.is_none() {
-        let what =
-            format!("before any fault, not every partition of {} acknowledged within {START_MAX:?}", topics.events);
+    if until(START_MAX, async || watcher.has_load_started()).await.is_none() {
+        let what = format!("before any fault, writes or transactions did not succeed within {START_MAX:?}");
         findings.push(ChaosFinding::liveness(history.now(), what));
     }
     let began = history.now();
-    let driver = Driver::new(subject, &client, &topics.events, &history, &schedule, say);
+    let driver = Driver::new(subject, &client, &topics, &history, &schedule, say);
     let (injected, found) = driver.run(config.length, stop).await?;
     findings.extend(found);
 
@@ -164,6 +167,9 @@ pub async fn round(
     let events = history.events();
     let availability =
         availability::Availability::from_events(&events, &topics.events, topics.partitions, began, ended);
+    if brokers >= REPLICAS_MAX as usize {
+        findings.extend(injected.iter().flat_map(|fault| availability.check_progress(fault)));
+    }
     let path = if findings.is_empty() { None } else { write_history(&history, config.seed) };
     Ok(Round {
         seed: config.seed,

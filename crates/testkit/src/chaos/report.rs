@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::availability::{Impact, KindSummary, Stalls};
+use super::availability::{ClientKind, Impact, KindSummary, Stalls};
 use super::verdict::ChaosFinding;
 use crate::oracle::Suppressed;
 
@@ -101,31 +101,23 @@ impl fmt::Display for Report {
         for left_out in &self.left_out {
             writeln!(f, "{left_out}")?;
         }
-        writeln!(
-            f,
-            "{:16}  {:>6} {:>8} {:>10} {:>10} {:>13} {:>13} {:>13}",
-            "FAULT", "COUNT", "STALLED", "STALL P50", "STALL MAX", "RECOVERY P50", "RECOVERY P99", "RECOVERY MAX"
-        )?;
-        for it in &self.kinds {
-            writeln!(
-                f,
-                "{:16}  {:>6} {:>8} {:>8.2} s {:>8.2} s {:>11.2} s {:>11.2} s {:>11.2} s",
-                it.kind,
-                it.faults,
-                it.with_stall,
-                it.stall_p50,
-                it.stall_max,
-                it.recovery_p50,
-                it.recovery_p99,
-                it.recovery_max
-            )?;
+        write!(f, "Longest stall for each kind of fault:\n{:16} {:>6}", "FAULT", "COUNT")?;
+        for client in ClientKind::ALL {
+            write!(f, " {:>15}", client.name().to_uppercase())?;
+        }
+        for kind in &self.kinds {
+            write!(f, "\n{:16} {:>6}", kind.kind, kind.faults)?;
+            for client in ClientKind::ALL {
+                match kind.client_stalls.get(&client) {
+                    Some(seconds) => write!(f, " {seconds:>13.1} s")?,
+                    None => write!(f, " {:>15}", "-")?,
+                }
+            }
         }
         let skipped = self.rounds.iter().flat_map(|round| &round.impacts).filter(|it| it.skipped.is_some()).count();
         writeln!(
             f,
-            "STALLED: faults after which a partition acknowledged nothing for {:?} or more. RECOVERY: from the fault \
-             to the\nslowest partition's next acknowledged write. Faults overlap; what several did together is \
-             counted for each.",
+            "\nA stall is {:?} or more without progress. Where faults overlap, it is listed for each of them.",
             super::availability::STALL_MIN
         )?;
         if skipped > 0 {

@@ -71,11 +71,33 @@ const TRACKS: [&[FaultKind]; 5] = [
     &[FaultKind::Remove],
 ];
 
+/// The length of a [long fault](FaultKind::is_long). It exceeds the 15 s within which clients must resume, and the 5 s
+/// after which a coordinator sends a marker again.
+const LONG_FAULT: Duration = Duration::from_secs(20);
+/// The time without faults after a long one, in which the broker rejoins.
+const AFTER_LONG_FAULT: Duration = Duration::from_secs(5);
+
 impl Schedule {
     /// Draws faults of these kinds that begin at `start` or later and end by `end`. The same arguments give the same
     /// schedule.
+    ///
+    /// A round begins with one long fault, if it has time for that. Consecutive seeds take the long kinds in turn. If
+    /// there are no other kinds, long faults fill the round.
     pub fn draw(seed: u64, shape: &ClusterShape, kinds: &BTreeSet<FaultKind>, start: Duration, end: Duration) -> Self {
+        let long: Vec<FaultKind> = kinds.iter().copied().filter(|kind| kind.is_long()).collect();
+        let count = if long.len() == kinds.len() { usize::MAX } else { 1 };
+        let first = seed.checked_rem(long.len() as u64).unwrap_or(0) as usize;
+        let draw = Draw { random: SeededEntropy::new(seed), shape };
         let mut episodes = Vec::new();
+        let mut start = start;
+        for kind in long.iter().cycle().skip(first).take(count) {
+            let to = start + LONG_FAULT;
+            if to + AFTER_LONG_FAULT > end {
+                break;
+            }
+            episodes.extend(draw.fault(*kind).map(|fault| Episode { from: start, to, fault }));
+            start = to + AFTER_LONG_FAULT;
+        }
         for (number, track) in TRACKS.iter().enumerate() {
             let kinds: Vec<FaultKind> = track.iter().copied().filter(|kind| kinds.contains(kind)).collect();
             let random = SeededEntropy::new(seed.rotate_left(17) ^ number as u64);
@@ -133,10 +155,14 @@ impl Draw<'_> {
     /// Draws a node. Half of the time it is the leader of a partition or the active controller.
     fn target(&self) -> Option<Target> {
         match self.random.below(4) {
-            0 => Some(Target::Leader(self.random.below(self.shape.partitions.into()) as u32)),
+            0 => Some(self.leader()),
             1 if self.shape.nodes.iter().any(|node| !node.is_broker()) => Some(Target::ActiveController),
             _ => self.one_of(&self.shape.nodes).map(Target::Node),
         }
+    }
+
+    fn leader(&self) -> Target {
+        Target::Leader(self.random.below(self.shape.partitions.into()) as u32)
     }
 
     fn two(&self) -> Option<[Target; 2]> {
@@ -185,6 +211,9 @@ impl Draw<'_> {
             // The other brokers must be enough for all replicas of a partition.
             FaultKind::Remove if self.brokers().len() <= REPLICAS_MAX as usize => return None,
             FaultKind::Remove => Fault::Remove { broker: self.one_of(&self.brokers())? },
+            FaultKind::HangCoordinator => Fault::HangCoordinator,
+            FaultKind::CutNodes => Fault::CutNodes(self.leader()),
+            FaultKind::CutControllers => Fault::CutControllers(self.leader()),
         })
     }
 }
@@ -217,8 +246,9 @@ mod tests {
 
     #[test]
     fn every_kind_asked_for_comes_and_no_other_and_all_end_in_time() {
+        let (long, short): (Vec<FaultKind>, Vec<FaultKind>) = FaultKind::ALL.iter().partition(|kind| kind.is_long());
         for seed in 0..50 {
-            for kinds in [FaultKind::ALL, &[FaultKind::Kill, FaultKind::Flap], &[]] {
+            for kinds in [&long[..], &short[..], &[FaultKind::Kill, FaultKind::Flap], &[]] {
                 let schedule = draw(seed, kinds);
                 let drawn: BTreeSet<FaultKind> = schedule.0.iter().map(|episode| episode.fault.kind()).collect();
                 assert_eq!(drawn, kinds.iter().copied().collect(), "seed {seed}");
@@ -227,6 +257,16 @@ mod tests {
                 assert!(schedule.0.is_sorted_by_key(|episode| episode.from));
             }
         }
+    }
+
+    #[test]
+    fn consecutive_rounds_begin_with_each_long_fault_and_nothing_overlaps_it() {
+        let first_kinds = [6, 7, 8].map(|seed| {
+            let Schedule(episodes) = draw(seed, FaultKind::ALL);
+            assert!(episodes[1..].iter().all(|other| other.from > episodes[0].to && !other.fault.kind().is_long()));
+            episodes[0].fault.kind()
+        });
+        assert_eq!(first_kinds, [FaultKind::HangCoordinator, FaultKind::CutNodes, FaultKind::CutControllers]);
     }
 
     #[test]

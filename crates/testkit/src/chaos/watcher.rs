@@ -7,7 +7,7 @@ use highwater_client::Client;
 use tokio::time::timeout;
 
 use super::ChaosFinding;
-use super::load::{Topics, until};
+use super::load::{KAFKA_WRITER, Topics, until};
 use crate::history::{Event, History, PartitionName, RecordId, ReportedResult, member_of};
 
 /// The cluster may take this long to describe itself.
@@ -19,7 +19,7 @@ pub struct Watcher<'a> {
     topics: &'a Topics,
     /// The number of events that were looked at so far.
     seen: usize,
-    /// When each partition acknowledged a record last.
+    /// When each partition acknowledged a record of a Rust client last.
     written: BTreeMap<PartitionName, Duration>,
     /// When the group began its last commit for each partition.
     committed: BTreeMap<PartitionName, Duration>,
@@ -53,7 +53,9 @@ impl<'a> Watcher<'a> {
         for timed in new {
             match timed.event {
                 Event::Acknowledged { id, partition, .. } if *partition.topic == *self.topics.events => {
-                    self.written.insert(partition, timed.at);
+                    if id.writer < KAFKA_WRITER {
+                        self.written.insert(partition, timed.at);
+                    }
                     if !self.read.contains(&id) {
                         self.unread.insert(id);
                     }
@@ -75,9 +77,10 @@ impl<'a> Watcher<'a> {
         partitions.filter(|tp| times.get(tp).is_none_or(|at| *at <= since)).map(|tp| tp.to_string()).collect()
     }
 
-    pub fn all_written_since(&mut self, since: Duration) -> bool {
+    /// Returns whether every partition has acknowledged a record, and a transaction was committed.
+    pub fn has_load_started(&mut self) -> bool {
         self.catch_up();
-        self.not_since(&self.written, since).is_empty()
+        self.not_since(&self.written, Duration::ZERO).is_empty() && !self.transacted.is_zero()
     }
 
     /// Returns whether writes, transactions and the group have all worked after `since`, no replica is behind, and

@@ -1,15 +1,20 @@
 //! Injects the faults of a schedule, ends them, and keeps a list of what it did.
 
+mod long_faults;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::Client;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster_change::{ClusterChange, REQUEST_MAX};
 use super::cluster_under_test::ClusterUnderTest;
 use super::fault::{Fault, Target};
+use super::kafka_clients::AimedTransactions;
+use super::load::{Topics, first_transactional_id};
 use super::removal::Removal;
 use super::schedule::Schedule;
 use super::{ChaosError, ChaosFinding};
@@ -27,7 +32,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(40);
 const UNDO_MAX: Duration = Duration::from_secs(60);
 /// The longest time that a broker may take to leave the cluster and to join it again, beside the other faults.
 const REMOVAL_MAX: Duration = Duration::from_secs(180);
-/// The longest time that the cluster may take to say which controller is active.
+/// The longest time that the cluster may take to say which node has a role.
 const DESCRIBE_MAX: Duration = Duration::from_secs(1);
 
 /// A fault that was injected, or skipped. Times are those of the history.
@@ -67,6 +72,8 @@ enum ActiveFault {
     /// A node that was sent SIGTERM, and when.
     Ending(NodeId, Instant),
     Paused(NodeId),
+    /// The impairment holds back what other nodes send to the coordinator.
+    PausedCoordinator(NodeId, AimedTransactions, Option<ImpairmentId>),
     Impaired(Vec<ImpairmentId>, Aftermath),
     Full(NodeId),
     /// A move or a drain that began at this time, and the change that undoes it.
@@ -82,7 +89,7 @@ impl ActiveFault {
     fn holds_process(&self, node: NodeId) -> bool {
         match self {
             Self::Dead(nodes) => nodes.contains(&node),
-            Self::Ending(hit, _) | Self::Paused(hit) => *hit == node,
+            Self::Ending(hit, _) | Self::Paused(hit) | Self::PausedCoordinator(hit, ..) => *hit == node,
             Self::Impaired(..) | Self::Full(_) | Self::Changed { .. } | Self::Removing(_) => false,
         }
     }
@@ -91,7 +98,7 @@ impl ActiveFault {
 pub struct Driver<'a> {
     subject: &'a mut ClusterUnderTest,
     client: &'a Client,
-    topic: &'a str,
+    topics: &'a Topics,
     history: &'a History,
     steps: BTreeMap<(Duration, Step), ()>,
     schedule: &'a Schedule,
@@ -99,6 +106,8 @@ pub struct Driver<'a> {
     active: BTreeMap<usize, ActiveFault>,
     /// Nodes that were sent SIGTERM and have not ended yet.
     ending: BTreeSet<NodeId>,
+    /// The producers of all [`AimedTransactions`] of the round.
+    aimed_producers: JoinSet<()>,
     findings: Vec<ChaosFinding>,
     say: &'a mut (dyn FnMut(&str) + Send),
 }
@@ -107,7 +116,7 @@ impl<'a> Driver<'a> {
     pub fn new(
         subject: &'a mut ClusterUnderTest,
         client: &'a Client,
-        topic: &'a str,
+        topics: &'a Topics,
         history: &'a History,
         schedule: &'a Schedule,
         say: &'a mut (dyn FnMut(&str) + Send),
@@ -120,13 +129,14 @@ impl<'a> Driver<'a> {
         Self {
             subject,
             client,
-            topic,
+            topics,
             history,
             steps,
             schedule,
             injected: BTreeMap::new(),
             active: BTreeMap::new(),
             ending: BTreeSet::new(),
+            aimed_producers: JoinSet::new(),
             findings: Vec::new(),
             say,
         }
@@ -165,6 +175,7 @@ impl<'a> Driver<'a> {
             }
             self.restart_ended_nodes().await?;
         }
+        self.aimed_producers.join_all().await;
         Ok((self.injected.into_values().collect(), self.findings))
     }
 
@@ -190,9 +201,12 @@ impl<'a> Driver<'a> {
                 injected.from = self.history.now();
                 (self.say)(&injected.describe());
                 self.history.fault(injected.describe());
-                if let Some(active) = self.inject(number, &fault, &injected.nodes).await? {
-                    self.active.insert(number, active);
-                }
+                let active = if fault.kind().is_long() {
+                    self.inject_long(&fault, injected.nodes[0]).await?
+                } else {
+                    self.inject(number, &fault, &injected.nodes).await?
+                };
+                self.active.extend(active.map(|active| (number, active)));
                 injected.to = self.history.now();
             }
             Err(why) => injected.skipped = Some(why),
@@ -220,7 +234,7 @@ impl<'a> Driver<'a> {
                 Target::Node(node) => node,
                 Target::Leader(partition) => {
                     let metadata = self.client.metadata();
-                    let partitions = metadata.topic(self.topic).map_or(&[][..], |topic| &topic.partitions);
+                    let partitions = metadata.topic(&self.topics.events).map_or(&[][..], |topic| &topic.partitions);
                     let leader = partitions.get(partition as usize).and_then(|partition| partition.leader);
                     leader.map(NodeId::Broker).ok_or_else(|| format!("nobody led partition {partition}"))?
                 }
@@ -228,6 +242,11 @@ impl<'a> Driver<'a> {
                     let asked = timeout(DESCRIBE_MAX, self.client.admin().describe_cluster()).await;
                     let active = asked.ok().and_then(Result::ok).and_then(|cluster| cluster.active_controller);
                     active.map(NodeId::Controller).ok_or("no active controller was found")?
+                }
+                Target::TransactionCoordinator => {
+                    let id = first_transactional_id(self.history, self.topics);
+                    let asked = timeout(DESCRIBE_MAX, self.client.admin().describe_transaction(&id)).await;
+                    NodeId::broker(asked.ok().and_then(Result::ok).ok_or("no coordinator was found")?.coordinator)
                 }
             });
         }
@@ -299,7 +318,7 @@ impl<'a> Driver<'a> {
                 None => None,
             },
             (Fault::Move { partition }, [NodeId::Broker(leader)]) => {
-                let moves = ClusterChange::move_off_leader(self.client, self.topic, *partition, *leader);
+                let moves = ClusterChange::move_off_leader(self.client, &self.topics.events, *partition, *leader);
                 let Some([away, back]) = moves else { return Ok(None) };
                 Some(self.change_cluster(&away, back).await)
             }
@@ -376,6 +395,9 @@ impl<'a> Driver<'a> {
                 }
             }
             Some(ActiveFault::Paused(node)) => self.subject.act(node, Action::Resume).await?,
+            Some(ActiveFault::PausedCoordinator(node, transactions, cut)) => {
+                self.resume_coordinator(node, transactions, cut).await?;
+            }
             Some(ActiveFault::Full(broker)) => {
                 if let Some(disk) = self.subject.disk(broker) {
                     disk.free().map_err(|source| ChaosError::Disk { broker, source })?;
