@@ -255,6 +255,11 @@ chaos minutes="10": release
     cargo build --workspace --locked --bin highwater-chaos
     "{{ target }}/debug/highwater-chaos" --binary "{{ binary }}" --minutes {{ minutes }}
 
+# Check that real clients resume while one node stays faulty: `just progress paused cut-nodes`; skipped without root
+[group("before a release")]
+progress *faults: release
+    timeout 3600 tests/progress/run.sh "{{ binary }}" {{ faults }}
+
 # Check that memory, descriptors and disk space level off while clients come and go; needs at least 60 minutes for that
 [group("before a release")]
 soak minutes="120": release

@@ -41,6 +41,7 @@ summary() { # name, file with its output
     containers) grep -aE 'SKIPPED|image:|acknowledged|blocks run' "$2" ;;
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
     workflows | dist | dist-test) grep -aE '^(Ran|SKIPPED)' "$2" ;;
+    progress) grep -aE '^(SKIPPED|Longest|FAULT)| ok$' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | simulation-mirror | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
@@ -98,6 +99,10 @@ install_for() { # step
         { has ip && has nft && has openssl && has pgrep; } || debian iproute2 nftables openssl procps
       fi
       ;;
+    progress)
+      install_for kafka
+      { has iptables && has ip && has mkfs.ext4; } || debian iptables iproute2 e2fsprogs
+      ;;
     lint | fuzz) has c++ || debian g++ ;;
   esac
 }
@@ -114,6 +119,7 @@ hash_inputs() { # step
     model) paths=(.cargo Cargo.toml Cargo.lock justfile crates/{types,security,record,metadata,replication-core}) ;;
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
+    progress) paths=("${product[@]}" tests/{install.sh,progress,python,kafka} :^crates/testkit) ;;
     kafka | kubernetes | chart | containers | console) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
     *) paths=(.) ;;
   esac

@@ -72,6 +72,8 @@ class Node:
         """Each of `sections` is a dictionary of settings, which are added to the configuration file."""
         self.binary, self.directory = os.path.abspath(binary), Path(directory).absolute()
         self.process = None
+        # The group id under which the process runs, if not that of the test.
+        self.group = None
         self.directory.mkdir(exist_ok=True)
         (self.directory / "highwater.toml").touch()
         self.read_config()
@@ -107,7 +109,8 @@ class Node:
     def start(self, *flags, **variables):
         command = [self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml", *flags]
         with open(self.directory / "node.log", "ab") as log:
-            self.process = subprocess.Popen(command, cwd=self.directory, env=os.environ | variables, stdin=subprocess.PIPE, stdout=log, stderr=log)
+            options = {"cwd": self.directory, "env": os.environ | variables, "group": self.group}
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, **options)
 
     def kill(self):
         """Kills the process with SIGKILL."""
