@@ -57,9 +57,9 @@ struct Chaos {
     #[arg(long, default_value = "60", value_parser = clap::value_parser!(u64).range(5..), value_name = "SECONDS")]
     round: u64,
     /// The kinds of faults, separated by commas: kill, hang, restart, kill-brokers, kill-controllers, kill-all, cut,
-    /// one-way, isolate, flap, delay, throttle, reset, disk-full, move, drain, remove (needs 4 brokers); the long faults
-    /// hang-coordinator, cut-nodes, cut-controllers (need rounds of 26 s); all; none; with a minus sign before it, one
-    /// is left out.
+    /// one-way, isolate, flap, delay, throttle, reset, disk-full, move, drain, remove (needs 4 brokers); the long
+    /// faults hang-coordinator, cut-nodes, cut-controllers (need rounds of 26 s); all; none; with a minus sign before
+    /// it, one is left out.
     #[arg(
         long,
         default_value = "all",
