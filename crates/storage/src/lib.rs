@@ -81,6 +81,7 @@ pub use producers::{
 };
 pub use recovery::RecoveryReport;
 pub use scan::Fault;
+pub use segment::has_unreadable_segments;
 pub use slot_file::SlotFile;
 pub use stall::{StallChange, StallWatch};
 pub use status::DirStatus;

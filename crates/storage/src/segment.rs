@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use highwater_record::{Batch, BatchHeader};
@@ -27,6 +27,15 @@ const POSITIONS_MAX: usize = 8;
 /// The number of bytes to reserve first, once a segment has as many. Most partitions hold next to nothing.
 const ALLOCATE_FIRST: u64 = 64 << 10;
 const ALLOCATE_STEP_MAX: u64 = 16 << 20;
+
+/// The number of segments in this process that are marked as unreadable.
+static UNREADABLE_SEGMENTS: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns false if no log in this process has an [unreadable](crate::Log::unreadable) segment. Readers mark a segment
+/// without its log's lock, so this is how the owner of many idle logs knows when to look at them.
+pub fn has_unreadable_segments() -> bool {
+    UNREADABLE_SEGMENTS.load(Ordering::Relaxed) > 0
+}
 
 /// The part of a segment that readers share. They can still use it after the log has removed the segment.
 pub(crate) struct Segment {
@@ -98,6 +107,7 @@ impl Segment {
     /// Marks the segment as unreadable, if that is what `error` means.
     pub(crate) fn note_read_error(&self, error: &io::Error) {
         if disk::is_unreadable(error) && !self.is_unreadable.swap(true, Ordering::Relaxed) {
+            UNREADABLE_SEGMENTS.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
                 path = %self.log_path().display(), %error,
                 "a segment can't be read; it will be repaired from another replica if there is one. Check the disk"
@@ -123,6 +133,14 @@ impl Segment {
     pub(crate) fn remembered_position(&self, offset: Offset) -> Option<u64> {
         let positions = self.positions.lock();
         positions.iter().find(|(known, _)| *known == offset).map(|(_, position)| *position)
+    }
+}
+
+impl Drop for Segment {
+    fn drop(&mut self) {
+        if self.is_unreadable() {
+            UNREADABLE_SEGMENTS.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 

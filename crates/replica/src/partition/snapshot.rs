@@ -269,7 +269,10 @@ mod tests {
             state.log.open().unwrap().compaction_need(&state.compaction_limits(now, 10)).is_some()
         };
         eventually(has_work).await;
-        assert!(partition.compaction_due(now, 10).is_none() && partition.begin_compaction(now, 10).is_none());
+        assert!(
+            partition.compaction_due(now, 10).is_none()
+                && partition.begin_compaction(&partition.plan_compaction(now, 10)).is_none()
+        );
         assert!(partition.lock_files().now_or_never().is_some());
         drop(reader);
         assert!(partition.compaction_due(now, 10).is_some());

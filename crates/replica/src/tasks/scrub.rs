@@ -257,6 +257,7 @@ mod tests {
         test.disk.fail_reads(Some(".log"));
         sleep(Duration::from_secs(20)).await;
         assert_eq!((test.metrics.scrub_read_errors.get(), has_full_pass()), (2, false));
+        assert!(test.partition(tp).is_idle() && test.partitions.unusable().contains(&tp));
         test.disk.fail_reads(None);
         sleep(Duration::from_secs(10)).await;
         assert_eq!((test.metrics.scrub_read_errors.get(), has_full_pass()), (2, true));

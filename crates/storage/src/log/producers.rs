@@ -422,7 +422,7 @@ pub(super) fn walk_segment(disk: &dyn Disk, sealed: &SealedSegment, mut visit: i
     // corrupt.
     let mut scanner = Scanner::new(&*file, 0, sealed.base(), sealed.len).with_end_offset(Some(sealed.end));
     loop {
-        match scanner.next()? {
+        match scanner.next().inspect_err(|error| sealed.segment.note_read_error(error))? {
             Scanned::Batch { header, position } => {
                 let marker = if header.attributes.is_control() {
                     Batch::from_bytes(scanner.batch_bytes(position, &header)?).ok().as_ref().and_then(marker_of)
