@@ -20,7 +20,7 @@ use highwater_views::{ConfigEntry, ReplicaProgress};
 use super::{Caller, LogDir, unexpected_response};
 use crate::access::AccessControl;
 use crate::audit::AdminChange;
-use crate::controller_link::ClusterLink;
+use crate::controller_link::{ClusterLink, Isolation};
 
 /// The partitions whose logs are on this broker, as far as administration needs them.
 pub trait LocalPartitions: Send + Sync + 'static {
@@ -364,6 +364,9 @@ impl AdminRequests {
         let known = image.topic(topic).ok_or_else(|| unknown_id(topic))?;
         let checked = self.access.check_topic(caller, Operation::Describe, known.name.as_str());
         self.access.hide_name(caller, known, checked)?;
+        if let Some(reason @ Isolation::FromControllers) = *self.link.isolation().borrow() {
+            return Err(RequestError::new(ErrorCode::ControllerNotAvailable, format!("{reason}; ask another broker")));
+        }
         let wanted: BTreeSet<PartitionId> = if partitions.is_empty() {
             (0..).map(PartitionId::new).take(known.partitions.len()).collect()
         } else {

@@ -7,7 +7,9 @@ use highwater_record::{EndTransactionMarker, TransactionResult};
 use highwater_replica::partition::{EndedBy, TransactionEnd, partition_error};
 use highwater_security::{Operation, ResourceType};
 use highwater_storage::ProducerDescription;
-use highwater_types::{ErrorCode, GroupId, PartitionId, ProducerEpoch, RequestError, TopicPartition, TransactionalId};
+use highwater_types::{
+    ErrorCode, GroupId, PartitionId, ProducerEpoch, ProducerId, RequestError, TopicPartition, TransactionalId,
+};
 
 use super::{Caller, CoordinatorRequests, unexpected_response};
 use crate::audit::{AdminChange, partition_name};
@@ -157,7 +159,9 @@ impl CoordinatorRequests {
     ) -> Result<ProducerIdentity, RequestError> {
         self.check_transactional_id(caller, Operation::Write, &end.transactional_id)?;
         let EndTransaction { transactional_id, producer, result, keeps_epoch, connection } = end;
-        let fresh = self.coordinators.producer_ids.next().await?;
+        // Only a producer in its last epoch gets a new id. Without controllers, this broker would run out of ids otherwise.
+        let needs_id = !keeps_epoch && producer.epoch.get() >= i16::MAX - 1;
+        let fresh = if needs_id { self.coordinators.producer_ids.next().await? } else { ProducerId::NONE };
         let id = transactional_id.clone();
         let request = Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch, connection };
         match self.ask_as_producer(caller, &id, request).await? {

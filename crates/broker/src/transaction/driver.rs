@@ -197,7 +197,8 @@ impl ClusterLeaders {
         };
         let mut client = TransactionMarkersClient::new(self.peers.channel(&broker.internal_endpoint));
         let request = WriteMarkersRequest { markers: vec![to_wire(markers, to, &image)] };
-        let asked = tokio::time::timeout(WRITE_TIMEOUT, client.write_markers(request)).await;
+        let call = super::until_fenced(&self.partitions, leader, client.write_markers(request));
+        let asked = tokio::time::timeout(WRITE_TIMEOUT, call).await;
         let response = match asked {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => return Err(request_error(&status)),

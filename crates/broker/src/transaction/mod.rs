@@ -12,3 +12,24 @@
 pub(crate) mod complete;
 pub mod driver;
 pub mod verify;
+
+use highwater_replica::Partitions;
+use highwater_types::BrokerId;
+use tonic::Status;
+
+/// Runs a call to `broker` until that broker is fenced. A silent broker would hold the call until its timeout, although
+/// its successor is known.
+async fn until_fenced<T>(
+    partitions: &Partitions,
+    broker: BrokerId,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let mut images = partitions.images();
+    tokio::select! {
+        biased;
+        response = call => response,
+        true = async { images.wait_for(|image| !image.is_unfenced(broker)).await.is_ok() } => {
+            Err(Status::unavailable(format!("broker {broker} was fenced before it responded")))
+        }
+    }
+}

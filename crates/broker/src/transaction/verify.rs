@@ -57,7 +57,7 @@ impl ClusterVerifier {
             verify_only: !question.joins,
             group_id: String::new(),
         };
-        match client.add_partitions_to_transaction(request).await {
+        match super::until_fenced(&self.partitions, leader.id, client.add_partitions_to_transaction(request)).await {
             Ok(_) => Ok(()),
             Err(status) => Err(request_error(&status)),
         }

@@ -6,6 +6,7 @@
 //! for 2 minutes, and so on, up to an hour. So an unstable link does not move leadership all the time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, Unreachable, cut_off_partitions};
@@ -19,6 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// A link is broken once its pings have failed for this long. By then, all links that broke with it are reported too.
 const BROKEN_AFTER: Duration = Duration::from_secs(3);
+/// A link has recovered once no ping has failed for this long. So a flapping link stays broken.
+const RECOVERED_AFTER: Duration = Duration::from_secs(8);
 
 /// The leaders that brokers can't reach, as they report them, and the leaderships that were moved because of that.
 #[derive(Debug, Default)]
@@ -27,8 +30,8 @@ pub(super) struct LeaderLinks {
     /// Unlike `unreachable`, this also has brokers that lead nothing. A single ping is weak evidence, so it only keeps
     /// leadership from moving to a broker.
     unanswered_pings: Unreachable,
-    /// Since when pings have failed, for each pair of active brokers.
-    failing_since: BTreeMap<(BrokerId, BrokerId), Instant>,
+    /// From when to when pings have failed, for each pair of active brokers whose link has not recovered.
+    failures: BTreeMap<(BrokerId, BrokerId), Range<Instant>>,
     /// See [`Self::update_isolated`].
     isolated: Option<BrokerId>,
     moved: BTreeMap<TopicPartition, LeadershipMove>,
@@ -89,15 +92,18 @@ impl LeaderLinks {
     /// Either end of a single link may be at fault, and clients make progress without either of them. So the choice stays
     /// as it is, or falls on the one that does not respond.
     pub(super) fn update_isolated(&mut self, image: &ClusterImage, now: Instant) -> Option<BrokerId> {
-        let failing = self.unanswered_pings.iter().filter(|(from, to)| image.is_active(*from) && image.is_active(*to));
-        self.failing_since =
-            failing.map(|link| (*link, self.failing_since.get(link).copied().unwrap_or(now))).collect();
+        for link in &self.unanswered_pings {
+            self.failures.entry(*link).or_insert(now..now).end = now;
+        }
+        self.failures.retain(|(from, to), failed| {
+            image.is_active(*from) && image.is_active(*to) && now < failed.end + RECOVERED_AFTER
+        });
         let mut lost_peers = BTreeMap::<BrokerId, BTreeSet<BrokerId>>::new();
-        for &(from, to) in self.failing_since.keys() {
+        for &(from, to) in self.failures.keys() {
             lost_peers.entry(from).or_default().insert(to);
             lost_peers.entry(to).or_default().insert(from);
         }
-        let broken = self.failing_since.iter().filter(|(_, since)| now.duration_since(**since) >= BROKEN_AFTER);
+        let broken = self.failures.iter().filter(|(_, failed)| failed.start + BROKEN_AFTER <= failed.end);
         let suspects = broken.flat_map(|(&(from, to), _)| [(from, false), (to, true)]);
         let blamed =
             suspects.max_by_key(|&(id, is_silent)| (lost_peers[&id].len(), self.isolated == Some(id), is_silent));
@@ -252,6 +258,10 @@ mod tests {
             image.brokers.get_mut(&b(2)).unwrap().fenced = fenced;
             assert_eq!(links.update_isolated(&image, start + BROKEN_AFTER), None, "broker 2 was down");
         }
-        assert_eq!(links.update_isolated(&image, start + BROKEN_AFTER * 2), Some(b(2)));
+        let later = start + BROKEN_AFTER + RECOVERED_AFTER;
+        assert_eq!(links.update_isolated(&image, later), Some(b(2)));
+        links.set_unanswered_pings(b(1), &BTreeSet::new());
+        assert_eq!(links.update_isolated(&image, later + RECOVERED_AFTER / 2), Some(b(2)), "the link may be flapping");
+        assert_eq!(links.update_isolated(&image, later + RECOVERED_AFTER), None);
     }
 }

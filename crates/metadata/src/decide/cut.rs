@@ -56,30 +56,36 @@ pub(super) fn leave_cut_leaders(
     Decision::new(moved.collect(), CommandResponse::Done)
 }
 
-/// Moves leadership from a broker that has lost its link to some other broker, wherever the other in-sync replicas can
-/// take writes. Its partitions may have enough followers, but transactions and queues need calls between any two leaders.
+/// Moves leadership from a broker that has lost its link to some other broker, and removes it from the ISRs of the leaders
+/// that it can't reach. Skips partitions whose other in-sync replicas could not take writes.
+///
+/// The broker's partitions may have enough followers, but transactions and queues need calls between any two leaders.
 pub(super) fn leave_isolated_broker(
     image: &ClusterImage,
     unanswered_pings: &Unreachable,
     broker: BrokerId,
 ) -> Decision {
     let brokers = Brokers { unanswered_pings: Some(unanswered_pings), ..Brokers::unchanged(image) };
-    let led = image.partitions_of(broker).filter(|(_, state)| state.leader == Some(broker) && !state.recovering);
-    let moved = led.filter_map(|(partition, old)| {
+    let in_sync = image.partitions_of(broker).filter(|(_, state)| state.isr.contains(&broker) && !state.recovering);
+    let changed = in_sync.filter_map(|(partition, old)| {
+        let others: Vec<BrokerId> = old.isr.iter().copied().filter(|member| *member != broker).collect();
+        let reached: Vec<BrokerId> =
+            others.iter().copied().filter(|to| !unanswered_pings.contains(&(broker, *to))).collect();
+        let isr = match old.leader? {
+            leader if reached.contains(&leader) => return None,
+            // With a leader that the broker still reaches, all replicas can be in sync again.
+            leader if leader == broker && !reached.is_empty() => reached,
+            _ => others,
+        };
         let config = image.topic(partition.topic)?.config();
-        // With a leader that the broker still reaches, all replicas can be in sync again.
-        let others = old.isr.iter().copied().filter(|member| *member != broker);
-        let (lost, reached): (Vec<_>, Vec<_>) =
-            others.partition(|member| unanswered_pings.contains(&(broker, *member)));
-        let others = if reached.is_empty() { lost } else { reached };
-        let state = brokers.decide_leadership(old, old.clone(), &others, &CopyChanges::NONE, &config)?;
-        let leader = state.leader.filter(|leader| others.contains(leader))?;
+        let state = brokers.decide_leadership(old, old.clone(), &isr, &CopyChanges::NONE, &config)?;
+        let leader = state.leader.filter(|leader| isr.contains(leader))?;
         let connected = old.isr.iter().filter(|member| !unanswered_pings.contains(&(**member, leader))).count();
         let takes_writes = connected >= config.min_insync_effective(old.replication_factor());
         reach::mark_if(takes_writes, Mark::IsolatedBrokerLeft);
         takes_writes.then_some(Record::PartitionChanged { partition, state })
     });
-    Decision::new(moved.collect(), CommandResponse::Done)
+    Decision::new(changed.collect(), CommandResponse::Done)
 }
 
 /// Returns the replica that should lead instead of a leader that is cut off; `None` if the leader should stay.

@@ -491,6 +491,16 @@ fn leadership_leaves_an_isolated_broker_only_if_the_others_can_take_writes() {
 }
 
 #[test]
+fn an_isolated_follower_leaves_the_isr_of_a_leader_that_it_cannot_reach() {
+    for (lost, isr) in [(1, &[1, 2][..]), (2, &[1, 2, 3])] {
+        let mut cluster = Cluster::with_topic(3, &[]);
+        cluster.unanswered_pings = cut(&[(3, lost)]);
+        cluster.run(&NodeCommand::LeaveIsolatedBroker { broker: b(3) }).unwrap();
+        assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(1), &ids(isr)));
+    }
+}
+
+#[test]
 fn a_leader_stays_if_no_other_side_of_a_cut_is_better() {
     // The leader still reaches one follower, and two replicas in sync are enough.
     let mut cluster = Cluster::with_topic(3, &[]);

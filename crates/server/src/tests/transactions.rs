@@ -333,6 +333,15 @@ async fn a_transaction_on_several_brokers_ends_on_all_of_them_although_its_coord
 }
 
 #[tokio::test]
+async fn a_commit_uses_no_producer_id_so_that_it_needs_no_controller() {
+    let (_fake, node, _, [producer]) = start_with_producers(["t"]).await;
+    let next_id = async || node.handle.api().coordinator.init_idempotent_producer(&Caller::local()).await.unwrap().id;
+    let before = next_id().await;
+    end_transaction(&node, "t", producer, true).await.unwrap();
+    assert_eq!(next_id().await.get(), before.get() + 1);
+}
+
+#[tokio::test]
 async fn p4_transactional_records_need_acks_all() {
     let (_fake, node, tp, [producer]) = start_with_producers(["a"]).await;
     let rejected = produce_with_acks(Acks::Leader, &node, tp, "a", producer, (0, "x")).await;
