@@ -95,6 +95,8 @@ struct KnownTopic {
     last: Arc<TopicState>,
     /// The replication factor before any move.
     replicas: u32,
+    /// The oracle judges such a topic as compacted, also after its `cleanup.policy` has changed.
+    began_compacted: bool,
     exists: bool,
 }
 
@@ -141,8 +143,9 @@ impl Administrator {
         for topic in image.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str())) {
             if !topics.contains_key(topic.name.as_str()) {
                 let replicas = topic.partitions[0].replication_factor() as u32;
-                topics
-                    .insert(topic.name.as_str().into(), KnownTopic { last: Arc::clone(topic), replicas, exists: true });
+                let began_compacted = topic.config().cleanup_policy.compacts();
+                let known = KnownTopic { last: Arc::clone(topic), replicas, began_compacted, exists: true };
+                topics.insert(topic.name.as_str().into(), known);
             }
         }
         for (name, known) in topics.iter_mut() {
@@ -216,11 +219,7 @@ impl Inner {
             })
         };
         match change {
-            TopicChange::DeleteRecords { .. }
-                if self.topics.borrow()[topic].last.config().cleanup_policy.compacts() =>
-            {
-                false
-            }
+            TopicChange::DeleteRecords { .. } if self.topics.borrow()[topic].began_compacted => false,
             TopicChange::Recreate | TopicChange::DeleteRecords { .. } => !has_copies(),
             TopicChange::Deny(_) | TopicChange::AddPartition | TopicChange::SetConfig(..) => true,
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum as _};
 use highwater_types::reach::Mark;
 
-use crate::faults::{Kind, Plan};
+use crate::faults::{Kind, NodeFault, Plan};
 use crate::mirror::Ending;
 use crate::mutation::MutationArgs;
 use crate::reach::parse_mark;
@@ -43,13 +43,16 @@ pub struct Args {
     pub minutes: Option<f64>,
     /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
-    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket, administration.
-    /// Scenarios run
+    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket, administration,
+    /// reconfiguration, moments. The kind lasting can only be named alone. Scenarios run
     /// one after the other, and all draws only from the last four: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache,
     /// deposed, power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped,
     /// cancelled, returned, bucket-outage, deposed-uploader, retry-at-tier-end, diverged-from-tier.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
+    /// Like --faults lasting, with this fault: one node keeps it until the progress of all clients has been judged.
+    #[arg(long, value_name = "FAULT", conflicts_with_all = ["faults", "mirror", "replay", "regressions"])]
+    pub lasting: Option<NodeFault>,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
     /// none, or a list of transactions, zombies, pipeline, table, trims, thin, seeks, acks, retention,
     /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
@@ -158,7 +161,9 @@ impl Args {
     /// Draws from the seed what these arguments leave open.
     pub fn plan_of(&self, seed: u64) -> Plan {
         let size = self.size.unwrap_or_else(|| Size::draw(seed));
-        let swarm = Swarm::draw(seed, size, &self.faults.set);
+        let kinds = if self.lasting.is_some() { [Kind::Lasting].into() } else { self.faults.set.clone() };
+        let mut swarm = Swarm::draw(seed, size, &kinds);
+        swarm.lasting = self.lasting.or(swarm.lasting);
         let drawn = || mix::draw(seed, size).into_iter().filter(|workload| swarm.admits(*workload)).collect();
         let mut mix: Mix = self.workloads.set.clone().unwrap_or_else(drawn);
         let needs_bucket = self.faults.set != Kind::swarm() && self.faults.set.iter().any(|kind| kind.needs_bucket());
@@ -193,6 +198,9 @@ impl Args {
         if self.faults.text != "all" {
             flags.extend(["--faults".to_owned(), self.faults.text.clone()]);
         }
+        if let Some(fault) = self.lasting {
+            flags.extend(["--lasting".to_owned(), fault.to_string()]);
+        }
         if self.workloads.text != "drawn" {
             flags.extend(["--workloads".to_owned(), self.workloads.text.clone()]);
         }
@@ -221,6 +229,9 @@ impl FaultsArg {
             "none" => BTreeSet::new(),
             list => list.split(',').map(|name| Kind::from_str(name.trim(), true)).collect::<Result<_, _>>()?,
         };
+        if text != "all" && set.contains(&Kind::Lasting) && set.len() > 1 {
+            return Err("lasting can't be combined with other kinds: progress is promised for one fault".to_owned());
+        }
         Ok(Self { set, text: text.to_owned() })
     }
 }

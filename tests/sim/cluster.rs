@@ -135,8 +135,10 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
     let plain = BrokerConfig::default();
     let swarm = &world.swarm;
     let mix = &swarm.mix;
-    let has_retention = !mix
-        .is_disjoint(&[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue, Workload::Tiered].into());
+    let has_retention = swarm.has_steady_clients()
+        || !mix.is_disjoint(
+            &[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue, Workload::Tiered].into(),
+        );
     let settings = BrokerSettings {
         id: BrokerId::new(id),
         listen: HostPort::new(host.clone(), PORT),

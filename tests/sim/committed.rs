@@ -13,6 +13,8 @@ use highwater_testkit::history::{Event, PartitionName, ReplicaRoles};
 use highwater_types::{BrokerId, TopicId, TopicPartition};
 use tokio::sync::watch;
 
+use crate::cluster::broker_host;
+
 /// Follows the images of all controllers. It starts no task and sends no message, so it does not change a run. Clones
 /// share their state.
 #[derive(Clone, Default)]
@@ -77,7 +79,7 @@ impl CommittedMetadata {
         self.0.replace(Inner { newest: backup, ..Inner::default() });
     }
 
-    /// Looks for a newer image, and adds the partitions that have changed to the history.
+    /// Looks for a newer image, and adds fenced brokers and changed partitions to the history.
     pub fn record_changes(&self, history: &History, at: Duration) -> Option<MetadataChange> {
         let Inner { controllers, newest, recorded, .. } = &mut *self.0.borrow_mut();
         let before = Arc::clone(newest);
@@ -88,6 +90,9 @@ impl CommittedMetadata {
         }
         if newest.version == before.version {
             return None;
+        }
+        for id in before.brokers.keys().filter(|id| before.is_active(**id) && !newest.is_active(**id)) {
+            history.record_at(at, Event::Fenced { node: broker_host(id.get()) });
         }
         for topic in newest.topics.values() {
             for (partition, state) in topic.iter() {

@@ -17,6 +17,7 @@ impl Swarm {
     pub fn voter_count(&self) -> u64 {
         let has_quorum = self.has_spare_controller()
             || self.has(Kind::ControllerDisks)
+            || self.has_steady_clients()
             || self.has(Kind::Restore)
             || self.mix.contains(&Workload::Permissions)
             || Rng::new(self.seed, "quorum").chance(QUORUM_PERCENT);

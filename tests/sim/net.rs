@@ -38,6 +38,8 @@ struct ConnectionEnd {
     /// The host that this end is on, and the host of the other end.
     hosts: (String, String),
     is_reset: bool,
+    /// Reads wait, whatever has arrived.
+    is_stalled: bool,
     /// Wakes the tasks that wait to read and to write, in the order of [`Direction`].
     waiting: [Option<Waker>; 2],
 }
@@ -73,11 +75,28 @@ impl Connections {
         hit
     }
 
+    /// Holds back what `host` receives on its open connections with `peers`, as lost packets or a stuck proxy do.
+    pub fn stall(&self, host: &str, peers: &[String]) {
+        for end in self.open().ends.values_mut() {
+            end.is_stalled |= end.hosts.0 == host && peers.contains(&end.hosts.1);
+        }
+    }
+
+    /// Ends [`Self::stall`].
+    pub fn release(&self, host: &str) {
+        let mut woken = Vec::new();
+        for end in self.open().ends.values_mut().filter(|end| end.is_stalled && end.hosts.0 == host) {
+            end.is_stalled = false;
+            woken.extend(end.waiting[Direction::Read as usize].take());
+        }
+        woken.into_iter().for_each(Waker::wake);
+    }
+
     fn add(&self, stream: TcpStream, hosts: (String, String)) -> BoxedIo {
         let mut open = self.open();
         open.made += 1;
         let number = open.made;
-        open.ends.insert(number, ConnectionEnd { hosts, is_reset: false, waiting: [None, None] });
+        open.ends.insert(number, ConnectionEnd { hosts, is_reset: false, is_stalled: false, waiting: [None, None] });
         BoxedIo::new(Connection { stream, number, connections: self.clone() })
     }
 }
@@ -177,12 +196,12 @@ enum Direction {
 }
 
 impl Connection {
-    /// Fails if the connection was reset. Otherwise a later reset wakes `cx`.
-    fn check(&self, direction: Direction, cx: &Context<'_>) -> io::Result<()> {
+    /// Fails if the connection was reset. Otherwise returns whether it is stalled. A reset or a release wakes `cx`.
+    fn check(&self, direction: Direction, cx: &Context<'_>) -> io::Result<bool> {
         match self.connections.open().ends.get_mut(&self.number) {
             Some(end) if !end.is_reset => {
                 end.waiting[direction as usize] = Some(cx.waker().clone());
-                Ok(())
+                Ok(end.is_stalled)
             }
             _ => Err(io::Error::new(io::ErrorKind::ConnectionReset, "simulated: the connection was reset")),
         }
@@ -197,7 +216,9 @@ impl Drop for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check(Direction::Read, cx)?;
+        if self.check(Direction::Read, cx)? {
+            return Poll::Pending;
+        }
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }

@@ -120,7 +120,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &event_log));
     let watch = DiskWatch::start(&nodes, &world, &history, &progress.suppressed);
     let operator = Operator::start(&mut sim, &world, &event_log, scaler, &watch);
-    let work = Workloads::start(&mut sim, &world, &history, &operator);
+    let work = Workloads::start(&mut sim, &world, &history, &operator, &event_log);
     let administrator = Administrator::start(&mut sim, &world, &history, &event_log);
     while !work.is_ready() {
         step(&mut sim, progress, &history);
@@ -146,6 +146,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         administrator.iter().for_each(|administrator| administrator.observe(now));
         restore.iter_mut().for_each(|restore| restore.advance(now));
         change.iter().for_each(|change| agenda.on_change(now - start, change));
+        agenda.on_history(now - start, &history, || injector.stage(&world.swarm));
         while let Some((number, fault)) = agenda.next_due(now - start, || injector.stage(&world.swarm)) {
             if let Err(why) = injector.apply(&mut sim, &fault) {
                 event_log.add_at(now, format!("[{number}] left out, because {why}: {fault}"));
@@ -155,6 +156,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             record_fault(&history, &world.swarm.clients(), now, &fault);
             if let Fault::Crash { host, .. } = &fault {
                 work.on_crash(host, now);
+            } else if let Fault::Reconfigure(change) = fault {
+                work.reconfigure(change);
             } else if fault == Fault::RestoreMetadata {
                 load_end = load_end.max(now + RESTORE_NOTICED_WITHIN);
             }
@@ -231,8 +234,13 @@ fn run_restore(
 /// Adds a fault to the history.
 fn record_fault(history: &History, clients: &[String], at: Duration, fault: &Fault) {
     history.record_at(at, Event::Fault { what: fault.to_string() });
-    if *fault == Fault::RestoreMetadata {
-        history.record_at(at, Event::MetadataRestored);
+    match fault {
+        Fault::RestoreMetadata => history.record_at(at, Event::MetadataRestored),
+        Fault::Lasts { host, is_silent } => {
+            history.record_at(at, Event::LastingFault { node: host.clone(), is_silent: *is_silent });
+        }
+        Fault::HasLasted => history.record_at(at, Event::LastingFaultEnds),
+        _ => {}
     }
     if may_set_cluster_time_back(fault, clients) {
         history.record_at(at, Event::ClusterTimeInDoubt);
@@ -252,7 +260,11 @@ fn record_fault(history: &History, clients: &[String], at: Duration, fault: &Fau
 fn may_set_cluster_time_back(fault: &Fault, clients: &[String]) -> bool {
     let is_node = |host: &String| !clients.contains(host);
     match fault {
-        Fault::Clock { host, .. } | Fault::Hang { host } | Fault::Resume { host } => is_node(host),
+        Fault::Clock { host, .. }
+        | Fault::Hang { host }
+        | Fault::Pause { host }
+        | Fault::Resume { host }
+        | Fault::ReleaseConnections { host } => is_node(host),
         Fault::Hold { a, b } | Fault::Release { a, b } | Fault::Delay { a, b, .. } | Fault::NoDelay { a, b } => {
             is_node(a) && is_node(b)
         }

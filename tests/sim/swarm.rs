@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use clap::ValueEnum as _;
 use highwater_client::NewTopic;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::BROKERS;
-use crate::faults::Kind;
+use crate::faults::{Kind, NodeFault};
 use crate::rng::Rng;
 use crate::size::Size;
 use crate::workloads::mix::{Mix, Workload};
@@ -24,6 +25,12 @@ const RECKLESS_PERCENT: u64 = 20;
 const BUCKET_PERCENT: u64 = 70;
 /// The chance of [`Kind::Administration`] in a small run.
 const ADMINISTRATION_PERCENT: u64 = 50;
+/// The chance of [`Kind::Reconfiguration`].
+const RECONFIGURATION_PERCENT: u64 = 30;
+/// The chance that a small run has only [`Kind::Lasting`].
+const LASTING_PERCENT: u64 = 25;
+/// The chance that a small run has [`Kind::Moments`], and at most one other kind.
+const MOMENTS_PERCENT: u64 = 15;
 /// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
 const TIER_SCENARIO_PERCENT: u64 = 30;
 
@@ -38,6 +45,8 @@ pub struct Swarm {
     pub mix: Mix,
     #[serde(rename = "faults")]
     pub kinds: BTreeSet<Kind>,
+    /// The fault of a run with [`Kind::Lasting`].
+    pub lasting: Option<NodeFault>,
     /// The scenario that the seed adds to `kinds` if the run is tiered.
     #[serde(skip)]
     tier_scenario: Option<Kind>,
@@ -67,6 +76,7 @@ impl Default for Swarm {
             size: Size::Small,
             mix: Mix::new(),
             kinds: BTreeSet::new(),
+            lasting: None,
             tier_scenario: None,
             is_reckless: false,
             brokers: BROKERS,
@@ -109,6 +119,7 @@ impl Swarm {
         // A restore of the metadata undoes changes of topics and ACLs.
         if kinds.contains(&Kind::Restore) {
             kinds.remove(&Kind::Administration);
+            kinds.remove(&Kind::Reconfiguration);
         }
         let has = |kind| kinds.contains(&kind);
         let is_shaped = has(Kind::Configs) || has(Kind::Moves);
@@ -116,6 +127,7 @@ impl Swarm {
             seed,
             size,
             mix: Mix::new(),
+            lasting: has(Kind::Lasting).then(|| Rng::new(seed, "lasting fault").pick(NodeFault::value_variants())),
             tier_scenario: (*asked == Kind::swarm()).then(|| draw_tier_scenario(seed, &kinds)).flatten(),
             // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
             is_reckless: has(Kind::DivergedFromTier)
@@ -145,6 +157,11 @@ impl Swarm {
 
     pub fn has(&self, kind: Kind) -> bool {
         self.kinds.contains(&kind)
+    }
+
+    /// Returns whether the clients of [`crate::workloads::steady`] run.
+    pub fn has_steady_clients(&self) -> bool {
+        self.has(Kind::Lasting) || self.has(Kind::Moments)
     }
 
     /// Returns whether the workload may be drawn. A restore of the metadata undoes changes of topics and ACLs.
@@ -186,6 +203,15 @@ impl Swarm {
 }
 
 fn draw_kinds(seed: u64, size: Size, rng: &Rng) -> BTreeSet<Kind> {
+    let mode = Rng::new(seed, "mode").below(100);
+    if size == Size::Small && mode < LASTING_PERCENT {
+        return [Kind::Lasting].into();
+    }
+    if size == Size::Small && mode < LASTING_PERCENT + MOMENTS_PERCENT {
+        // Among many other faults, the cluster would hardly move on while a node is away.
+        let other = rng.pick(&[Kind::Crash, Kind::Network, Kind::Restart, Kind::Moves, Kind::Administration]);
+        return [Kind::Moments].into_iter().chain(rng.chance(50).then_some(other)).collect();
+    }
     let density = rng.pick(&size.densities());
     let is_common = |kind: &Kind| matches!(kind, Kind::Moves | Kind::Configs);
     loop {
@@ -198,6 +224,8 @@ fn draw_kinds(seed: u64, size: Size, rng: &Rng) -> BTreeSet<Kind> {
             let percent = if size == Size::Small { ADMINISTRATION_PERCENT } else { ADMINISTRATION_PERCENT / 2 };
             let is_administered = Rng::new(seed, "administration").chance(percent);
             kinds.extend(is_administered.then_some(Kind::Administration));
+            let is_reconfigured = Rng::new(seed, "reconfiguration").chance(RECONFIGURATION_PERCENT);
+            kinds.extend(is_reconfigured.then_some(Kind::Reconfiguration));
             return kinds;
         }
     }
@@ -208,7 +236,8 @@ fn draw_tier_scenario(seed: u64, kinds: &BTreeSet<Kind>) -> Option<Kind> {
     let scenario = rng.pick(&[Kind::BucketOutage, Kind::DeposedUploader, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
     // This scenario destroys last copies, which no seed with flipped bits does.
     let is_possible = scenario != Kind::DivergedFromTier || !kinds.contains(&Kind::Bits);
-    (is_possible && rng.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
+    let has_one_faulty_node = kinds.contains(&Kind::Lasting) || kinds.contains(&Kind::Moments);
+    (is_possible && !has_one_faulty_node && rng.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
 }
 
 impl fmt::Display for Swarm {
@@ -216,6 +245,7 @@ impl fmt::Display for Swarm {
         let kinds: Vec<String> = self.kinds.iter().map(Kind::to_string).collect();
         write!(f, "size {}; faults {}; {} controller(s); ", self.size, kinds.join(","), self.voter_count())?;
         write!(f, "{} brokers with {} data dir(s)", self.brokers, self.data_dirs)?;
+        self.lasting.map_or(Ok(()), |fault| write!(f, "; the lasting fault is {fault}"))?;
         if self.is_reckless { f.write_str("; last copies may be destroyed") } else { Ok(()) }
     }
 }

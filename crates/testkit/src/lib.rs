@@ -10,6 +10,7 @@ pub mod shrink;
 pub mod workloads;
 
 pub use highwater_local_cluster as local_cluster;
+pub use highwater_record::partition_for_key;
 pub use highwater_storage::sim;
 pub use history::{Event, History, RecordId};
 pub use local_cluster::{ClusterError, Directory, LocalCluster, LocalClusterConfig, NodeId, proxy};

@@ -78,8 +78,8 @@ impl DiskWatch {
     ) -> Option<String> {
         let watched = &self.partitions[&partition];
         // A batch with a flipped bit in its leader epoch equals no other copy, as if it were compacted.
-        let is_compacted = self.topic(partition).config().cleanup_policy.compacts()
-            || watched.flipped_epochs.iter().any(|(id, _)| *id == broker);
+        let is_compacted =
+            self.may_be_compacted(partition) || watched.flipped_epochs.iter().any(|(id, _)| *id == broker);
         let mut copies = self.brokers[&broker].logs(partition, View::Cached, &KEPT);
         deleted.first_missing_in(&copies, before, is_compacted)?;
 
@@ -134,7 +134,7 @@ impl DiskWatch {
     pub fn check_replicas(&mut self, has_scrubber: bool) {
         for (partition, state) in Arc::clone(&self.image).partitions() {
             self.note_repairs(partition);
-            let is_compacted = self.topic(partition).config().cleanup_policy.compacts();
+            let is_compacted = self.may_be_compacted(partition);
             let ledger = &self.partitions[&partition].ledger;
             let is_intact = |id: &&BrokerId| has_scrubber || !ledger.is_corrupt(**id);
             state.isr.iter().filter(|id| !is_intact(id)).for_each(|_| self.count(Excuse::UnscrubbedReplica));

@@ -391,6 +391,11 @@ impl DiskWatch {
         self.image.topic(partition.topic).expect("only partitions of the image are watched")
     }
 
+    fn may_be_compacted(&self, partition: TopicPartition) -> bool {
+        let config = self.topic(partition).config();
+        config.cleanup_policy.compacts() || config.was_compacted
+    }
+
     fn epoch_of(&self, broker: BrokerId) -> BrokerEpoch {
         self.image.broker(broker).map_or(BrokerEpoch::NONE, |broker| broker.broker_epoch)
     }

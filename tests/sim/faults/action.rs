@@ -5,10 +5,12 @@ use std::fmt;
 use std::time::Duration;
 
 use highwater_metadata::PartitionState;
+use highwater_testkit::History;
 use highwater_types::TopicPartition;
 use serde::{Deserialize, Serialize};
 
 use super::expand::{Stage, expand};
+use super::moments::AimedFaults;
 use super::{Fault, Kind};
 use crate::committed::MetadataChange;
 use crate::rng::Rng;
@@ -72,6 +74,7 @@ pub struct Agenda {
     added: usize,
     /// The actions that wait for their triggers, with the times at which they stop waiting.
     waiting: Vec<(Duration, usize, Action)>,
+    aimed: AimedFaults,
 }
 
 impl Agenda {
@@ -81,7 +84,7 @@ impl Agenda {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.due.is_empty() && self.waiting.is_empty()
+        self.due.is_empty() && self.waiting.is_empty() && self.aimed.is_empty()
     }
 
     /// Begins the actions that wait for this change, immediately or some milliseconds later.
@@ -100,6 +103,13 @@ impl Agenda {
         }
     }
 
+    /// Begins and ends the faults that are aimed at moments. Must be called for each step of the simulation.
+    pub fn on_history<'s>(&mut self, now: Duration, history: &History, stage: impl Fn() -> Stage<'s>) {
+        if let Some((episode, steps)) = self.aimed.advance(now, history, stage) {
+            steps.into_iter().for_each(|(after, step)| self.add(now + after, episode, step));
+        }
+    }
+
     /// Returns the next fault that is due. It is never an action: those are replaced by their steps.
     pub fn next_due<'s>(&mut self, now: Duration, stage: impl Fn() -> Stage<'s>) -> Option<(usize, Fault)> {
         while let Some(index) = self.waiting.iter().position(|(until, ..)| *until <= now) {
@@ -109,7 +119,9 @@ impl Agenda {
         loop {
             let (episode, fault) = self.due.first_entry().filter(|entry| entry.key().0 <= now)?.remove();
             let Fault::Action(action) = fault else { return Some((episode, fault)) };
-            if action.trigger.is_some() {
+            if action.kind == Kind::Moments {
+                self.aimed.add(episode, action);
+            } else if action.trigger.is_some() {
                 self.waiting.push((now + TRIGGER_PATIENCE, episode, action));
             } else {
                 expand(&action, &stage()).into_iter().for_each(|(after, step)| self.add(now + after, episode, step));

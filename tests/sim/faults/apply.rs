@@ -107,6 +107,12 @@ impl FaultInjector {
                 *self.down.entry(host.clone()).or_default() += 1;
             }
             Fault::Hang { host } => self.hang(sim, host, true),
+            Fault::Pause { host } => self.pause(sim, host),
+            Fault::SlowSyncs { host, ms } => self.with_disk(host, |disk| disk.set_latency(with_syncs_up_to(*ms))),
+            Fault::StallDisk { host, is_stalled } => self.node(host).stall(*is_stalled),
+            Fault::StallConnections { host, peers } => self.world.connections.stall(host, peers),
+            Fault::ReleaseConnections { host } => self.world.connections.release(host),
+            Fault::Aimed(_) | Fault::Lasts { .. } | Fault::HasLasted => {}
             Fault::Resume { host } => self.hang(sim, host, false),
             Fault::FullDisk { host } => self.with_disk(host, |disk| disk.set_capacity(disk.used_bytes())),
             Fault::Space { host } => self.with_disk(host, |disk| disk.set_capacity(u64::MAX)),
@@ -170,6 +176,7 @@ impl FaultInjector {
             | Fault::RemoveController { .. }
             | Fault::Move { .. }
             | Fault::CancelMoves
+            | Fault::Reconfigure(_)
             | Fault::ChangeTopic { .. }
             | Fault::MoveLogs { .. }
             | Fault::MoveAmong { .. }
@@ -362,6 +369,21 @@ impl FaultInjector {
         self.node(host).stall(hangs);
     }
 
+    fn pause(&mut self, sim: &mut turmoil::Sim<'_>, host: &str) {
+        let mut reached = self.hosts.clone();
+        reached.retain(|other| other != host && !self.link(host, other).0.is_held);
+        let routes: Vec<_> = reached.iter().map(|other| (sim.lookup(host), sim.lookup(other.as_str()))).collect();
+        self.hang(sim, host, true);
+        sim.links(|links| {
+            for message in links.flatten() {
+                let (from, to) = message.pair();
+                if routes.contains(&(from.ip(), to.ip())) {
+                    message.deliver();
+                }
+            }
+        });
+    }
+
     fn link(&mut self, a: &str, b: &str) -> (&mut Link, usize) {
         let (first, second) = if a < b { (a, b) } else { (b, a) };
         (self.links.entry((first.to_owned(), second.to_owned())).or_default(), usize::from(a > b))
@@ -410,4 +432,8 @@ impl FaultInjector {
 fn slow() -> SimLatency {
     let ssd = SimLatency::ssd();
     SimLatency { sync: (ssd.sync.0 * 100, ssd.sync.1 * 100), read: (ssd.read.0 * 100, ssd.read.1 * 100) }
+}
+
+fn with_syncs_up_to(ms: u64) -> SimLatency {
+    SimLatency { sync: (Duration::from_millis(ms / 2), Duration::from_millis(ms)), ..SimLatency::ssd() }
 }

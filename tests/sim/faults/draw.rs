@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use highwater_testkit::oracle::STALL_MAX;
+
 use super::action::TRIGGER_PATIENCE;
-use super::{Action, Episode, Fault, Kind, Schedule, Trigger, directed, scaling};
+use super::{Action, Episode, Fault, Kind, NodeFault, Schedule, Trigger, directed, scaling};
 use crate::rng::Rng;
 use crate::swarm::Swarm;
+use crate::workloads::steady;
 
 /// What a schedule is drawn from. The same plan gives the same schedule.
 #[derive(Debug, Clone)]
@@ -17,6 +20,12 @@ pub struct Plan {
 
 /// The time that the workloads get to start.
 const FIRST_BEGINS_MS: u64 = 700;
+/// The time after which the steady clients have joined their groups, and retention has begun to delete their records.
+const SETTLED_MS: u64 = 5_000;
+/// The number of faults of a run that are aimed at moments.
+const AIMED_FAULTS: usize = 4;
+/// A lasting fault outlasts the longest allowed stall by this time, because a stall may begin after the fault.
+const LASTING_MARGIN: Duration = Duration::from_secs(6);
 
 impl Plan {
     /// Draws one action of each kind, and further ones up to the seed's intensity. Their times are independent, so they
@@ -50,7 +59,23 @@ impl Plan {
             return Vec::new();
         }
         let rng = Rng::new(self.swarm.seed, &format!("{kind} schedule"));
-        let seconds_each = if kind == Kind::Bucket { 5 } else { 2 };
+        let once_settled = |lasts| {
+            let action = Action { kind, lasts, trigger: None, focus: None, seed: rng.seed() };
+            vec![(rng.millis(SETTLED_MS..SETTLED_MS + 1_000), Fault::Action(action))]
+        };
+        let seconds_each = match kind {
+            // This is the shortest duration. With the first value, the client's very next operation ends the fault.
+            Kind::Moments => {
+                return (0..AIMED_FAULTS).map(|_| once_settled(Duration::from_secs(rng.pick(&[1, 1, 1, 8])))).collect();
+            }
+            Kind::Lasting => {
+                let is_silent = self.swarm.lasting.is_some_and(NodeFault::is_silent);
+                let timeout = if is_silent { steady::TIMEOUT_MAX } else { Duration::ZERO };
+                return vec![once_settled(STALL_MAX + timeout + LASTING_MARGIN)];
+            }
+            Kind::Bucket | Kind::Reconfiguration => 5,
+            _ => 2,
+        };
         (0..=rng.below(self.lasts.as_secs() / seconds_each)).map(|_| self.draw_action(&rng, kind)).collect()
     }
 

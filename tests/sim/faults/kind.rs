@@ -64,6 +64,12 @@ pub enum Kind {
     Bucket,
     /// Topics are deleted and created again, get partitions, lose records, and change their configs and ACLs.
     Administration,
+    /// Cluster configs change, retention is extended, compaction is turned off, and preferred leaders are elected.
+    Reconfiguration,
+    /// One node after the other is paused or cut off just after an operation, and is back during a later one.
+    Moments,
+    /// One node has a fault until the progress of all clients has been judged. The run has no other fault.
+    Lasting,
     /// All replicas die but one, which was cut off while the others went on.
     LeftBehind,
     /// All replicas die but one, which has just joined the ISR or is about to.
@@ -108,7 +114,8 @@ pub enum Kind {
 
 impl Kind {
     /// These kinds have a generator of their own, so that a seed has the same other faults with and without them.
-    pub const INDEPENDENT: [Self; 2] = [Self::Bucket, Self::Administration];
+    pub const INDEPENDENT: [Self; 5] =
+        [Self::Bucket, Self::Administration, Self::Reconfiguration, Self::Moments, Self::Lasting];
 
     /// The kinds of `--faults all`: all but the scenarios.
     pub fn swarm() -> BTreeSet<Self> {

@@ -8,6 +8,8 @@ mod disk_faults;
 mod draw;
 mod expand;
 mod kind;
+mod moments;
+mod node_fault;
 mod scaling;
 
 use std::collections::BTreeSet;
@@ -18,11 +20,13 @@ use highwater_types::{BrokerId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::administration::TopicChange;
+use crate::workloads::reconfiguration::Reconfiguration;
 pub use action::{Action, Agenda, Trigger};
 pub use apply::{FaultInjector, MESSAGE_MAX};
 pub use bucket::BucketFault;
 pub use draw::Plan;
 pub use kind::Kind;
+pub use node_fault::NodeFault;
 
 /// The error of a clock by which every record is too old to keep: 30 days.
 const FAR_AHEAD_MS: i64 = 30 * 24 * 3_600_000;
@@ -59,7 +63,11 @@ pub enum Fault {
     Hang {
         host: String,
     },
-    /// Ends a hang. What was held back arrives in one burst.
+    /// Like [`Self::Hang`], but the messages that the host has already sent arrive, as after SIGSTOP.
+    Pause {
+        host: String,
+    },
+    /// Ends a hang or a pause. What was held back arrives in one burst.
     Resume {
         host: String,
     },
@@ -154,6 +162,16 @@ pub enum Fault {
     SlowDisk {
         host: String,
     },
+    /// Each sync takes up to `ms` milliseconds, and at least half of that.
+    SlowSyncs {
+        host: String,
+        ms: u64,
+    },
+    /// Calls to the disk wait from now on, or go on.
+    StallDisk {
+        host: String,
+        is_stalled: bool,
+    },
     FastDisk {
         host: String,
     },
@@ -197,6 +215,29 @@ pub enum Fault {
         host: String,
         peer: Option<String>,
     },
+    /// The open connections with `peers` deliver nothing to the host. New connections work.
+    StallConnections {
+        host: String,
+        peers: Vec<String>,
+    },
+    /// The stalled connections deliver their data, even if their peers have closed them.
+    ReleaseConnections {
+        host: String,
+    },
+    /// Names the moment at which the next steps are aimed.
+    #[serde(skip)]
+    Aimed(String),
+    /// Tells the oracle that the lasting fault begins.
+    #[serde(skip)]
+    Lasts {
+        host: String,
+        is_silent: bool,
+    },
+    /// Tells the oracle that the lasting fault is about to be repaired.
+    #[serde(skip)]
+    HasLasted,
+    #[serde(skip)]
+    Reconfigure(Reconfiguration),
     /// The administrator adds this controller to the quorum.
     AddController {
         id: u64,
@@ -274,6 +315,16 @@ impl fmt::Display for Fault {
             Self::Stop { host } => write!(f, "{host} is told to stop cleanly"),
             Self::ShutDown { host } => write!(f, "{host} is told to stop cleanly, and stays down"),
             Self::Hang { host } => write!(f, "{host} hangs"),
+            Self::Pause { host } => write!(f, "{host} is paused"),
+            Self::SlowSyncs { host, ms } => write!(f, "syncs take up to {ms} ms on {host}"),
+            Self::StallDisk { host, is_stalled: true } => write!(f, "the disk of {host} stalls"),
+            Self::StallDisk { host, is_stalled: false } => write!(f, "the disk of {host} responds"),
+            Self::StallConnections { host, peers } => write!(f, "connections stall: {} -> {host}", peers.join("+")),
+            Self::ReleaseConnections { host } => write!(f, "the stalled connections of {host} deliver"),
+            Self::Aimed(moment) => write!(f, "the moment: {moment}"),
+            Self::Lasts { host, .. } => write!(f, "the lasting fault of {host} begins"),
+            Self::HasLasted => write!(f, "the lasting fault is repaired"),
+            Self::Reconfigure(change) => write!(f, "the administrator asks for {change:?}"),
             Self::Resume { host } => write!(f, "{host} goes on"),
             Self::FullDisk { host } => write!(f, "the disk of {host} is full"),
             Self::Space { host } => write!(f, "the disk of {host} has space"),

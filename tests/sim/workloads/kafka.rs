@@ -21,14 +21,17 @@ impl Workload {
 }
 
 impl Workloads {
-    /// Prepares the workloads of the mix that speak Kafka's protocol.
-    pub(super) fn kafka_suite(&self) -> Suite {
-        let context = Context {
+    pub(super) fn kafka_context(&self) -> Context {
+        Context {
             env: self.world.env(CLIENT),
             bootstrap: brokers().into_iter().map(|host| HostPort::new(host, PORT)).collect(),
             sasl: None,
             history: self.history.clone(),
-        };
+        }
+    }
+
+    /// Prepares the workloads of the mix that speak Kafka's protocol.
+    pub(super) fn kafka_suite(&self) -> Suite {
         let shape = self.world.swarm.topic("kafka");
         let configs = [("segment.bytes", "4096")].into_iter().chain(shape.configs);
         let mut config = SuiteConfig {
@@ -43,6 +46,6 @@ impl Workloads {
             config.compacted_configs = tier::BACKED_UP.to_vec();
             config.uncompacted_configs = tier::topic_configs(self.world.seed(), "kafka");
         }
-        Suite::new(context, config)
+        Suite::new(self.kafka_context(), config)
     }
 }

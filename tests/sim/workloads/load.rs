@@ -126,6 +126,7 @@ impl Workloads {
                     has_ids,
                     rng: self.rng(&format!("publisher {writer}")),
                     patience: DELIVERY,
+                    is_sticky: false,
                 };
                 let every = Duration::from_millis(100);
                 load.others.push(BackgroundTask::start(|stopping| publisher.publish(every, stopping)));
@@ -239,6 +240,6 @@ impl Load {
 }
 
 /// Addresses for thin clients: those of all brokers.
-fn broker_addresses() -> Vec<(String, u16)> {
+pub(super) fn broker_addresses() -> Vec<(String, u16)> {
     cluster::brokers().into_iter().map(|host| (host, PORT)).collect()
 }

@@ -19,7 +19,7 @@ use crate::world::World;
 pub const MEMBERS: u32 = PARTITIONS;
 pub const GROUP: &str = "billing";
 /// A member's number in the history is its host's number times this, plus how often the host has started.
-const LIVES: u32 = 100;
+pub const LIVES: u32 = 100;
 
 /// The group's members. Clones share them.
 #[derive(Clone)]

@@ -8,6 +8,8 @@ pub mod mix;
 pub mod permissions;
 pub mod pipelines;
 pub mod queues;
+pub mod reconfiguration;
+pub mod steady;
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -28,6 +30,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::cluster::bootstrap;
+use crate::event_log::EventLog;
 use crate::operator::{self, Operator};
 use crate::rng::Rng;
 use crate::tier;
@@ -36,6 +39,7 @@ use members::Members;
 use mix::Workload;
 use pipelines::Pipelines;
 use queues::Queues;
+use reconfiguration::Reconfiguration;
 
 pub const CLIENT: &str = "client";
 
@@ -95,6 +99,11 @@ mod numbers {
     /// These workloads use this number and as many after it as they need.
     pub const ZOMBIES: u32 = 2_000;
     pub const LEAVERS: u32 = 3_000;
+    pub const STEADY: u32 = 101;
+    pub const STEADY_TRANSACTOR: u32 = 102;
+    /// The first numbers of the steady thin publishers, and of the steady stock clients.
+    pub const STEADY_PUBLISHERS: u32 = 200_000;
+    pub const STEADY_STOCK: u32 = 900_000_000;
 
     pub const FOLLOWER: u32 = 1;
     pub const LEDGER_FOLLOWER: u32 = 2;
@@ -119,6 +128,10 @@ mod numbers {
     /// Each subscriber uses its number and as many after it as it needs.
     pub const SUBSCRIBERS: [u32; 2] = [4_000, 6_000];
     pub const RUST_SUBSCRIBER: u32 = 8_000;
+    pub const REREADER: u32 = 101;
+    pub const EXPIRING_LOOKER: u32 = 102;
+    /// The first number of the steady thin readers and subscribers.
+    pub const STEADY_THIN_READERS: u32 = 500;
 }
 
 /// All clients of a run. Clones share them.
@@ -131,13 +144,20 @@ pub struct Workloads {
     pipelines: Pipelines,
     queues: Queues,
     stop: watch::Sender<bool>,
+    reconfigurations: Rc<RefCell<Vec<Reconfiguration>>>,
     is_ready: Rc<Cell<bool>>,
     signals: Rc<RefCell<Vec<ProgressSignal>>>,
 }
 
 impl Workloads {
     /// Registers the hosts of the clients.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, operator: &Operator) -> Self {
+    pub fn start(
+        sim: &mut turmoil::Sim<'_>,
+        world: &World,
+        history: &History,
+        operator: &Operator,
+        event_log: &EventLog,
+    ) -> Self {
         let mix = &world.swarm.mix;
         let queues = Queues::draw(world, mix, history);
         let work = Self {
@@ -148,11 +168,13 @@ impl Workloads {
             pipelines: Pipelines::start(sim, world, history, mix.contains(&Workload::Pipeline)),
             queues,
             stop: watch::Sender::new(false),
+            reconfigurations: Rc::default(),
             is_ready: Rc::default(),
             signals: Rc::default(),
         };
         let client = work.clone();
-        sim.client(CLIENT, async move { client.run().await.map_err(boxed) });
+        let event_log = event_log.clone();
+        sim.client(CLIENT, async move { client.run(event_log).await.map_err(boxed) });
         work
     }
 
@@ -186,15 +208,21 @@ impl Workloads {
         self.has(Workload::Transactions) || self.has(Workload::Zombies) || self.has(Workload::Held)
     }
 
-    async fn run(self) -> Fallible<()> {
+    async fn run(self, event_log: EventLog) -> Fallible<()> {
         let client = connect(&self.world, CLIENT, PATIENCE).await?;
         self.create_topics(&client).await?;
         let suite = self.kafka_suite();
         suite.create().await?;
         self.create_queues(&client).await?;
+        if self.world.swarm.has_steady_clients() {
+            self.create_steady_topics(&client).await?;
+        }
         self.is_ready.set(true);
         let others = async { tokio::try_join!(self.run_over_grpc(client.clone()), suite.run(self.stop.subscribe())) };
-        let (_, drained) = tokio::try_join!(biased; others, self.run_queues(&client))?;
+        let steady = Box::pin(async {
+            tokio::join!(biased; self.run_reconfigurations(&client, &event_log), self.run_steady_clients(&client)).1
+        });
+        let (_, drained, ()) = tokio::try_join!(biased; others, self.run_queues(&client), steady)?;
         self.signals.borrow_mut().extend(suite.signals().into_iter().chain(drained));
         self.operator.wait_until_done(PATIENCE).await?;
         operator::wait_until_whole(&client, PATIENCE).await

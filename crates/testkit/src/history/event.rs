@@ -151,6 +151,20 @@ impl std::fmt::Display for ProgressSignal {
     }
 }
 
+/// The work in which a watched client must make progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Activity {
+    /// Records of these writers are acknowledged.
+    Writes(Range<u32>),
+    /// Transactions of these writers are committed.
+    Transacts(Range<u32>),
+    /// These readers are given records that none of them has had before.
+    Reads(Range<u32>),
+    /// This group commits offsets.
+    Commits(Arc<str>),
+}
+
 /// The roles of a partition's replicas and the states of their brokers, according to the committed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRoles {
@@ -231,6 +245,10 @@ pub enum Event {
     /// Retention must leave these records in the topic: the last `records` offsets of each partition, and every
     /// record younger than `age`. Retention may delete everything else.
     Keeps { topic: Arc<str>, records: Option<u64>, age: Option<Duration> },
+    /// An administrator was told that the topic now keeps its records for the longer time `age`. `None`: forever.
+    RetentionExtended { topic: Arc<str>, age: Option<Duration> },
+    /// An administrator was told that the topic is no longer compacted. It has kept tombstones for `tombstone_age`.
+    CompactionStopped { topic: Arc<str>, tombstone_age: Duration },
     /// A pipeline copies each record of topic `from` to topic `to` exactly once. Its transactions also commit the
     /// offsets of `group`.
     Copies { group: Arc<str>, from: Arc<str>, to: Arc<str> },
@@ -267,6 +285,8 @@ pub enum Event {
     LetIn { producer: Arc<str>, instance: u32 },
     /// A producer began a transaction. `producer` and `instance` are those of [`Self::LetIn`].
     Began { transaction: TransactionId, producer: Arc<str>, instance: u32 },
+    /// A producer learned that a record of its open transaction is in the log.
+    Appended { transaction: TransactionId },
     /// A producer learned how a transaction ended. `asked`: when it asked for the end.
     Ended { transaction: TransactionId, reported: ReportedResult, asked: Duration, why: String },
     /// The reader has the isolation level `read_committed`. A reader without this event reads everything.
@@ -359,6 +379,15 @@ pub enum Event {
     TopicRecreated { topic: Arc<str> },
     /// A fault was injected, or ended.
     Fault { what: String },
+    /// A client always has work, and must make progress during a [`Self::LastingFault`]. It needs `timeout` to notice a
+    /// silent broker.
+    Watched { client: String, activity: Activity, timeout: Duration },
+    /// The cluster's only fault begins at `node`. `is_silent`: a broker neither responds nor closes its connections.
+    LastingFault { node: String, is_silent: bool },
+    /// The time in which clients had to make progress is over, and the fault is about to be repaired.
+    LastingFaultEnds,
+    /// The controllers have fenced this broker.
+    Fenced { node: String },
     /// The metadata was restored from a backup. The next [`Self::Decided`] continue that one.
     MetadataRestored,
     /// Faults have destroyed the records from offset `from` on, on every replica that is eligible to lead. That excuses

@@ -16,8 +16,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use event::{
-    AckedBy, CommitId, DiskFinding, Event, FIRST_MEMBER_READER, PartitionName, ProgressSignal, RecordId, Removal,
-    ReplicaRoles, ReportedResult, ResetCause, Subscription, Timed, TransactionId, life_of, member_of, reader_of,
+    AckedBy, Activity, CommitId, DiskFinding, Event, FIRST_MEMBER_READER, PartitionName, ProgressSignal, RecordId,
+    Removal, ReplicaRoles, ReportedResult, ResetCause, Subscription, Timed, TransactionId, life_of, member_of,
+    reader_of,
 };
 pub use payload::{checksum, payload, record_id};
 pub use queue::{Decision, DeliveredRecord, DeliveryId, QueueEvent, QueueRules};

@@ -4,10 +4,12 @@
 //! response as those clients do with their default settings, and record what the application would have seen. They
 //! assume nothing of the broker but Kafka's protocol. docs/internals/stock-clients.md lists their rules.
 
+mod connections;
 pub mod consumer;
 pub mod group;
 pub mod producer;
 pub(crate) mod share;
+pub mod steady;
 pub mod suite;
 
 use highwater_env::{Entropy, Env};
@@ -15,6 +17,7 @@ use highwater_kafka_client::{Cluster, Config, Sasl};
 use highwater_types::HostPort;
 use kafka_protocol::messages::ApiKey;
 
+pub use self::connections::StockCluster;
 use crate::History;
 
 /// The client that a model imitates.
@@ -92,11 +95,16 @@ impl Context {
     }
 
     /// Creates the connections of a new client, with the settings of [`Self::config`].
-    pub fn cluster(&self, flavor: Flavor, name: &str) -> Cluster {
-        self.cluster_with(self.config(flavor, name))
+    pub fn cluster(&self, flavor: Flavor, name: &str) -> StockCluster {
+        self.stock_cluster(flavor, self.config(flavor, name))
     }
 
     /// Creates the connections of a new client.
+    pub fn stock_cluster(&self, flavor: Flavor, config: Config) -> StockCluster {
+        StockCluster::new(self.cluster_with(config), flavor, self.env.entropy.clone())
+    }
+
+    /// Creates connections for a program that imitates no stock client.
     pub fn cluster_with(&self, config: Config) -> Cluster {
         Cluster::new(self.env.clone(), self.bootstrap.clone(), config)
     }

@@ -17,6 +17,7 @@ mod lives;
 mod metadata;
 mod p1_durable;
 mod p2_immutable;
+mod p2_reconfigured;
 mod p2_resets;
 mod p2_retention;
 mod p3_ordered_once;
@@ -26,6 +27,7 @@ mod p5_one_owner;
 mod p5_unread;
 mod p6_honest;
 mod p7_authorized;
+mod progress;
 mod queues;
 mod report;
 mod restore;
@@ -43,6 +45,7 @@ pub(crate) use excuses::location_of;
 use facts::Facts;
 pub use lives::split_lives;
 pub(crate) use p5_unread::{KeptRecord, acknowledged_and_kept, unread};
+pub use progress::STALL_MAX;
 pub use report::{Anomaly, Promise, Report, Stall, Violation};
 pub use suppressed::{Excuse, Suppressed};
 
@@ -133,6 +136,7 @@ fn find_violations(facts: &Facts<'_>) -> Vec<Violation> {
     for checker in [
         p1_durable::check,
         p2_immutable::check,
+        p2_reconfigured::check,
         p2_resets::check,
         p2_retention::check,
         p3_ordered_once::check,
@@ -145,6 +149,7 @@ fn find_violations(facts: &Facts<'_>) -> Vec<Violation> {
         queues::check,
         stock_producers::check,
         liveness::check,
+        progress::check,
         metadata::check,
         disks::check,
         restore::check,

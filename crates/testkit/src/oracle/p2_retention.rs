@@ -13,7 +13,7 @@ use crate::history::{Event, PartitionName, RecordId};
 
 /// Tolerance for ages. Clocks have a resolution of one millisecond, and the history notes a record's send slightly
 /// before the producer stamps it.
-const AGE_TOLERANCE: Duration = Duration::from_millis(5);
+pub(super) const AGE_TOLERANCE: Duration = Duration::from_millis(5);
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     if facts.kept.is_empty() {

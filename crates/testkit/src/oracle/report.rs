@@ -208,6 +208,10 @@ pub enum Anomaly {
     NotRecovered,
     /// Something works again after the faults, but later than allowed.
     RecoveredLate,
+    /// A client has made no progress for too long, while one node had a lasting fault.
+    ClientStalled,
+    /// A broker was fenced while another node had a lasting fault.
+    HealthyBrokerFenced,
 
     /// A broker that has no replica of a partition is in its ISR or ELR.
     InSyncWithoutReplica,
@@ -284,7 +288,9 @@ impl Anomaly {
             Self::DeliveredEarly | Self::BackoffIgnored => Promise::Q5NotEarly,
             Self::DeadLetterMissing | Self::NeedlessDeadLetter => Promise::Q6DeadLetters,
             Self::CountOutOfRange | Self::CountRepeated => Promise::Q7Counts,
-            Self::NotRecovered | Self::RecoveredLate => Promise::Liveness,
+            Self::NotRecovered | Self::RecoveredLate | Self::ClientStalled | Self::HealthyBrokerFenced => {
+                Promise::Liveness
+            }
             Self::InSyncWithoutReplica
             | Self::LeaderOutsideIsr
             | Self::DrainedLeader

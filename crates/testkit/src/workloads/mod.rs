@@ -17,6 +17,7 @@ pub mod shape;
 pub mod subscribers;
 pub mod table;
 pub mod thin;
+pub mod thin_reader;
 pub mod transactors;
 pub mod trims;
 pub mod zombies;

@@ -224,6 +224,39 @@ async fn follow(
     }
 }
 
+/// Reads `topic` from its beginning again and again, until told to stop. A pass ends once it has got further than the
+/// previous one in each partition. So this reader stalls if a broker can't read old records.
+pub async fn reread(
+    client: Client,
+    history: History,
+    reader: Reader,
+    topic: Arc<str>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let mut reached: BTreeMap<PartitionId, Offset> = BTreeMap::new();
+    while super::sleep_unless_stopped(&mut stopping, 5 * PAUSE).await {
+        let mut consumer = reader.consumer(&client, &history);
+        if assign_from_beginning(&mut consumer, &history, reader.number, &topic).await.is_err() {
+            continue;
+        }
+        let mut behind = reached.clone();
+        while !*stopping.borrow() {
+            let Ok(records) = consumer.poll(PAUSE).await else {
+                sleep(PAUSE).await;
+                continue;
+            };
+            for record in &records {
+                history.record(read_event(reader.number, &topic, record));
+                behind.retain(|partition, offset| *partition != record.partition || record.offset <= *offset);
+                reached.insert(record.partition, record.offset);
+            }
+            if behind.is_empty() && reached.len() == consumer.assignment().len() {
+                break;
+            }
+        }
+    }
+}
+
 async fn assign_from_beginning(
     consumer: &mut Consumer,
     history: &History,

@@ -1,5 +1,6 @@
 //! Thin clients that subscribe: a broker keeps their membership of a group for them. They know only the addresses of
-//! some brokers, and go to the next one when theirs fails or falls silent.
+//! some brokers, and go to the next one when the stream or the connection fails. A quiet stream is no reason to
+//! leave, because an application can't tell it from a topic without new records.
 
 mod rust_member;
 
@@ -18,13 +19,13 @@ use highwater_types::Offset;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
+use super::thin_reader::thin_read_event;
 use super::{PAUSE, sleep_unless_stopped};
-use crate::history::{Event, History, PartitionName, checksum, record_id};
+use crate::history::{Event, History, PartitionName};
 use crate::rng::Rng;
 
-/// A broker may take this long to accept the subscriber, and may be silent for this long after that. There are always
-/// records to send.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The timeout of one attempt to reset the group's offsets.
+const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of records that a broker may send ahead to an eager subscriber.
 const CREDIT: u64 = 100;
 /// Offsets can be reset only once the other subscribers have left too. A subscriber tries that this many times.
@@ -104,7 +105,7 @@ impl Subscriber {
         for _ in 0..RESETS_MAX {
             let resets =
                 self.topics.iter().map(|topic| admin.reset_group_offsets(&self.group, topic, &[], OffsetAt::Earliest));
-            let is_done = matches!(timeout(SILENCE_MAX, future::try_join_all(resets)).await, Ok(Ok(_)));
+            let is_done = matches!(timeout(RESET_TIMEOUT, future::try_join_all(resets)).await, Ok(Ok(_)));
             if is_done || !sleep_unless_stopped(stopping, PAUSE).await {
                 return;
             }
@@ -136,12 +137,16 @@ impl Subscriber {
         .await?;
         let sending = stream::unfold(to_send, |mut to_send| async { Some((to_send.recv().await?, to_send)) });
         let mut client = RecordsClient::new(channel(&self.net, host, port));
-        let mut responses = timeout(SILENCE_MAX, client.subscribe(sending)).await.ok()?.ok()?.into_inner();
+        let mut responses = tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stop| *stop) => return Some(StreamEnd::Stopped),
+            accepted = client.subscribe(sending) => accepted.ok()?.into_inner(),
+        };
         loop {
             let response = tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stop| *stop) => return Some(StreamEnd::Stopped),
-                response = timeout(SILENCE_MAX, responses.message()) => response.ok()?,
+                response = responses.message() => response,
             };
             let response = match response {
                 Ok(response) => response?,
@@ -155,7 +160,9 @@ impl Subscriber {
             }
             match response.response? {
                 Response::Delivery(delivery) => {
-                    delivery.records.iter().for_each(|record| self.record_read(reader, record));
+                    for record in &delivery.records {
+                        self.history.record(thin_read_event(reader, &record.topic, record));
+                    }
                     tokio::time::sleep(habits.work).await;
                     let mut commit = commit_of(&delivery);
                     unconfirmed.insert(commit.commit_id, (commit.offsets.clone(), self.history.now()));
@@ -212,17 +219,6 @@ impl Subscriber {
                 began,
             });
         }
-    }
-
-    fn record_read(&self, reader: u32, record: &v1::ReadRecord) {
-        self.history.record(Event::Read {
-            reader,
-            partition: PartitionName::new(&record.topic, record.partition),
-            offset: Offset::new(record.offset),
-            id: record.value.as_deref().and_then(record_id),
-            checksum: checksum(record.key.as_deref(), record.value.as_deref()),
-            timestamp_ms: Some(record.timestamp_ms),
-        });
     }
 }
 

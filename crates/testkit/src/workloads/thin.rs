@@ -38,6 +38,9 @@ pub struct Publisher {
     pub has_ids: bool,
     /// A request is sent again for this long, through other brokers, before the publisher gives it up.
     pub patience: Duration,
+    /// True: the publisher uses the first of `brokers` until a call fails there, and then the next one. Its own
+    /// deadline does not count, because a gRPC channel keeps its connection. False: each call goes to a random broker.
+    pub is_sticky: bool,
     pub rng: Rng,
 }
 
@@ -101,17 +104,20 @@ impl Publisher {
     }
 
     /// Sends the requests to one broker after the other. Returns whether all of them have got results.
-    async fn send_until_response(&self, mut pending: Pending) -> bool {
+    async fn send_until_response(&mut self, mut pending: Pending) -> bool {
         let until = Instant::now() + self.patience;
         let mut is_unknown = false;
         let why = loop {
-            let (host, port) = self.rng.pick(&self.brokers);
+            let (host, port) = if self.is_sticky { self.brokers[0].clone() } else { self.rng.pick(&self.brokers) };
             let call = timeout(RESPONSE_MAX, self.call(&host, port, &mut pending));
             let error = match maybe_cancel(&self.rng, CANCEL_PERCENT, call).await {
                 Some(Ok(Ok(()))) => return true,
                 Some(Ok(Err(error))) => Some(error),
                 Some(Err(_)) | None => None,
             };
+            if self.is_sticky && error.is_some() {
+                self.brokers.rotate_left(1);
+            }
             is_unknown |= error.as_ref().is_none_or(|error| error.outcome_unknown);
             let is_final = error.as_ref().is_some_and(|error| error.code() == v1::ErrorCode::OutOfOrderSequence);
             // Without a publisher id, a request that may be stored would be stored twice.

@@ -191,8 +191,9 @@ impl TransactionLoad {
             }
             if let Ok(delivery) = open.send(record).await
                 && self.held.is_some()
+                && delivery.await.is_ok()
             {
-                let _ = delivery.await;
+                self.history.record(Event::Appended { transaction });
             }
             if let Some(rng) = self.cancellations.as_ref().filter(|rng| rng.chance(20)) {
                 tokio::time::sleep(rng.millis(0..60)).await;

@@ -17,6 +17,8 @@ use crate::administration::TopicChange;
 use crate::cluster::broker_host;
 use crate::rng::Rng;
 use crate::swarm::Swarm;
+use crate::workloads::reconfiguration::Reconfiguration;
+use crate::workloads::steady::STEADY;
 
 /// The state of the cluster when an action begins.
 pub struct Stage<'a> {
@@ -58,6 +60,8 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
         Kind::Administration => {
             let topics =
                 stage.image.topics.values().map(|topic| topic.name.to_string()).filter(|name| !is_internal_topic(name));
+            // The steady clients do not expect to lose their topics.
+            let topics = topics.filter(|name| !name.starts_with(STEADY));
             if let Some(topic) = script.rng.shuffled(topics).pop() {
                 script.inject(Fault::ChangeTopic {
                     topic,
@@ -66,6 +70,8 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
                 });
             }
         }
+        Kind::Reconfiguration => script.inject(Fault::Reconfigure(Reconfiguration::draw(&script.rng))),
+        Kind::Lasting => script.lasting_fault(),
         Kind::Bucket => {
             let fault = script.rng.pick(&BucketFault::ALL);
             script.for_a_while(Fault::Bucket(fault), Fault::BucketRecovers(fault));

@@ -40,6 +40,16 @@ impl Script<'_> {
         self.for_a_while(Fault::Hang { host: host.clone() }, Fault::Resume { host });
     }
 
+    pub(super) fn lasting_fault(&mut self) {
+        let Some(fault) = self.stage.swarm.lasting else { return };
+        let is_broker = fault.needs_broker() || self.rng.chance(70);
+        let host = if is_broker { self.broker() } else { self.controller() };
+        let (begin, end) = fault.steps(&host, &self.rng, self.stage);
+        self.for_a_while(Fault::Lasts { host, is_silent: is_broker && fault.is_silent() }, Fault::HasLasted);
+        self.steps.extend(begin);
+        self.steps.extend(end.into_iter().map(|(after, step)| (self.lasts + after, step)));
+    }
+
     pub(super) fn disk(&mut self) {
         let hosts = self.one_or_all_brokers(20);
         let (failure, power_loss): (fn(String) -> Fault, bool) = match self.rng.below(5) {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_kafka_client::{Broker, Cluster, Error, Metadata};
+use highwater_kafka_client::{Broker, Error, Metadata};
 use highwater_record::Record;
 use highwater_types::{Offset, PartitionId, TopicId};
 use kafka_protocol::error::ResponseError;
@@ -24,7 +24,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::Flavor;
+use super::{Flavor, StockCluster};
 use crate::history::{Event, History, PartitionName, checksum, record_id};
 use crate::workloads::readers::ID_HEADER;
 use batches::{Aborted, unpack};
@@ -95,7 +95,7 @@ enum Response {
 impl Consumer {
     /// Creates a consumer without partitions, which is `reader` in the history. `cluster` must have the versions of
     /// the flavor.
-    pub fn new(cluster: Cluster, history: &History, reader: u32, topic: &str, config: ConsumerConfig) -> Self {
+    pub fn new(cluster: StockCluster, history: &History, reader: u32, topic: &str, config: ConsumerConfig) -> Self {
         let ConsumerConfig { read_committed, partition_bytes_max, .. } = config;
         if read_committed {
             history.record(Event::ReadsCommitted { reader });

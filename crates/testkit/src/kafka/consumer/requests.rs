@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_kafka_client::{Cluster, Error, text};
+use highwater_kafka_client::{Error, text};
 use highwater_types::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::cursor::{OffsetReset, Position};
 use super::session::FetchPlan;
+use crate::kafka::StockCluster;
 
 /// `fetch.max.wait.ms` of both clients.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
@@ -27,7 +28,7 @@ pub type Found = Result<Position, ResponseError>;
 /// The connections and settings for requests about one topic.
 #[derive(Clone)]
 pub struct Requests {
-    pub cluster: Cluster,
+    pub cluster: StockCluster,
     pub topic: String,
     pub read_committed: bool,
     pub partition_bytes_max: i32,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_kafka_client::{Cluster, Connection, CoordinatorType, Error, ErrorKind, text};
+use highwater_kafka_client::{Connection, CoordinatorType, Error, ErrorKind, text};
 use highwater_types::Offset;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 
 use super::Identity;
 use crate::history::{CommitId, Event, History, PartitionName, ReportedResult};
-use crate::kafka::Flavor;
 use crate::kafka::consumer::Position;
 use crate::kafka::consumer::reactions::{Api, Reaction};
+use crate::kafka::{Flavor, StockCluster};
 
 /// Offsets by partition.
 pub type Offsets = BTreeMap<i32, Position>;
@@ -31,7 +31,7 @@ pub struct Coordinator {
     pub group: Arc<str>,
     pub topic: Arc<str>,
     history: History,
-    cluster: Cluster,
+    cluster: StockCluster,
     connection: Mutex<Option<Connection>>,
 }
 
@@ -43,7 +43,14 @@ pub enum Failure {
 }
 
 impl Coordinator {
-    pub fn new(cluster: Cluster, history: &History, flavor: Flavor, client: u32, group: &str, topic: &str) -> Self {
+    pub fn new(
+        cluster: StockCluster,
+        history: &History,
+        flavor: Flavor,
+        client: u32,
+        group: &str,
+        topic: &str,
+    ) -> Self {
         let group = group.into();
         let topic = topic.into();
         let history = history.clone();

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use highwater_env::Entropy;
-use highwater_kafka_client::Cluster;
 use highwater_record::Record;
 use kafka_protocol::error::ResponseError;
 use parking_lot::Mutex;
@@ -25,6 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::consumer::reactions::{Api, Reaction};
 use super::consumer::{Consumer, ConsumerConfig};
 use crate::history::{CommitId, Event, History};
+use crate::kafka::StockCluster;
 use crate::workloads::PAUSE;
 pub use coordinator::{Coordinator, Failure, Offsets};
 use membership::{Change, Membership};
@@ -119,7 +119,13 @@ pub struct GroupConsumer {
 
 impl GroupConsumer {
     /// Creates a member, which joins in its first poll. `number` is its number as a member and as a reader.
-    pub fn new(cluster: Cluster, history: &History, entropy: &dyn Entropy, number: u32, config: MemberConfig) -> Self {
+    pub fn new(
+        cluster: StockCluster,
+        history: &History,
+        entropy: &dyn Entropy,
+        number: u32,
+        config: MemberConfig,
+    ) -> Self {
         let flavor = config.consumer.flavor;
         let member_id = match config.protocol {
             Protocol::Classic => String::new(),

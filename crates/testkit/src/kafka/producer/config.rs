@@ -82,7 +82,7 @@ impl ProducerConfig {
 
     /// The timeout for a response. The default of librdkafka's `socket.timeout.ms` is twice that of
     /// `request.timeout.ms`.
-    pub(super) fn socket_timeout(&self) -> Duration {
+    pub(in crate::kafka) fn socket_timeout(&self) -> Duration {
         match self.flavor {
             Flavor::Librdkafka => 2 * self.request_timeout,
             Flavor::Java => self.request_timeout,

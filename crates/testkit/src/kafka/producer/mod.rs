@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Env;
-use highwater_kafka_client::Cluster;
 use highwater_types::Offset;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -37,7 +36,7 @@ pub use self::config::ProducerConfig;
 use self::coordinator::Coordinators;
 use self::transactions::TransactionState;
 pub use self::transactions::{GroupMetadata, OffsetToCommit};
-use super::Context;
+use super::{Context, StockCluster};
 use crate::history::{Event, History, PartitionName, RecordId};
 
 /// A record to send. The application chooses its partition.
@@ -133,7 +132,7 @@ struct State {
 struct Shared {
     config: ProducerConfig,
     env: Env,
-    cluster: Cluster,
+    cluster: StockCluster,
     coordinators: Coordinators,
     created: Instant,
     state: Mutex<State>,
@@ -193,9 +192,9 @@ impl Producer {
             has_lost_broker: false,
         };
         let shared = Arc::new(Shared {
+            cluster: context.stock_cluster(config.flavor, connections),
             config,
             env: context.env.clone(),
-            cluster: context.cluster_with(connections),
             coordinators: Coordinators::default(),
             created: Instant::now(),
             state: Mutex::new(state),

@@ -239,6 +239,7 @@ impl Sender {
             .with_timeout_ms(config.request_timeout.as_millis() as i32)
             .with_topic_data(topics.collect());
         let sent = batches.iter().map(|batch| (batch.partition.clone(), topic_id(batch), batch.records[0].number));
+        self.shared.cluster.note_request(to);
         let in_flight = (sent.collect(), to.send(&request, version));
         self.links.entry(leader).or_default().requests.push_back(in_flight);
         Ok(())

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_kafka_client::{Cluster, Config, TopicMetadata};
+use highwater_kafka_client::{Config, TopicMetadata};
 use highwater_types::{LeaderEpoch, Offset};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_fetch_response::PartitionData;
@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::consumer::reactions::Api;
 use super::consumer::{Position, batches};
 use super::group::Coordinator;
-use super::{Context, Flavor};
+use super::{Context, Flavor, StockCluster};
 use crate::history::{Decision, DeliveredRecord, History, checksum, record_id};
 use crate::workloads::queues::{Application, Ending, Task};
 use heartbeats::Membership;
@@ -39,8 +39,10 @@ pub(crate) async fn work(context: &Context, application: &Application) {
     let name = application.queue.name();
     let random = &context.env.entropy;
     let config = context.config(Flavor::Java, &format!("{name}-{}", application.number));
-    let cluster =
-        context.cluster_with(Config { request_timeout: REQUEST_TIMEOUT, connect_timeout: REQUEST_TIMEOUT, ..config });
+    let cluster = context.stock_cluster(
+        Flavor::Java,
+        Config { request_timeout: REQUEST_TIMEOUT, connect_timeout: REQUEST_TIMEOUT, ..config },
+    );
     let member = Membership {
         coordinator: Coordinator::new(cluster.clone(), &context.history, Flavor::Java, application.number, name, name),
         member_id: Uuid::from_u128(random.next_u128()).to_string(),
@@ -78,7 +80,7 @@ struct ShareConsumer<'a> {
     application: &'a Application,
     member: &'a Membership,
     history: &'a History,
-    cluster: Cluster,
+    cluster: StockCluster,
     /// `max.poll.records`
     max_records: i32,
     /// The application calls `commitSync` after each poll. Otherwise the next fetch has its acknowledgements.

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-use highwater_kafka_client::{Cluster, Connection, CoordinatorType, ErrorKind, TopicMetadata, text};
+use highwater_kafka_client::{Connection, CoordinatorType, ErrorKind, TopicMetadata, text};
 use highwater_types::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -14,6 +14,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::{CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest};
 use tokio::time::{Instant, sleep};
 
+use crate::kafka::StockCluster;
 use crate::kafka::consumer::{OffsetReset, Requests, Target};
 use crate::workloads::{Fallible, PAUSE};
 
@@ -23,7 +24,7 @@ const TIMEOUT_MS: i32 = 4_000;
 /// An admin client. Its methods retry until `patience` is over, unless they say otherwise.
 #[derive(Clone)]
 pub struct Admin {
-    pub cluster: Cluster,
+    pub cluster: StockCluster,
     /// The number of partitions that the workloads use. Others may have added more.
     pub partitions: u32,
     pub patience: Duration,

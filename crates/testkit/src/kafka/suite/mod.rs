@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use highwater_env::{Entropy as _, SeededEntropy};
-use highwater_kafka_client::{Cluster, Config, text};
+use highwater_kafka_client::{Config, text};
 use highwater_types::HostPort;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 use super::consumer::OffsetReset;
 use super::group::Protocol;
-use super::{Context, Flavor};
+use super::{Context, Flavor, StockCluster};
 use crate::history::{Event, History, ProgressSignal, Removal};
 use crate::workloads::{Fallible, sleep_unless_stopped};
 use admin::Admin;
@@ -246,9 +246,12 @@ impl Shared {
     }
 }
 
-fn connect(context: &Context, config: &SuiteConfig, flavor: Flavor, name: &str) -> Cluster {
+fn connect(context: &Context, config: &SuiteConfig, flavor: Flavor, name: &str) -> StockCluster {
     let timeout = config.request_timeout;
-    context.cluster_with(Config { request_timeout: timeout, connect_timeout: timeout, ..context.config(flavor, name) })
+    context.stock_cluster(
+        flavor,
+        Config { request_timeout: timeout, connect_timeout: timeout, ..context.config(flavor, name) },
+    )
 }
 
 /// The application of one workload. Its tasks have clones.
@@ -309,7 +312,7 @@ impl App {
         Context { bootstrap: self.shared.bootstrap.lock().clone(), ..self.context.clone() }
     }
 
-    fn connect(&self, flavor: Flavor, number: u32) -> Cluster {
+    fn connect(&self, flavor: Flavor, number: u32) -> StockCluster {
         connect(&self.context_of_new_client(), self.config(), flavor, &format!("{}-{number}", self.name))
     }
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::transactions::{fence_one_another, transact};
-pub use self::writers::{write, write_table, write_with_new_producers};
-use super::{Producer, ProducerConfig, Record};
+pub use self::transactions::{fence_one_another, transact, transact_steadily};
+pub use self::writers::{write, write_steadily, write_table, write_with_new_producers};
+use super::{Outcome, Producer, ProducerConfig, Record};
 use crate::history::{Event, PartitionName, RecordId, TransactionId, checksum, payload};
 use crate::kafka::{Context, Flavor};
 use crate::workloads::readers::ID_HEADER;
@@ -33,6 +33,8 @@ pub struct Load {
     /// `None`: the client's default, which is minutes. With a short timeout, a client gives records up during faults,
     /// and may then duplicate others: see [`Event::Renumbered`].
     pub delivery_timeout: Option<Duration>,
+    /// `None`: each producer draws its `request.timeout.ms`.
+    pub request_timeout: Option<Duration>,
     /// True if each record needs a key, as in a compacted topic. No two records then have the same key.
     pub has_keys: bool,
     /// The usual pause between two steps of the workload, which sets its rate.
@@ -52,6 +54,7 @@ impl Load {
             writer,
             flavor: None,
             delivery_timeout: None,
+            request_timeout: None,
             has_keys: false,
             pause: Duration::from_millis(50),
         }
@@ -66,7 +69,8 @@ impl Load {
         let config = ProducerConfig::draw(self.flavor.unwrap_or_else(|| Flavor::draw(random)), random);
         let delivery_timeout = self.delivery_timeout.unwrap_or(config.delivery_timeout);
         // Java rejects a delivery timeout below the request timeout.
-        ProducerConfig { delivery_timeout, request_timeout: config.request_timeout.min(delivery_timeout / 2), ..config }
+        let request_timeout = self.request_timeout.unwrap_or(config.request_timeout).min(delivery_timeout / 2);
+        ProducerConfig { delivery_timeout, request_timeout, ..config }
     }
 
     fn start_producer(&self, writer: u32, config: ProducerConfig) -> Producer {
@@ -107,10 +111,12 @@ impl Load {
         }
         let partition = record.partition.clone();
         producer.send_with(record, move |delivery| {
-            if transaction.is_none() {
-                delivery.record(&history, id, partition);
-            } else if delivery.was_renumbered {
+            let Some(transaction) = transaction else { return delivery.record(&history, id, partition) };
+            if delivery.was_renumbered {
                 history.record(Event::Renumbered { id });
+            }
+            if matches!(delivery.outcome, Outcome::Delivered(_)) {
+                history.record(Event::Appended { transaction });
             }
         });
     }

@@ -107,6 +107,25 @@ pub async fn transact(load: Load, id: Arc<str>, mut stopping: watch::Receiver<bo
     }
 }
 
+/// Like [`transact`], for an application that almost always has an open transaction, as Kafka Streams does. Each stays
+/// open for one pause, and every second one is aborted.
+pub async fn transact_steadily(load: Load, id: Arc<str>, mut stopping: watch::Receiver<bool>) {
+    for number in 1..=WRITERS_MAX {
+        if let Some(mut instance) = Instance::start(&load, &id, number, &stopping).await {
+            while sleep_unless_stopped(&mut stopping, load.pause / 10).await
+                && let Some(transaction) = instance.begin().await
+            {
+                sleep(load.pause).await;
+                instance.end(transaction, transaction.number % 2 == 1).await;
+            }
+            instance.record_fatal_error();
+        }
+        if !sleep_unless_stopped(&mut stopping, load.pause).await {
+            return;
+        }
+    }
+}
+
 /// Starts one producer after the other with the transactional id `id`. Each is fenced by the next one in the middle of
 /// a transaction, and goes on all the same: it may send another record, and asks for a commit.
 pub async fn fence_one_another(load: Load, id: Arc<str>, mut stopping: watch::Receiver<bool>) {

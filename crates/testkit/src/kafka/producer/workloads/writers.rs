@@ -74,6 +74,18 @@ pub async fn write(load: Load, stopping: watch::Receiver<bool>) {
     run_writer(&load, stopping, step).await;
 }
 
+/// A long-lived producer that sends one record to `partition` after each pause.
+pub async fn write_steadily(load: Load, partition: u32, stopping: watch::Receiver<bool>) {
+    let mut number = 0;
+    let step = |producer: &Producer, writer| {
+        number += 1;
+        let id = RecordId { writer, number };
+        load.send(producer, id, load.record(id, partition, 64), None);
+        load.pause
+    };
+    run_writer(&load, stopping, step).await;
+}
+
 /// A long-lived producer that puts values under keys of its own, and deletes keys by tombstones.
 pub async fn write_table(load: Load, stopping: watch::Receiver<bool>) {
     let mut number = 0;

@@ -1,0 +1,76 @@
+//! A thin client that follows a topic with Read. It stays with its broker until the stream or the connection fails.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use highwater_env::{Net, channel};
+use highwater_proto::v1::{self, read_start::At, records_client::RecordsClient};
+use highwater_types::Offset;
+use tokio::sync::watch;
+
+use super::PAUSE;
+use crate::history::{Event, History, PartitionName, checksum, record_id};
+
+/// A thin reader of a topic that loses no records.
+pub struct ThinReader {
+    pub net: Arc<dyn Net>,
+    /// Host and port of some brokers, in the order in which the reader tries them.
+    pub brokers: Vec<(String, u16)>,
+    pub history: History,
+    pub reader: u32,
+    pub topic: Arc<str>,
+    pub partitions: u32,
+}
+
+impl ThinReader {
+    /// Reads from the beginning until told to stop. After an error, resumes at the next broker.
+    pub async fn follow(self, mut stopping: watch::Receiver<bool>) {
+        let mut positions: BTreeMap<u32, i64> = (0..self.partitions).map(|partition| (partition, 0)).collect();
+        let read = async {
+            for (host, port) in self.brokers.iter().cycle() {
+                self.read_stream(host, *port, &mut positions).await;
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stop| *stop) => {}
+            () = read => {}
+        }
+    }
+
+    /// Reads until the stream ends, and advances `positions`.
+    async fn read_stream(&self, host: &str, port: u16, positions: &mut BTreeMap<u32, i64>) {
+        let request = v1::ReadRequest {
+            topic: self.topic.to_string(),
+            partitions: positions.iter().map(|(partition, offset)| start_at(*partition, *offset)).collect(),
+            follow: true,
+            ..v1::ReadRequest::default()
+        };
+        let mut client = RecordsClient::new(channel(&self.net, host, port));
+        let Ok(mut responses) = client.read(request).await else { return };
+        while let Ok(Some(response)) = responses.get_mut().message().await {
+            for record in &response.records {
+                positions.insert(record.partition, record.offset + 1);
+                self.history.record(thin_read_event(self.reader, &self.topic, record));
+            }
+        }
+    }
+}
+
+fn start_at(partition: u32, offset: i64) -> v1::PartitionStart {
+    let start = Some(v1::ReadStart { at: Some(At::Offset(offset)) });
+    v1::PartitionStart { partition, start, ..v1::PartitionStart::default() }
+}
+
+/// The event that says that a thin client was given `record`.
+pub(super) fn thin_read_event(reader: u32, topic: &str, record: &v1::ReadRecord) -> Event {
+    Event::Read {
+        reader,
+        partition: PartitionName::new(topic, record.partition),
+        offset: Offset::new(record.offset),
+        id: record.value.as_deref().and_then(record_id),
+        checksum: checksum(record.key.as_deref(), record.value.as_deref()),
+        timestamp_ms: Some(record.timestamp_ms),
+    }
+}
