@@ -24,6 +24,8 @@ const SEEDS_MAX: usize = 300;
 /// The conditions under which a bug shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Setup {
+    /// The size of the runs.
+    size: &'static str,
     /// Kinds of faults to draw from.
     faults: &'static str,
     /// The workloads that run.
@@ -37,12 +39,17 @@ struct Setup {
 }
 
 const fn setup(faults: &'static str, workloads: &'static str) -> Setup {
-    Setup { faults, workloads, minutes: "0.5", mirror: None, seeds: ANY }
+    Setup { size: "large", faults, workloads, minutes: "0.5", mirror: None, seeds: ANY }
 }
 
 /// A setup that is just long enough for one scenario.
 const fn scenario(faults: &'static str, workloads: &'static str, seeds: &'static [u64]) -> Setup {
-    Setup { faults, workloads, minutes: "0.1", mirror: None, seeds }
+    Setup { minutes: "0.1", seeds, ..setup(faults, workloads) }
+}
+
+/// Random small seeds. Only those draw a lasting fault, or faults that are aimed at moments.
+const fn small(seeds: &'static [u64]) -> Setup {
+    Setup { size: "small", minutes: "0.2", seeds, ..setup("all", "drawn-untiered") }
 }
 
 /// A setup with two clusters, and with only the faults of this ending.
@@ -72,6 +79,9 @@ const fn setup_of(mutation: Mutation) -> Setup {
         | M::LastEndedOffsetWins
         | M::SilentControllersAreEmpty => setup("all", "drawn-untiered"),
         M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn-untiered") },
+        M::RedundantMarkerSkipped => small(ANY),
+        M::RetentionOnStaleMetadata => small(ANY),
+        M::IsolatedBrokerKeepsClients => small(ANY),
         M::BrokerRemovedWithReplicas => scenario("cancelled", "none", ANY),
         M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none"),
         M::MarkerForgotten => setup("crash", "transactions"),
@@ -117,10 +127,10 @@ fn run(mutation: Option<Mutation>, setup: Setup, seed: u64) -> (Summary, String)
     (summary, String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn flags(Setup { faults, workloads, minutes, mirror, .. }: Setup, seed: u64) -> Vec<String> {
+fn flags(Setup { size, faults, workloads, minutes, mirror, .. }: Setup, seed: u64) -> Vec<String> {
     let load = match mirror {
         Some(ending) => vec!["--mirror", ending],
-        None => vec!["--size", "large", "--workloads", workloads, "--minutes", minutes],
+        None => vec!["--size", size, "--workloads", workloads, "--minutes", minutes],
     };
     ["--seed", &seed.to_string(), "--faults", faults].into_iter().chain(load).map(str::to_owned).collect()
 }

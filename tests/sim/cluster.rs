@@ -145,7 +145,9 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
         controllers: initial_voters(world).into_values().collect(),
         data_dirs: data_dirs.to_vec(),
         // Shorter than the longest fault, so that other members take over the partitions of a dead one.
-        group_session_timeout_ms: 3_000,
+        // The limit for progress under a lasting fault has to hold with the default.
+        group_session_timeout_ms: if swarm.lasting.is_some() { plain.settings.group_session_timeout_ms } else { 3_000 },
+        cache_bytes: swarm.cache_bytes.unwrap_or(plain.settings.cache_bytes),
         // On odd seeds, the brokers have one, two and three streams to each leader.
         replica_fetchers: if world.seed() % 2 == 1 { 1 + id % 3 } else { 1 },
         compaction_interval_ms: 1_000,

@@ -31,6 +31,8 @@ const RECONFIGURATION_PERCENT: u64 = 30;
 const LASTING_PERCENT: u64 = 25;
 /// The chance that a small run has [`Kind::Moments`], and at most one other kind.
 const MOMENTS_PERCENT: u64 = 15;
+/// With this cache, a leader serves all but the newest records from its disk.
+const SMALL_CACHE_BYTES: usize = 8 << 10;
 /// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
 const TIER_SCENARIO_PERCENT: u64 = 30;
 
@@ -60,6 +62,8 @@ pub struct Swarm {
     pub internal_partitions: Option<u32>,
     /// `None`: the default.
     pub checkpoint_interval_ms: Option<u64>,
+    /// The size of each broker's cache of batches. `None`: the default, which holds all records of a run.
+    pub cache_bytes: Option<usize>,
     /// The size of the journals. All of them wrap during a run, and the smallest are often full.
     pub journal_bytes: u64,
     /// Brokers create all logs as they create thousands: with a placeholder, and without files.
@@ -83,6 +87,7 @@ impl Default for Swarm {
             data_dirs: 1,
             internal_partitions: None,
             checkpoint_interval_ms: None,
+            cache_bytes: None,
             journal_bytes: 0,
             creates_in_bulk: false,
             scrubs: false,
@@ -137,6 +142,7 @@ impl Swarm {
             internal_partitions: (*asked == Kind::swarm() || is_shaped || size == Size::Small)
                 .then(|| rng.pick(&[1, 2, 3, 5])),
             checkpoint_interval_ms: is_shaped.then(|| rng.pick(&[500, 1_000, 5_000])),
+            cache_bytes: (has(Kind::Lasting) && Rng::new(seed, "cache").chance(75)).then_some(SMALL_CACHE_BYTES),
             journal_bytes: rng.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             creates_in_bulk: Rng::new(seed, "bulk-creation").chance(50),
             scrubs: *asked == Kind::swarm() && Rng::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),

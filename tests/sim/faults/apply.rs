@@ -142,6 +142,7 @@ impl FaultInjector {
             Fault::FlipBit { .. }
             | Fault::FlipOldBit { .. }
             | Fault::Spoil { .. }
+            | Fault::BadBlocks { .. }
             | Fault::LoseQuorum { .. }
             | Fault::BackUpMetadata { .. }
             | Fault::RestoreMetadata

@@ -17,6 +17,7 @@ use super::{BrokerChange, Fault};
 use crate::cluster::{DATA_DIRS, Nodes, broker_host, broker_of, voters};
 use crate::disks::{SharedDiskWatch, partition_of};
 use crate::node::Storage;
+use crate::rng::Rng;
 use crate::world::World;
 
 /// `Err` says why a fault was left out.
@@ -74,6 +75,7 @@ impl DiskFaults {
             Fault::FlipBit { host } => self.corrupt(host, NOT_THE_LAST_TWO, flip_bit),
             Fault::FlipOldBit { host } => self.corrupt(host, FIRST_HALF, flip_bit),
             Fault::Spoil { host } => self.corrupt(host, FIRST_HALF, spoil),
+            Fault::BadBlocks { host, seed } => self.own_disk(host).map(|(_, disk)| add_bad_blocks(&disk, *seed)),
             Fault::LoseQuorum { survivor } => {
                 self.require_newest_metadata(survivor)?;
                 voters().iter().filter(|host| *host != survivor).for_each(|host| self.wipe(host));
@@ -315,6 +317,18 @@ fn flip_bit(disk: &SimDisk, file: &Path) {
     let len = files.iter().find(|(name, _)| index.ends_with(name)).map_or(0, |(_, content)| content.len() as u64);
     if len > 0 {
         let _ = disk.flip_bit(&index, byte / 32 % len, (byte / 4 % 8) as u8);
+    }
+}
+
+/// Also hits active segments and the logs of coordinators. The fault excuses nothing, because it is a run's only one.
+fn add_bad_blocks(disk: &SimDisk, seed: u64) {
+    let rng = Rng::new(seed, "bad blocks");
+    for file in first_segments(disk, |all| all).into_iter().filter(|_| rng.chance(50)) {
+        let files = disk.files_in(file.parent().expect("a segment is in a directory"), View::Cached);
+        let len = files.iter().find(|(name, _)| file.ends_with(name)).map_or(0, |(_, content)| content.len() as u64);
+        if len > 0 {
+            disk.make_unreadable(&file, rng.below(len)).expect("the segment exists");
+        }
     }
 }
 

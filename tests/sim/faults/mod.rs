@@ -106,6 +106,11 @@ pub enum Fault {
     Spoil {
         host: String,
     },
+    /// One block becomes unreadable in about half of the segments, which `seed` chooses.
+    BadBlocks {
+        host: String,
+        seed: u64,
+    },
     /// The disk is replaced with a new, empty one. The host must be down.
     NewDisk {
         host: String,
@@ -334,6 +339,7 @@ impl fmt::Display for Fault {
             Self::DiskWorks { host } => write!(f, "the disk of {host} works"),
             Self::FlipBit { host } => write!(f, "a bit turns on the disk of {host}"),
             Self::FlipOldBit { host } => write!(f, "an old bit turns on the disk of {host}"),
+            Self::BadBlocks { host, .. } => write!(f, "blocks become unreadable on the disk of {host}"),
             Self::Spoil { host } => write!(f, "an old segment is spoiled on the disk of {host}"),
             Self::NewDisk { host } => write!(f, "{host} has got a new disk"),
             Self::RemoveFiles { host } => write!(f, "the files of partitions are removed from the disk of {host}"),

@@ -32,6 +32,8 @@ pub enum NodeFault {
     StalledDisk,
     /// All reads of a broker's disk fail with EIO.
     UnreadableDisk,
+    /// Single blocks in the segments of a broker fail with EIO, until the broker replaces those files.
+    BadBlocks,
     /// The node is cut off from all other nodes.
     Isolated,
     /// The node is cut off from the controllers.
@@ -57,7 +59,7 @@ impl NodeFault {
 
     /// Returns whether the fault needs a simulated disk. Controllers have a store in memory instead.
     pub fn needs_broker(self) -> bool {
-        matches!(self, Self::SlowDisk | Self::UnreadableDisk)
+        matches!(self, Self::SlowDisk | Self::UnreadableDisk | Self::BadBlocks)
     }
 
     /// Returns the steps that begin the fault, and those that end it. An administrator changes configs during the
@@ -100,6 +102,7 @@ impl NodeFault {
                 let repair = vec![kill, Fault::DiskWorks { host: host() }, Fault::Restart { host: host() }];
                 return (vec![Fault::FailReads { host: host() }], repair);
             }
+            Self::BadBlocks => return (vec![Fault::BadBlocks { host: host(), seed: rng.seed() }], Vec::new()),
             Self::Isolated => cut(vec![host()], nodes, Way::Both),
             Self::NoControllers => cut(vec![host()], controllers, Way::Both),
             Self::NoBrokers => cut(vec![host()], brokers, Way::Both),

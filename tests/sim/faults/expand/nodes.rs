@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Script;
 use crate::cluster::{BROKERS, broker_host};
-use crate::faults::{FAR_AHEAD_MS, Fault, Way};
+use crate::faults::{FAR_AHEAD_MS, Fault, NodeFault, Way};
 use crate::rng::Rng;
 
 impl Script<'_> {
@@ -45,6 +45,11 @@ impl Script<'_> {
         let is_broker = fault.needs_broker() || self.rng.chance(70);
         let host = if is_broker { self.broker() } else { self.controller() };
         let (begin, end) = fault.steps(&host, &self.rng, self.stage);
+        // Either end of a broken link may count as the faulty node. A controller can only fence the broker.
+        let host = match (fault, &begin[0].1) {
+            (NodeFault::OneLink, Fault::Cut { to, .. }) if !is_broker => to[0].clone(),
+            _ => host,
+        };
         self.for_a_while(Fault::Lasts { host, is_silent: is_broker && fault.is_silent() }, Fault::HasLasted);
         self.steps.extend(begin);
         self.steps.extend(end.into_iter().map(|(after, step)| (self.lasts + after, step)));
