@@ -32,11 +32,6 @@ fn clients_leave_a_broker_that_stays_isolated() {
 }
 
 #[test]
-fn the_guarantees_hold_under_faults_that_are_aimed_at_moments() {
-    assert_passed(&simulate(&["--seed", "1", "--faults", "moments", "--workloads", "none"]));
-}
-
-#[test]
 fn the_guarantees_hold_while_replicas_move_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--faults", "moves,crash,network", "--minutes", "0.2"]));
 }

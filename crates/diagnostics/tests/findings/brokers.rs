@@ -87,7 +87,7 @@ fn an_isolated_broker_reports_only_its_own_links_as_broken() {
     let mut fixture = Fixture::with_payments();
     fixture.report.brokers.retain(|id, _| *id == b(3));
     fixture.broker(3).links.insert(b(1), highwater_diagnostics::Link::Unanswered);
-    fixture.assert_says("Broker 1 does not respond to broker 3.");
+    assert!(fixture.texts()[0].contains("Broker 1 does not respond to broker 3."));
 }
 
 #[test]

@@ -437,10 +437,11 @@ fn a_time_is_noted_only_where_the_leader_or_the_isr_changes_and_makes_no_record_
     let version = cluster.image.version;
     let again = events_at(&mut cluster, 20, |cluster| {
         die(cluster, 3);
-        cluster.set_isr(&[1, 2]);
         cluster.elect_preferred();
     });
     assert_eq!((again.len(), cluster.image.version), (0, version));
+    // A proposal of the same ISR only raises the partition epoch.
+    assert!(events_at(&mut cluster, 25, |cluster| cluster.set_isr(&[1, 2])).is_empty());
     events_at(&mut cluster, 30, |cluster| _ = cluster.alter(&[("min.insync.replicas", "1")], 0).unwrap());
     assert!(cluster.image.version > version);
     assert_eq!(cluster.partition().changed_at, at(10));
