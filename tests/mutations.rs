@@ -79,9 +79,9 @@ const fn setup_of(mutation: Mutation) -> Setup {
         | M::LastEndedOffsetWins
         | M::SilentControllersAreEmpty => setup("all", "drawn-untiered"),
         M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn-untiered") },
-        M::RedundantMarkerSkipped => small(ANY),
-        M::RetentionOnStaleMetadata => small(ANY),
-        M::IsolatedBrokerKeepsClients => small(ANY),
+        M::RedundantMarkerSkipped => Setup { faults: "moments", workloads: "none", ..small(&[11]) },
+        M::RetentionOnStaleMetadata => Setup { faults: "lasting", workloads: "none", ..small(&[11]) },
+        M::IsolatedBrokerKeepsClients => small(&[54]),
         M::BrokerRemovedWithReplicas => scenario("cancelled", "none", ANY),
         M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none"),
         M::MarkerForgotten => setup("crash", "transactions"),

@@ -155,7 +155,8 @@ fn is_fenced(image: &ClusterMetadata, broker: BrokerId) -> bool {
     image.broker(broker).is_some_and(|known| known.fenced)
 }
 
-/// Returns the error for a call to `broker` once that is fenced. An isolated coordinator would hold the call until its timeout.
+/// Returns the error for a call to `broker` once that is fenced. An isolated coordinator would hold the call until its
+/// timeout.
 async fn until_fenced(client: &ClientInner, what: &str, broker: BrokerId) -> AdminError {
     // This client may not have heard yet that the broker is back.
     client.image_when(|image| !is_fenced(image, broker)).await;

@@ -1,7 +1,7 @@
 //! Sends thin clients away while the broker can't reach the rest of its cluster.
 //!
-//! The gateway's own client retries for as long as the fault lasts. A thin client would see a silent stream, and could not
-//! tell it from an idle topic.
+//! The gateway's own client retries for as long as the fault lasts. A thin client would see a silent stream, and could
+//! not tell it from an idle topic.
 
 use std::pin::Pin;
 use std::sync::Arc;

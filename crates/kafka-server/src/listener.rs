@@ -87,8 +87,8 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
 
 /// Serves each new connection in a task of its own. Returns once the broker stops and all connections have ended.
 ///
-/// A broker whose metadata is stale closes all connections, also new ones. No error code sends a client away: it would ask
-/// this broker for metadata again, because clients prefer a connection that they have.
+/// A broker whose metadata is stale closes all connections, also new ones. No error code sends a client away: it would
+/// ask this broker for metadata again, because clients prefer a connection that they have.
 async fn accept_connections(listener: Arc<KafkaListener>, mut connections: mpsc::Receiver<GuardedIo>) {
     let mut open = JoinSet::new();
     let mut isolation = listener.api.link.isolation();

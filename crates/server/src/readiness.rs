@@ -1,7 +1,8 @@
 //! Decides whether a node is ready: whether it has caught up since its start, so that the next node may be restarted.
 //!
-//! **Invariant**: a node that was ready stays ready, except while its own broker is isolated. Otherwise the failure of one
-//! node or of the controllers could make all others unready, and a load balancer would send clients to none of them.
+//! **Invariant**: a node that was ready stays ready, except while its own broker is isolated. Otherwise the failure of
+//! one node or of the controllers could make all others unready, and a load balancer would send clients to none of
+//! them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

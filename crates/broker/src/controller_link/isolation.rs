@@ -1,5 +1,5 @@
-//! Decides whether this broker has to send its clients to other brokers (T84). Both protocols, the gateway and the health
-//! checks follow this one decision.
+//! Decides whether this broker has to send its clients to other brokers (T84). Both protocols, the gateway and the
+//! health checks follow this one decision.
 //!
 //! Clients stay with a broker for as long as it responds, even if each response is outdated. But the loss of the
 //! controllers alone is no reason to send them away: if all controllers are down, the leaders are still the same.

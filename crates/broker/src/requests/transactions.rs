@@ -159,7 +159,8 @@ impl CoordinatorRequests {
     ) -> Result<ProducerIdentity, RequestError> {
         self.check_transactional_id(caller, Operation::Write, &end.transactional_id)?;
         let EndTransaction { transactional_id, producer, result, keeps_epoch, connection } = end;
-        // Only a producer in its last epoch gets a new id. Without controllers, this broker would run out of ids otherwise.
+        // Only a producer in its last epoch gets a new id. Without controllers, this broker would run out of ids
+        // otherwise.
         let needs_id = !keeps_epoch && producer.epoch.get() >= i16::MAX - 1;
         let fresh = if needs_id { self.coordinators.producer_ids.next().await? } else { ProducerId::NONE };
         let id = transactional_id.clone();

@@ -16,9 +16,9 @@ use crate::failure::{Failure, Outcome};
 /// Check a node's health. Exits with 0 if it is serving.
 ///
 /// Uses the standard gRPC health check, without authentication. A broker is serving once it has recovered its logs,
-/// registered, and is eligible for leadership. It is not serving while it is isolated from the other nodes. It may still be
-/// catching up: GET /readyz at node.metrics_listen reports readiness. With TLS, pass --tls-ca, and for controllers also a
-/// node certificate. For the whole cluster, use `highwater cluster health`.
+/// registered, and is eligible for leadership. It is not serving while it is isolated from the other nodes. It may
+/// still be catching up: GET /readyz at node.metrics_listen reports readiness. With TLS, pass --tls-ca, and for
+/// controllers also a node certificate. For the whole cluster, use `highwater cluster health`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

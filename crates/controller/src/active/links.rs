@@ -89,8 +89,8 @@ impl LeaderLinks {
 
     /// Returns the broker that is blamed for the broken links between active brokers: the one that has lost most peers.
     ///
-    /// Either end of a single link may be at fault, and clients make progress without either of them. So the choice stays
-    /// as it is, or falls on the one that does not respond.
+    /// Either end of a single link may be at fault, and clients make progress without either of them. So the choice
+    /// stays as it is, or falls on the one that does not respond.
     pub(super) fn update_isolated(&mut self, image: &ClusterImage, now: Instant) -> Option<BrokerId> {
         for link in &self.unanswered_pings {
             self.failures.entry(*link).or_insert(now..now).end = now;

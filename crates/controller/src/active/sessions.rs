@@ -197,8 +197,8 @@ impl LivenessTracker {
         connected.filter(|session| session.deadline.is_some_and(|at| at <= now + self.timeout / 2)).count() > 1
     }
 
-    /// Returns whether more than one fenced broker may be running without reaching this controller: a connected broker gets
-    /// its responses to pings. If no broker is connected, that holds for each one that was connected in this term.
+    /// Returns whether more than one fenced broker may be running without reaching this controller: a connected broker
+    /// gets its responses to pings. If no broker is connected, that holds for each one that was connected in this term.
     pub(crate) fn are_several_unreachable(&self, image: &ClusterImage, unanswered_pings: &Unreachable) -> bool {
         let connected = self.brokers.iter().filter(|(_, session)| session.connection.and(session.deadline).is_some());
         let connected: Vec<BrokerId> = connected.map(|(id, _)| *id).collect();

@@ -248,7 +248,8 @@ pub(super) fn group(id: &GroupId, epoch: i32, empty_since: Option<TimestampMs>) 
     record(&key(Kind::Group, id), Some(value.encode_to_vec()))
 }
 
-/// Returns a record that changes nothing. A replaced coordinator can't commit it, so a response that waits for it is current.
+/// Returns a record that changes nothing. A replaced coordinator can't commit it, so a response that waits for it is
+/// current.
 pub(super) fn barrier() -> CoordinatorRecord {
     record(&Key { kind: Kind::Barrier.into(), ..Key::default() }, None)
 }

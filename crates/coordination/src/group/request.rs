@@ -51,9 +51,9 @@ impl GroupConfig {
     /// A coordinator that is cut off from the controllers does not know that it was replaced. But it can't commit a
     /// record any more, and responses wait for all earlier records. So it prolongs sessions for this time at most (P5).
     ///
-    /// **Example** with sessions of 10 s: broker 2 copies the last record of broker 1 at second 100, and then replaces it.
-    /// Broker 1 responds until second 102.5, so a member may keep its partitions until second 112.5. Broker 2 does not
-    /// give them away before then.
+    /// **Example** with sessions of 10 s: broker 2 copies the last record of broker 1 at second 100, and then replaces
+    /// it. Broker 1 responds until second 102.5, so a member may keep its partitions until second 112.5. Broker 2 does
+    /// not give them away before then.
     pub fn lease_period(&self) -> Duration {
         self.session_timeout / 4
     }

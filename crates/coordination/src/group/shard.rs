@@ -344,8 +344,9 @@ impl Shard for GroupShard {
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
         for (id, entry) in &self.groups {
             for (member, known) in &entry.group.members {
-                // A session begins when the former coordinator has certainly stopped responding. The log tells when that
-                // was only for members whose heartbeats renew its lease. They still need time to find this coordinator.
+                // A session begins when the former coordinator has certainly stopped responding. The log tells when
+                // that was only for members whose heartbeats renew its lease. They still need time to find this
+                // coordinator.
                 let renews_lease = known.classic.is_none() && known.share_session_timeout.is_none();
                 let last_write = self.last_foreign_write.filter(|_| renews_lease).unwrap_or(now.elapsed);
                 let timeout = known.session_timeout(&self.config);

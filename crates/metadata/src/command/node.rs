@@ -58,7 +58,8 @@ pub enum NodeCommand {
         unreachable: Unreachable,
         partitions: BTreeSet<TopicPartition>,
     },
-    /// Moves leadership away from a broker that has lost its link to another broker, where other replicas can take over.
+    /// Moves leadership away from a broker that has lost its link to another broker, where other replicas can take
+    /// over.
     LeaveIsolatedBroker {
         broker: BrokerId,
     },

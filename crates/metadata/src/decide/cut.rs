@@ -56,8 +56,8 @@ pub(super) fn leave_cut_leaders(
     Decision::new(moved.collect(), CommandResponse::Done)
 }
 
-/// Moves leadership from a broker that has lost its link to some other broker, and removes it from the ISRs of the leaders
-/// that it can't reach. Skips partitions whose other in-sync replicas could not take writes.
+/// Moves leadership from a broker that has lost its link to some other broker, and removes it from the ISRs of the
+/// leaders that it can't reach. Skips partitions whose other in-sync replicas could not take writes.
 ///
 /// The broker's partitions may have enough followers, but transactions and queues need calls between any two leaders.
 pub(super) fn leave_isolated_broker(

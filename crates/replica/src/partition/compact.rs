@@ -30,8 +30,8 @@ impl Partition {
         CompactionPlan { config: Arc::clone(&state.config), limits: state.compaction_limits(now, keys_max) }
     }
 
-    /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass. The metadata must have been
-    /// [confirmed](crate::Partitions::confirm_metadata) since the plan.
+    /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass. The metadata must have
+    /// been [confirmed](crate::Partitions::confirm_metadata) since the plan.
     pub(crate) fn begin_compaction(&self, plan: &CompactionPlan) -> Option<(CompactionJob, CompactionLimits)> {
         let mut state = self.lock();
         if !state.may_compact() || state.config != plan.config {

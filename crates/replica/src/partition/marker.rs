@@ -11,8 +11,9 @@
 //! 3. The producer begins its next transaction, in epoch 4. Should the old marker arrive again, it does not end that
 //!    transaction, because 4 is not below 4.
 //!
-//! Older clients keep their epoch from one transaction to the next, so a late marker fits the next transaction too. That
-//! transaction begins only after a leader has accepted some copy of the marker. Three fences stop all other copies (T82):
+//! Older clients keep their epoch from one transaction to the next, so a late marker fits the next transaction too.
+//! That transaction begins only after a leader has accepted some copy of the marker. Three fences stop all other copies
+//! (T82):
 //!
 //! | the accepted copy | fence |
 //! |---|---|

@@ -22,8 +22,8 @@
 //!
 //! **A proposal without a response** may have been accepted, or may still arrive at the controller. No timeout settles
 //! it: if this leader is cut off and replaced, the metadata with the new ISR never reaches it. So the proposed members
-//! count as in sync until the partition epoch has changed. The leader brings that about with another proposal, if need be
-//! of the same ISR: every accepted proposal raises the epoch.
+//! count as in sync until the partition epoch has changed. The leader brings that about with another proposal, if need
+//! be of the same ISR: every accepted proposal raises the epoch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -108,8 +108,8 @@ impl Log {
         })
     }
 
-    /// Removes the [expired segments](Self::expired_segments). The files are deleted by syncs, so request one if anything
-    /// is returned.
+    /// Removes the [expired segments](Self::expired_segments). The files are deleted by syncs, so request one if
+    /// anything is returned.
     pub fn apply_retention(
         &mut self,
         now: TimestampMs,

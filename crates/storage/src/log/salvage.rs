@@ -1,7 +1,7 @@
 //! Turns a segment that the device can't read into a corrupt one, which [healing](super::heal) then repairs.
 //!
-//! A bad sector, or a wrong checksum on Btrfs or ZFS, fails a read with `EIO`. The reader marks the segment as unreadable,
-//! so that the replica stops leading. A salvage job then reads the segment again:
+//! A bad sector, or a wrong checksum on Btrfs or ZFS, fails a read with `EIO`. The reader marks the segment as
+//! unreadable, so that the replica stops leading. A salvage job then reads the segment again:
 //! - If that succeeds, the error was transient, and the mark is removed.
 //! - Otherwise, and only if another replica can serve the records, the job copies the segment to a new file. Unreadable
 //!   blocks get a filler byte, so the CRCs of their batches are wrong. Writing in place could fail, because the file
@@ -36,7 +36,8 @@ pub struct Salvaged {
 }
 
 impl SalvageJob {
-    /// Reads the segment again. With `may_discard`, unreadable blocks become corrupt records; otherwise they are an error.
+    /// Reads the segment again. With `may_discard`, unreadable blocks become corrupt records; otherwise they are an
+    /// error.
     pub async fn run(self, may_discard: bool) -> io::Result<Salvaged> {
         let disk = self.0.disk.clone();
         let salvage = move || match self.scan() {
@@ -122,8 +123,8 @@ impl Log {
         Some(CorruptRange { start: segment.base, end })
     }
 
-    /// Begins to salvage the first [unreadable](Self::unreadable) segment, if there is one. The job takes the place of a
-    /// heal job: pass its result to [`Log::finish_salvage`], or call [`Log::abandon_heal`] if it fails.
+    /// Begins to salvage the first [unreadable](Self::unreadable) segment, if there is one. The job takes the place of
+    /// a heal job: pass its result to [`Log::finish_salvage`], or call [`Log::abandon_heal`] if it fails.
     pub fn begin_salvage(&mut self) -> Result<Option<SalvageJob>, LogError> {
         self.checked(|log| {
             log.check_open()?;

@@ -286,7 +286,8 @@ impl SimDisk {
         self.state().faults.fail_reads = path_part.map(str::to_owned);
     }
 
-    /// Lets all reads of a file fail that include the position `byte`, as a bad sector does, until the file is replaced.
+    /// Lets all reads of a file fail that include the position `byte`, as a bad sector does, until the file is
+    /// replaced.
     pub fn make_unreadable(&self, path: &Path, byte: u64) -> io::Result<()> {
         let mut state = self.state();
         let file = state.tree.file_at(path)?;
