@@ -320,7 +320,7 @@ fn flip_bit(disk: &SimDisk, file: &Path) {
     }
 }
 
-/// Also hits active segments and the logs of coordinators. The fault excuses nothing, because it is a run's only one.
+/// Bad blocks also hit active segments and coordinators' logs. They excuse nothing: the run has no other fault.
 fn add_bad_blocks(disk: &SimDisk, seed: u64) {
     let rng = Rng::new(seed, "bad blocks");
     for file in first_segments(disk, |all| all).into_iter().filter(|_| rng.chance(50)) {

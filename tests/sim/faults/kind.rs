@@ -66,9 +66,9 @@ pub enum Kind {
     Administration,
     /// Cluster configs change, retention is extended, compaction is turned off, and preferred leaders are elected.
     Reconfiguration,
-    /// One node after the other is paused or cut off just after an operation, and is back during a later one.
+    /// Nodes are paused or cut off in turn, each just after an operation, and return during a later one.
     Moments,
-    /// One node has a fault until the progress of all clients has been judged. The run has no other fault.
+    /// A single node keeps a fault until the progress of all clients has been judged. The run has no other fault.
     Lasting,
     /// All replicas die but one, which was cut off while the others went on.
     LeftBehind,

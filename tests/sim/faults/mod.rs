@@ -106,7 +106,7 @@ pub enum Fault {
     Spoil {
         host: String,
     },
-    /// One block becomes unreadable in about half of the segments, which `seed` chooses.
+    /// The disk gets an unreadable block in about half of its segments, which `seed` chooses.
     BadBlocks {
         host: String,
         seed: u64,

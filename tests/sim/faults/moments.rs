@@ -35,7 +35,7 @@ enum Subject {
     Metadata,
 }
 
-/// What a node has just done.
+/// The operation of a node after which an aimed fault begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Moment {
     TransactionOpen,

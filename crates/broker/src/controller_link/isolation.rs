@@ -57,18 +57,18 @@ impl fmt::Display for Isolation {
     }
 }
 
-/// What a broker knows about its place in the cluster.
+/// The facts from which a broker decides whether it is isolated.
 #[derive(Debug, Clone, Copy, Default)]
 struct Evidence {
     /// There has been no active controller for [`ISOLATION_GRACE`].
     has_lost_controllers: bool,
-    /// Its own metadata has had it fenced for [`ISOLATION_GRACE`].
+    /// The broker has been fenced in its own metadata for [`ISOLATION_GRACE`].
     is_fenced: bool,
     /// Another broker has newer metadata, in which this one is fenced.
     is_fenced_elsewhere: bool,
     /// Other brokers are unfenced, and none of them responds to pings.
     has_lost_all_peers: bool,
-    /// The active controller blames it for a broken link.
+    /// The active controller blames this broker for a broken link.
     is_blamed: bool,
 }
 
