@@ -6,18 +6,23 @@
 //! show a certificate if [`SimNet::with_certificate`] gives them one.
 
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use highwater_env::{BoxedIo, CertificateNames, Listener, ListenerRole, Net, Peer};
 use highwater_types::NodeName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use turmoil::net::TcpStream;
+
+/// The time in which a host without a process refuses a connection.
+const REFUSAL_TIME: Duration = Duration::from_millis(2);
 
 /// All connections of one simulation. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +35,8 @@ struct OpenConnections {
     made: u64,
     /// The clients of accepted connections, by their addresses, until their side of the connection is open, too.
     accepted: BTreeMap<SocketAddr, Peer>,
+    /// See [`Connections::refuse`].
+    refusing: watch::Sender<BTreeSet<String>>,
 }
 
 /// The state of one end of a connection.
@@ -73,6 +80,13 @@ impl Connections {
         // Wake only after the lock is released: a waker may drop a connection, which takes the lock.
         woken.into_iter().for_each(Waker::wake);
         hit
+    }
+
+    /// Refuses connections to `host` until it listens again, as the kernel does after a process has died. In turmoil, a
+    /// crashed host does not respond, like one without power.
+    pub fn refuse(&self, host: &str) {
+        let refusing = self.open().refusing.clone();
+        refusing.send_if_modified(|hosts| hosts.insert(host.to_owned()));
     }
 
     /// Holds back what `host` receives on its open connections with `peers`, as lost packets or a stuck proxy do.
@@ -168,11 +182,21 @@ impl Net for SimNet {
     /// time.
     async fn bind(&self, role: ListenerRole<'_>, _host: &str, port: u16) -> io::Result<Box<dyn Listener>> {
         let listener = turmoil::net::TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, port)).await?;
+        let refusing = self.connections.open().refusing.clone();
+        refusing.send_if_modified(|hosts| hosts.remove(&self.host));
         let port = listener.local_addr()?.port();
         Ok(Box::new(SimListener { listener, port, is_for_nodes: role == ListenerRole::Nodes, net: self.clone() }))
     }
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo> {
-        let stream = TcpStream::connect((host, port)).await?;
+        let mut refusing = self.connections.open().refusing.subscribe();
+        let stream = tokio::select! {
+            biased;
+            true = async { refusing.wait_for(|hosts| hosts.contains(host)).await.is_ok() } => {
+                tokio::time::sleep(REFUSAL_TIME).await;
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            stream = TcpStream::connect((host, port)) => stream?,
+        };
         // The server has accepted the connection by now, and can't have read anything from it yet.
         let accepted = self.connections.open().accepted.remove(&stream.local_addr()?);
         if let (Some(client), Some(certificate)) = (accepted, &self.certificate) {
@@ -346,6 +370,22 @@ mod tests {
                 io.write_all(&[1]).await?;
                 assert_eq!(io.read(&mut [0]).await?, 0, "the server has looked, and closed the connection");
             }
+            Ok(())
+        });
+        sim.run().unwrap();
+    }
+
+    #[test]
+    fn a_host_whose_process_was_killed_refuses_connections() {
+        let connections = Connections::default();
+        let mut sim = turmoil::Builder::new().build();
+        let client = connections.net_for("client");
+        sim.host("server", std::future::pending);
+        sim.crash("server");
+        connections.refuse("server");
+        sim.client("client", async move {
+            let error = client.connect("server", 9092).await.err();
+            assert_eq!(error.map(|error| error.kind()), Some(io::ErrorKind::ConnectionRefused));
             Ok(())
         });
         sim.run().unwrap();

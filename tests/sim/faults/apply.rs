@@ -336,6 +336,8 @@ impl FaultInjector {
         sim.crash(host);
         if power_loss {
             others.iter().for_each(|other| self.update_link(sim, host, other));
+        } else {
+            self.world.connections.refuse(host);
         }
         if let Some(node) = self.nodes.get(host) {
             let mut watch = self.watch.borrow_mut();
