@@ -126,16 +126,14 @@ class Fault:
     inject: Callable[[FaultyCluster], None]
     # True if the broker keeps its connections open and sends nothing, so that a client needs its own timeout.
     is_silent: bool = False
-    # True if the broker is slow but meets its timeouts, and so keeps its roles.
-    is_slow: bool = False
     hits_broker: bool = True
 
 
 FAULTS = {
     "dead": Fault("SIGKILL", lambda c: c.victim.kill()),
     "paused": Fault("SIGSTOP", lambda c: pause(c.victim), is_silent=True),
-    "slow-cpu": Fault("the broker runs for 0.1 s in every 2 s", FaultyCluster.starve_victim, is_slow=True),
-    "slow-disk": Fault("each fsync takes 2 s", lambda c: c.delay_syncs(2_000), is_slow=True),
+    "slow-cpu": Fault("the broker runs for 0.1 s in every 2 s", FaultyCluster.starve_victim),
+    "slow-disk": Fault("each fsync takes 2 s", lambda c: c.delay_syncs(2_000)),
     "stalled-disk": Fault("each fsync takes 10 s", lambda c: c.delay_syncs(10_000)),
     "failed-disk": Fault("each read and write fails with EIO", FaultyCluster.shut_disk_down),
     "cut-nodes": Fault("cut off from all nodes", lambda c: c.cut(c.victim, c.nodes)),

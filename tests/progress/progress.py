@@ -33,8 +33,6 @@ sys.path.append(str(HERE.parent / "kafka"))
 from jvm import compiled  # noqa: E402
 
 LIMIT_S = 15
-# A transaction waits many times for a slow broker that keeps its roles.
-SLOW_TRANSACTION_LIMIT_S = 45
 # The time after which each client leaves a silent broker: socket.timeout.ms, request.timeout.ms, and HTTP/2 pings.
 OWN_TIMEOUT_S = {"librdkafka": 60, "Java": 30, "Rust": 6, "thin": 10}
 # Each client must still make progress this long after the fault, because a stall can begin when a session expires.
@@ -80,8 +78,6 @@ class Client:
             self.reader.join()
 
     def limit_s(self, role):
-        if self.fault.is_slow and role == "transact":
-            return SLOW_TRANSACTION_LIMIT_S
         # Java's transactional producer waits for the broker as its leader, and again as its coordinator. By then its
         # transaction has expired, and the next producer may choose the same broker as its bootstrap server.
         waits = 3 if (self.name, role) == ("Java", "transact") else 1

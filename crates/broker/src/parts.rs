@@ -33,7 +33,7 @@ use crate::scrape::BrokerScrape;
 use crate::share::{NodeCalls, ShareRequests};
 use crate::tasks::{
     carry_proposals, commit_tiers, confirm_copies, follow_access, follow_metadata, measure, ping_brokers, purge_tiers,
-    report_disks, report_traffic,
+    report_disks, report_traffic, watch_delays,
 };
 use crate::transaction::complete;
 use crate::transaction::driver::ClusterLeaders;
@@ -236,6 +236,8 @@ impl BrokerParts {
         if let Some(tiering) = partitions.tiering() {
             tasks.spawn(purge_tiers::run(tiering.clone(), clock.clone(), link.clone()));
         }
+        let sync_time_max = Duration::from_millis(self.config.settings.sync_time_max_ms);
+        tasks.spawn(watch_delays::run(partitions.clone(), link.clone(), sync_time_max));
         tasks.spawn(report_disks::run(partitions.clone(), link.clone()));
         tasks.spawn(report_traffic::run(partitions.clone(), clock.clone(), link.clone()));
         partitions.confirm_metadata_with(link.newest_version());

@@ -44,6 +44,7 @@ impl Reports for ReportsService {
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingResponse>, Status> {
         let image = self.link.image();
         let is_unfenced = image.is_unfenced(BrokerId::new(request.get_ref().broker_id));
-        Ok(Response::new(PingResponse { fenced_in_version: if is_unfenced { 0 } else { image.version.get() } }))
+        let fenced_in_version = if is_unfenced { 0 } else { image.version.get() };
+        Ok(Response::new(PingResponse { fenced_in_version, is_quick: self.link.is_quick() }))
     }
 }

@@ -34,6 +34,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -253,6 +254,25 @@ impl Partitions {
             flusher.as_ref().map(|flusher| (Arc::clone(&dir.data_dir), flusher.oldest_sync()))
         };
         self.dirs.iter().filter_map(by_dir).collect()
+    }
+
+    /// Returns when the oldest running sync began. Skips stalled disks, whose replicas have given up their roles.
+    pub fn oldest_sync(&self) -> Option<Instant> {
+        self.oldest_syncs().into_iter().filter(|(dir, _)| !dir.status().is_stalled()).filter_map(|(_, at)| at).min()
+    }
+
+    /// Notes whether this broker is much slower than the others. All its replicas then act as on a stalled disk.
+    /// Returns whether that has changed.
+    pub fn set_slow(&self, is_slow: bool) -> bool {
+        let has_changed = self.context.is_slow.swap(is_slow, Ordering::Relaxed) != is_slow;
+        if has_changed {
+            self.unusable_changed().notify_one();
+        }
+        has_changed
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.context.is_slow.load(Ordering::Relaxed)
     }
 
     /// Returns the broker's bucket, if it has one.

@@ -78,6 +78,7 @@ impl Replicas {
             tiering: tiering.clone(),
             tier_proposals,
             unusable: Notify::new(),
+            is_slow: false.into(),
             verifier: OnceLock::new(),
             metrics: Arc::clone(&metrics),
             is_traced: tracer.is_some(),

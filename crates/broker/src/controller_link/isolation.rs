@@ -13,10 +13,11 @@ use highwater_replica::every;
 use highwater_types::MetadataVersion;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
+use parking_lot::MutexGuard;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{ClusterLink, LinkContext};
+use super::{ClusterLink, LinkContext, Slowness};
 
 /// Time for which a broker may be fenced or without a controller before that concerns its clients. An election of
 /// controllers takes less.
@@ -34,6 +35,8 @@ pub enum Isolation {
     FromBrokers,
     /// The broker gets metadata, but the controllers keep it fenced.
     Fenced,
+    /// The disk, the CPU or the network of this broker is much slower than that of the others.
+    Slow,
 }
 
 impl Isolation {
@@ -41,7 +44,7 @@ impl Isolation {
     pub const fn has_stale_metadata(self) -> bool {
         match self {
             Self::FromAllNodes | Self::FromControllers => true,
-            Self::FromBrokers | Self::Fenced => false,
+            Self::FromBrokers | Self::Fenced | Self::Slow => false,
         }
     }
 }
@@ -53,6 +56,7 @@ impl fmt::Display for Isolation {
             Self::FromControllers => "this broker can't reach the active controller, and was fenced",
             Self::FromBrokers => "this broker has lost its link to another broker",
             Self::Fenced => "the controllers have fenced this broker",
+            Self::Slow => "this broker is much slower than the others",
         })
     }
 }
@@ -70,6 +74,7 @@ struct Evidence {
     has_lost_all_peers: bool,
     /// The active controller blames this broker for a broken link.
     is_blamed: bool,
+    is_slow: bool,
 }
 
 impl Evidence {
@@ -81,6 +86,7 @@ impl Evidence {
             Self { has_lost_controllers: true, .. } => None,
             Self { is_fenced: true, .. } => Some(Isolation::Fenced),
             Self { is_blamed: true, .. } => Some(Isolation::FromBrokers),
+            Self { is_slow: true, .. } => Some(Isolation::Slow),
             Self { .. } => None,
         }
     }
@@ -98,6 +104,7 @@ impl Evidence {
             is_fenced_elsewhere: shared.fenced_in_version.load(Ordering::Relaxed) > image.version.get(),
             has_lost_all_peers,
             is_blamed: shared.is_blamed.load(Ordering::Relaxed),
+            is_slow: shared.slowness.lock().is_slow(),
         }
     }
 }
@@ -132,6 +139,15 @@ impl ClusterLink {
         self.shared.isolation.subscribe()
     }
 
+    pub(crate) fn slowness(&self) -> MutexGuard<'_, Slowness> {
+        self.shared.slowness.lock()
+    }
+
+    /// Returns whether this broker has had no notable delay in the last seconds.
+    pub fn is_quick(&self) -> bool {
+        self.slowness().is_quick(Instant::now())
+    }
+
     /// Notes that another broker's metadata has this one as fenced at `version`.
     pub(crate) fn note_fenced_in(&self, version: MetadataVersion) {
         self.shared.fenced_in_version.fetch_max(version.get(), Ordering::Relaxed);
@@ -155,6 +171,7 @@ mod tests {
             (Evidence { has_lost_all_peers: true, is_fenced_elsewhere: true, ..connected }, None),
             (Evidence { is_fenced: true, ..connected }, Some(Isolation::Fenced)),
             (Evidence { is_blamed: true, ..connected }, Some(Isolation::FromBrokers)),
+            (Evidence { is_slow: true, ..connected }, Some(Isolation::Slow)),
         ] {
             assert_eq!(evidence.isolation(), expected, "{evidence:?}");
         }

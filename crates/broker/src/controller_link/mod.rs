@@ -27,6 +27,7 @@ mod isolation;
 mod proposals;
 mod report;
 mod session;
+mod slowness;
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -56,6 +57,8 @@ pub use controllers::voter;
 pub use controllers::{Quorum, QuorumMember};
 
 use report::HeartbeatReport;
+pub(crate) use slowness::PeerSpeed;
+use slowness::Slowness;
 
 /// The link's description of its broker, most of it for the registration.
 #[derive(Debug, Clone)]
@@ -172,6 +175,7 @@ struct LinkContext {
     fenced_in_version: AtomicU64,
     /// The last heartbeat response has blamed this broker for a broken link to another one.
     is_blamed: AtomicBool,
+    slowness: Mutex<Slowness>,
     metrics: LinkMetrics,
     cancel: CancellationToken,
 }
@@ -237,6 +241,7 @@ impl ClusterLink {
             isolation: watch::Sender::new(None),
             fenced_in_version: AtomicU64::new(0),
             is_blamed: AtomicBool::new(false),
+            slowness: Mutex::default(),
             metrics: LinkMetrics::default(),
             cancel: CancellationToken::new(),
             config,

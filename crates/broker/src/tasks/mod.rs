@@ -11,3 +11,4 @@ pub(crate) mod ping_brokers;
 pub(crate) mod purge_tiers;
 pub(crate) mod report_disks;
 pub(crate) mod report_traffic;
+pub(crate) mod watch_delays;

@@ -15,7 +15,7 @@ use highwater_proto::internal::reports_client::ReportsClient;
 use highwater_types::{BrokerEpoch, BrokerId, HostPort, MetadataVersion};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::controller_link::ClusterLink;
+use crate::controller_link::{ClusterLink, PeerSpeed};
 use crate::insight::Observer;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,9 +45,10 @@ pub(crate) async fn run(observer: Arc<Observer>, link: ClusterLink) {
 /// Pings a broker until it is removed from the cluster, and then returns its id.
 async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerId) -> BrokerId {
     let state_of = |broker: &BrokerState| (broker.broker_epoch, broker.is_active());
-    let note = |round_trip: Option<Duration>| {
-        observer.measurements.note_ping(id, round_trip);
-        link.set_ping_unanswered(id, round_trip.is_none());
+    let note = |speed: Option<PeerSpeed>| {
+        observer.measurements.note_ping(id, speed.map(|speed| speed.round_trip));
+        link.set_ping_unanswered(id, speed.is_none());
+        link.slowness().note_peer(id, speed);
     };
     let mut images = link.subscribe();
     let mut epoch = BrokerEpoch::NONE;
@@ -58,9 +59,9 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
         }
         let has_changed = |image: &Arc<ClusterImage>| image.broker(id).map(state_of) != Some(state_of(&broker));
         let ping_and_pause = async {
-            let round_trip = ping(link, &broker.internal_endpoint).await;
-            note(round_trip);
-            sleep(if round_trip.is_some() { PAUSE } else { RETRY_PAUSE }).await;
+            let speed = ping(link, &broker.internal_endpoint).await;
+            note(speed);
+            sleep(if speed.is_some() { PAUSE } else { RETRY_PAUSE }).await;
         };
         tokio::select! {
             biased;
@@ -70,14 +71,15 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
     }
     observer.measurements.forget_pings(id);
     link.set_ping_unanswered(id, false);
+    link.slowness().note_peer(id, None);
     id
 }
 
-/// Returns the round trip. `None`: there is no response.
-async fn ping(link: &ClusterLink, endpoint: &HostPort) -> Option<Duration> {
+/// Returns `None` if there is no response.
+async fn ping(link: &ClusterLink, endpoint: &HostPort) -> Option<PeerSpeed> {
     let began = Instant::now();
     let mut client = ReportsClient::new(link.peers().channel(endpoint));
     let response = timeout(TIMEOUT, client.ping(PingRequest { broker_id: link.broker().get() })).await.ok()?.ok()?;
     link.note_fenced_in(MetadataVersion::new(response.get_ref().fenced_in_version));
-    Some(began.elapsed())
+    Some(PeerSpeed { round_trip: began.elapsed(), is_quick: response.get_ref().is_quick })
 }

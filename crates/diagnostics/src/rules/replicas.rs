@@ -174,7 +174,7 @@ fn describe_unexplained(broker: BrokerId, missing: &Missing<'_>) -> Finding {
     let number = missing.unusable + missing.unexplained;
     let why = match missing.unexplained {
         0 if missing.corrupt == number => "The broker has found corrupt records, and fetches them again.",
-        0 => "The broker reports that its logs are unusable.",
+        0 => "The broker reports that it is too slow, or that its logs are unusable.",
         _ => "The cause is not known: the broker is online, and no leader says that it lacks records.",
     };
     Finding {

@@ -136,6 +136,8 @@ pub(crate) struct PartitionContext {
     pub tier_proposals: TierProposals,
     /// Notified when a partition becomes unusable or usable again, so that the controllers are told.
     pub unusable: Notify,
+    /// The broker is much slower than the others.
+    pub is_slow: AtomicBool,
     /// Asks transaction coordinators. Unset until this broker can reach other brokers.
     pub verifier: OnceLock<Arc<dyn Verifier>>,
     pub metrics: Arc<ReplicaMetrics>,

@@ -1,10 +1,11 @@
-//! Takes a replica offline while its disk does not respond in time (T58), or is full (T46).
+//! Takes a replica offline while its disk or its broker is too slow (T58), or while its disk is full (T46).
 //!
 //! The broker reports the replica as unusable, as it does a corrupt one. The replica loses its leadership and leaves
 //! the ISR, so that no write waits for its disk, and preferred elections pass it by. A leader does so only where the
 //! other replicas can take writes without it: a slow replica is better than none, and a full one can say why it
 //! rejects writes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_replication_core::PartitionView;
@@ -21,6 +22,15 @@ use super::{LockedState, Partition};
 /// 2. After 30 s, broker 1 steps back again. Now broker 2 can't be spared, and stays, slow as it is.
 const NEEDED_FOR: Duration = Duration::from_secs(30);
 
+impl Partition {
+    fn stall_reason(&self) -> Option<&'static str> {
+        if self.dir().status().is_stalled() {
+            return Some("the disk does not respond");
+        }
+        self.context.is_slow.load(Ordering::Relaxed).then_some("the broker is much slower than the others")
+    }
+}
+
 impl LockedState {
     /// Returns why this replica should give up its roles, or `None` if it should not.
     pub(super) fn step_back_reason(&self, partition: &Partition) -> Option<&'static str> {
@@ -28,8 +38,7 @@ impl LockedState {
             return Some("the disk is full");
         }
         let is_needed = self.role.stays_online(partition.context.clock.now());
-        let is_stalled = partition.dir().status().is_stalled();
-        (is_stalled && !is_needed && self.is_spared(partition)).then_some("the disk does not respond")
+        partition.stall_reason().filter(|_| !is_needed && self.is_spared(partition))
     }
 
     fn leaves_full_disk(&self, partition: &Partition) -> bool {
@@ -61,7 +70,7 @@ impl LockedState {
     pub(super) fn note_whether_needed(&mut self, partition: &Partition) {
         let Some(view) = self.role.view() else { return };
         let me = partition.context.me;
-        if view.unusable.contains(&me) && partition.dir().status().is_stalled() && !self.is_spared(partition) {
+        if view.unusable.contains(&me) && partition.stall_reason().is_some() && !self.is_spared(partition) {
             let place = view.replicas.iter().position(|replica| *replica == me).unwrap_or(0);
             let turns = u32::try_from(place).unwrap_or(u32::MAX).saturating_add(1);
             self.role.stay_online(partition.context.clock.now() + NEEDED_FOR.saturating_mul(turns));

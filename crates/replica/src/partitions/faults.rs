@@ -54,9 +54,10 @@ impl Partitions {
     /// Returns the partitions that can't be served here now.
     pub fn unusable(&self) -> BTreeSet<TopicPartition> {
         let map = self.all();
-        let are_dirs_healthy =
-            self.data_dirs().all(|dir| dir.status().is_healthy()) && !highwater_storage::has_unreadable_segments();
-        let suspects = map.iter().filter(|(_, partition)| !are_dirs_healthy || !partition.is_idle());
+        let is_healthy = self.data_dirs().all(|dir| dir.status().is_healthy())
+            && !highwater_storage::has_unreadable_segments()
+            && !self.is_slow();
+        let suspects = map.iter().filter(|(_, partition)| !is_healthy || !partition.is_idle());
         suspects.filter(|(_, partition)| partition.unusable_because().is_some()).map(|(tp, _)| *tp).collect()
     }
 

@@ -22,7 +22,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, bound: Duration) {
     loop {
         interval.tick().await;
         let now = Instant::now();
-        let mut is_stalled = false;
+        let mut is_stalled = partitions.is_slow();
         for (dir, oldest) in partitions.oldest_syncs() {
             let watch = watches.entry(dir.path().to_owned()).or_insert_with(|| StallWatch::new(bound, now));
             let change = watch.look(oldest, now);
