@@ -16,7 +16,7 @@ use common::{DEADLINE, Quorum, eventually};
 use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet};
 use highwater_metadata::AdminCommand;
 use highwater_proto::v1;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// The network of one node, which a test can cut. Open connections then break at the next use, and no new ones
 /// are made.
@@ -75,6 +75,40 @@ impl Net for Cuttable {
         self.check()?;
         Ok(BoxedIo::new(CuttableIo(TcpNet.connect(host, port).await?, self.clone())))
     }
+}
+
+/// A network that delays each response by more than a heartbeat interval.
+struct Distant;
+
+#[async_trait]
+impl Net for Distant {
+    async fn bind(&self, role: ListenerRole<'_>, host: &str, port: u16) -> io::Result<Box<dyn Listener>> {
+        TcpNet.bind(role, host, port).await
+    }
+    async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo> {
+        let (mut from_server, mut to_server) = tokio::io::split(TcpNet.connect(host, port).await?);
+        let (client, proxy) = tokio::io::duplex(1 << 16);
+        let (mut from_client, mut to_client) = tokio::io::split(proxy);
+        tokio::spawn(async move {
+            tokio::io::copy(&mut from_client, &mut to_server).await?;
+            to_server.shutdown().await
+        });
+        tokio::spawn(async move {
+            let mut buffer = vec![0; 1 << 16];
+            while let length @ 1.. = from_server.read(&mut buffer).await? {
+                tokio::time::sleep(Duration::from_millis(55)).await;
+                to_client.write_all(&buffer[..length]).await?;
+            }
+            to_client.shutdown().await
+        });
+        Ok(BoxedIo::new(client))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_becomes_active_although_each_call_takes_longer_than_a_heartbeat() {
+    let quorum = Quorum::start_with(3, |_| {}, |_| Env { net: Arc::new(Distant), ..Env::real() }).await;
+    quorum.settled().await;
 }
 
 async fn start() -> (Quorum, Vec<Cuttable>) {

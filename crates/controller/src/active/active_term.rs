@@ -439,7 +439,7 @@ impl ActiveTerm {
         let confirmed = async {
             loop {
                 match controller.raft.ensure_linearizable().await {
-                    // Raft waits for one heartbeat interval only. A slow quorum is asked again.
+                    // Raft waits for one election timeout only. A slow quorum is asked again.
                     Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
                         tokio::time::sleep(Duration::from_millis(controller.config.settings.heartbeat_ms)).await;
                     }

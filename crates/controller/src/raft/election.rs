@@ -1,6 +1,7 @@
-//! Decides when to hold an election, in place of openraft's own timer, which is turned off.
+//! Decides when to hold an election and when to send a heartbeat, in place of openraft's own timers.
 //!
-//! This adds three things that openraft 0.9 lacks:
+//! This adds four things that openraft 0.9 lacks:
+//! - **Calls that may take longer than the heartbeat interval**, as on a busy machine or between distant ones.
 //! - **Pre-vote** (Raft dissertation, 9.6; KIP-996; T20): a controller begins a new term only if a quorum
 //!   agrees that the leader is silent. So a controller that was cut off does not disturb the others when it
 //!   returns.
@@ -24,6 +25,8 @@ use tokio::time::Instant;
 use super::network::Peers;
 use super::{ControllerNode, LogId, LogStore, Metrics, Raft, Vote};
 use crate::eligibility::VoterEligibility;
+
+const CHECKS_PER_HEARTBEAT: u64 = 3;
 
 /// The time at which this controller last heard from a leader. Clones share it.
 #[derive(Clone)]
@@ -92,7 +95,7 @@ impl Elections {
         let metrics = self.raft.metrics();
         let mut timeout = self.timeout();
         let mut not_before = Instant::now();
-        loop {
+        for check in 0_u64.. {
             tokio::time::sleep(self.check_interval).await;
             let now = metrics.borrow().clone();
             if now.running_state.is_err() {
@@ -101,6 +104,9 @@ impl Elections {
             let membership = now.membership_config.membership();
             if now.state == ServerState::Leader && self.log.is_writing_large_entries() {
                 self.keep_followers_alive(&now).await;
+            } else if now.state == ServerState::Leader && check.is_multiple_of(CHECKS_PER_HEARTBEAT) {
+                // An error means that Raft has stopped, which the next check notices.
+                let _ = self.raft.trigger().heartbeat().await;
             }
             let voters: BTreeSet<u64> = membership.voter_ids().collect();
             let may_be_elected = voters.contains(&self.me) && !self.eligibility.is_incomplete();

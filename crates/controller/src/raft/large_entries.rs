@@ -1,6 +1,6 @@
 //! Replicates entries that take longer than a heartbeat, such as the one that fences the leader of thousands of partitions.
 //!
-//! openraft 0.9 gives each AppendEntries call the heartbeat interval as its timeout, and then sends the entries again. An
+//! openraft 0.9 gives each AppendEntries call the same short timeout, and then sends the entries again. An
 //! entry that needs more time would never arrive, and nothing after it would be committed. So a large call runs in a task
 //! of its own, and openraft's further attempts wait for that task.
 //!

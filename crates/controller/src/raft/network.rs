@@ -371,12 +371,12 @@ fn own_address(config: &ControllerConfig) -> ControllerNode {
 #[derive(Clone)]
 pub(crate) struct Network {
     peers: Arc<Peers>,
-    backoff: Duration,
+    heartbeat: Duration,
 }
 
 impl Network {
-    pub(crate) fn new(peers: Arc<Peers>, backoff: Duration) -> Self {
-        Self { peers, backoff }
+    pub(crate) fn new(peers: Arc<Peers>, heartbeat: Duration) -> Self {
+        Self { peers, heartbeat }
     }
 }
 
@@ -388,7 +388,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: Arc::clone(&self.peers),
             target,
             node: node.clone(),
-            backoff: self.backoff,
+            heartbeat: self.heartbeat,
             transfer: None,
             has_transfer_failed: false,
         }
@@ -400,7 +400,7 @@ pub(crate) struct Peer {
     peers: Arc<Peers>,
     target: u64,
     node: ControllerNode,
-    backoff: Duration,
+    heartbeat: Duration,
     transfer: Option<Transfer>,
     has_transfer_failed: bool,
 }
@@ -419,8 +419,8 @@ impl Peer {
         response.map_err(|error| self.rpc_error(action, &error))
     }
 
-    /// Sends the entries. If they are [large](large_entries), the call goes on after `deadline`, and the next attempt
-    /// waits for it.
+    /// Sends the entries. If they are [large](large_entries), this attempt ends after one heartbeat. The call goes on,
+    /// and the next attempt waits for it.
     async fn send_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -451,11 +451,12 @@ impl Peer {
             }
         };
         let transfer = self.transfer.insert(transfer);
-        let keep_alive = async { tokio::join!(self.peers.keep_alive(to, &self.node, vote, deadline), sleep(deadline)) };
+        let keep_alive =
+            async { tokio::join!(self.peers.keep_alive(to, &self.node, vote, self.heartbeat), sleep(self.heartbeat)) };
         let response = tokio::select! {
             biased;
             response = transfer.response() => response,
-            _ = keep_alive => return Err(CallError::Timeout(deadline)),
+            _ = keep_alive => return Err(CallError::Timeout(self.heartbeat)),
         };
         (self.transfer, self.has_transfer_failed) = (None, response.is_err());
         response
@@ -507,6 +508,6 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.backoff))
+        Backoff::new(std::iter::repeat(self.heartbeat))
     }
 }

@@ -91,7 +91,7 @@ impl RaftNode {
             timeout_min: config.lease(),
             timeout_max: config.lease() + Duration::from_millis(span),
             check_interval: Duration::from_millis((config.settings.heartbeat_ms / 2).max(1)),
-            call_timeout: Duration::from_millis(config.settings.election_timeout_min_ms),
+            call_timeout: config.lease(),
         }
     }
 
@@ -108,19 +108,23 @@ impl RaftNode {
 }
 
 fn raft_config(config: &ControllerConfig) -> Result<openraft::Config, StartError> {
+    let lease_ms = config.settings.election_timeout_max_ms;
     let raft = openraft::Config {
         cluster_name: "highwater".to_owned(),
-        election_timeout_min: config.settings.election_timeout_min_ms,
-        election_timeout_max: config.settings.election_timeout_max_ms,
-        heartbeat_interval: config.settings.heartbeat_ms,
+        // Without its timers, openraft uses these as the lease, the timeout of a vote, and the timeout of AppendEntries.
+        // It requires descending values. A call may take as long as a leader may be silent.
+        election_timeout_max: lease_ms,
+        election_timeout_min: lease_ms.saturating_sub(1),
+        heartbeat_interval: lease_ms.saturating_sub(2),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         max_payload_entries: 64,
         replication_lag_threshold: config.settings.snapshot_interval_entries + ENTRIES_KEPT,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.settings.snapshot_interval_entries),
         snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
         max_in_snapshot_log_to_keep: ENTRIES_KEPT.min(config.settings.snapshot_interval_entries),
-        // The module `raft::election` decides when to hold an election.
+        // The module `raft::election` decides when to hold an election, and when to send a heartbeat.
         enable_elect: false,
+        enable_heartbeat: false,
         ..openraft::Config::default()
     };
     raft.validate().map_err(|error| StartError::Config(error.to_string()))
