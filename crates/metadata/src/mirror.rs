@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use highwater_security::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
 use highwater_types::{
-    ACCEPTS_DEAD_LETTERS_KEY, LeaderEpoch, MetadataVersion, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
-    TopicName,
+    ACCEPTS_DEAD_LETTERS_KEY, GroupId, LeaderEpoch, MetadataVersion, Offset, PartitionId, ProducerId, TimestampMs,
+    TopicId, TopicName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,10 @@ pub struct Mirror {
     pub is_failed_over: bool,
     /// The mirror's topics that an operator has deleted. They are not created again.
     pub excluded: BTreeSet<TopicName>,
+    /// Fences late copies of configs. A broker notes this epoch before it reads configs at the source, and its update
+    /// is rejected if the epoch has been raised since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub config_epoch: MetadataVersion,
 }
 
 /// The state of a topic that has, or had, its records from another cluster.
@@ -197,7 +201,17 @@ pub enum MirrorUpdate {
         source_cluster_id: String,
         topic: SourceTopic,
         at: TimestampMs,
+        config_epoch: MetadataVersion,
     },
+    /// Gives a queue the source's configs. The queue must still have the configs `previous`.
+    FollowQueue {
+        queue: GroupId,
+        previous: BTreeMap<String, String>,
+        set: BTreeMap<String, String>,
+        config_epoch: MetadataVersion,
+    },
+    /// Raises [`Mirror::config_epoch`].
+    RaiseConfigEpoch,
     Stop {
         topic: TopicId,
         first_epoch: LeaderEpoch,

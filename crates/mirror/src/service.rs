@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,7 +13,9 @@ use highwater_diagnostics::{MirrorReport, MirroredPartition};
 use highwater_kafka_client::Metadata;
 use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
 use highwater_replica::Tasks;
-use highwater_types::{FeatureLevel, GroupId, RequestError, TimestampMs, TopicPartition, is_internal_topic};
+use highwater_types::{
+    ErrorCode, FeatureLevel, GroupId, MetadataVersion, RequestError, TimestampMs, TopicPartition, is_internal_topic,
+};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -60,6 +63,8 @@ pub(crate) struct RunningMirror {
     pub traffic: Mutex<Traffic>,
     /// The groups that this broker coordinates.
     pub groups: KnownGroups,
+    /// An earlier update of a topic's configs may still arrive, so the manager has to raise the config epoch.
+    pub has_configs_in_flight: AtomicBool,
     /// The problems that each task has found in its last round, by the task's name.
     problems: Mutex<BTreeMap<&'static str, Vec<String>>>,
 }
@@ -162,6 +167,7 @@ impl MirrorService {
             progress: Mutex::default(),
             traffic: Mutex::default(),
             groups: KnownGroups::default(),
+            has_configs_in_flight: AtomicBool::new(false),
             problems: Mutex::default(),
         });
         let (keep_running, ended) = oneshot::channel();
@@ -221,6 +227,21 @@ impl RunningMirror {
 
     pub async fn update(&self, update: MirrorUpdate) -> Result<(), RequestError> {
         self.broker.api.link.execute(NodeCommand::UpdateMirror { name: self.name.clone(), update }).await.map(drop)
+    }
+
+    /// Returns the mirror's [`Mirror::config_epoch`].
+    pub fn config_epoch(&self, image: &ClusterImage) -> MetadataVersion {
+        image.mirrors.get(&self.name).map_or(MetadataVersion::ZERO, |mirror| mirror.config_epoch)
+    }
+
+    /// Fences all updates of configs that are in flight. On success, this broker's metadata has those that took effect.
+    pub async fn raise_config_epoch(&self) -> Result<(), RequestError> {
+        let raise = NodeCommand::UpdateMirror { name: self.name.clone(), update: MirrorUpdate::RaiseConfigEpoch };
+        let (_, version) = self.broker.api.link.execute(raise).await?;
+        if self.broker.api.image().version < version {
+            return Err(RequestError::new(ErrorCode::RequestTimedOut, "this broker's metadata is outdated"));
+        }
+        Ok(())
     }
 
     /// Replaces the problems of a task, and logs the new ones.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use highwater_types::{LeaderEpoch, MetadataVersion, TimestampMs, TopicId, TopicName};
 
 use super::topics::{self, ConfigChanges, Growth, TopicSize};
-use super::{Decision, tiers};
+use super::{Decision, groups, tiers};
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
@@ -70,7 +70,17 @@ pub(super) fn decide_update(
 ) -> Result<Decision, CommandError> {
     let mut decision = MirrorDecision { name, image: image.clone(), disks, seed, records: Vec::new() };
     match update {
-        MirrorUpdate::Follow { source_cluster_id, topic, at } => decision.follow(source_cluster_id, topic, *at)?,
+        MirrorUpdate::Follow { source_cluster_id, topic, at, config_epoch } => {
+            decision.follow(source_cluster_id, topic, *at, *config_epoch)?;
+        }
+        MirrorUpdate::FollowQueue { queue, previous, set, config_epoch } => {
+            decision.check_config_epoch(*config_epoch)?;
+            if image.group_configs.of_group(queue) != previous {
+                return Err(invalid(format!("the configs of queue {queue} have changed during the copy")));
+            }
+            decision.add(groups::alter_group_configs(image, queue, set, &BTreeSet::new())?.records);
+        }
+        MirrorUpdate::RaiseConfigEpoch => decision.raise_config_epoch()?,
         MirrorUpdate::Stop { topic, first_epoch, why } => decision.change_topic(*topic, |mirror| {
             if mirror.is_copied() && mirror.first_epoch == *first_epoch {
                 mirror.state = MirrorState::Stopped { why: why.clone() };
@@ -266,13 +276,37 @@ impl MirrorDecision<'_> {
         Ok(())
     }
 
-    fn follow(&mut self, source_cluster_id: &str, source: &SourceTopic, at: TimestampMs) -> Result<(), CommandError> {
+    fn raise_config_epoch(&mut self) -> Result<(), CommandError> {
+        let version = self.image.version;
+        self.change_mirror(|mirror| mirror.config_epoch = version)
+    }
+
+    fn check_config_epoch(&self, found: MetadataVersion) -> Result<(), CommandError> {
+        if found == self.mirror()?.config_epoch {
+            Ok(())
+        } else {
+            Err(invalid("the copy of the source's configs may be outdated, so the mirror reads them again".to_owned()))
+        }
+    }
+
+    fn follow(
+        &mut self,
+        source_cluster_id: &str,
+        source: &SourceTopic,
+        at: TimestampMs,
+        config_epoch: MetadataVersion,
+    ) -> Result<(), CommandError> {
         let mirror = self.mirror()?;
         if mirror.is_failed_over || mirror.source_cluster_id != source_cluster_id {
             return Ok(());
         }
         match self.image.topic_by_name(source.name.as_str()).and_then(|topic| topic.in_mirror(self.name)) {
-            Some(topic) if topic.is_copied() && topic.has_source_id(source.id) => self.alter_topic(source),
+            Some(topic) if topic.is_copied() && topic.has_source_id(source.id) => {
+                if source.configs.is_some() {
+                    self.check_config_epoch(config_epoch)?;
+                }
+                self.alter_topic(source)
+            }
             None if !mirror.excluded.contains(&source.name) && source.configs.is_some() => {
                 self.create_topic(source, at)
             }
@@ -330,6 +364,8 @@ impl MirrorDecision<'_> {
 
     fn fail_over(&mut self, topics: &BTreeSet<TopicId>) -> Result<(), CommandError> {
         self.change_mirror(|mirror| mirror.is_failed_over |= topics.is_empty())?;
+        // Queues move without a last copy of their configs.
+        self.raise_config_epoch()?;
         topics.iter().try_for_each(|id| self.topic(*id).map(drop))?;
         let mut promoted = self.topics(|mirror| !mirror.is_promoted());
         promoted.retain(|topic| topics.is_empty() || topics.contains(&topic.id));

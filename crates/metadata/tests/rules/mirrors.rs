@@ -6,11 +6,12 @@ use highwater_metadata::{
     AdminCommand, CommandError, Mirror, MirrorCommand, MirrorState, MirrorUpdate, NodeCommand, Record, SourceTopic,
     TopicMirror, TopicState, Writer,
 };
-use highwater_types::{FeatureLevel, LeaderEpoch, TimestampMs, TopicId, TopicName};
+use highwater_types::{FeatureLevel, GroupId, LeaderEpoch, TimestampMs, TopicId, TopicName};
 
 use crate::cluster::{Cluster, strings};
 
 const AT: TimestampMs = TimestampMs::new(1000);
+const BACKOFF: &str = "share.redelivery.backoff.ms";
 
 fn source(partitions: u32) -> SourceTopic {
     let configs = Some(strings(&[("retention.ms", "1000")]));
@@ -39,7 +40,19 @@ impl Cluster {
     }
 
     fn follow(&mut self, topic: SourceTopic) {
-        self.update(MirrorUpdate::Follow { source_cluster_id: "kafka".into(), topic, at: AT }).unwrap();
+        self.update(self.topic_update(topic)).unwrap();
+    }
+
+    fn topic_update(&self, topic: SourceTopic) -> MirrorUpdate {
+        let config_epoch = self.image.mirrors["old"].config_epoch;
+        MirrorUpdate::Follow { source_cluster_id: "kafka".into(), topic, at: AT, config_epoch }
+    }
+
+    fn queue_update(&self, backoff: &str) -> MirrorUpdate {
+        let queue = GroupId::new("jobs").unwrap();
+        let previous = self.image.group_configs.of_group(&queue).clone();
+        let config_epoch = self.image.mirrors["old"].config_epoch;
+        MirrorUpdate::FollowQueue { queue, previous, set: strings(&[(BACKOFF, backoff)]), config_epoch }
     }
 
     fn alter_orders(&mut self, set: &[(&str, &str)], partitions: u32) -> Result<(), CommandError> {
@@ -209,4 +222,37 @@ fn a_restore_of_the_metadata_stops_the_topics_and_leaves_their_fences() {
         .replay(&Record::MetadataRestored { at: image.version, restorations: 1, next_broker_epoch, next_producer_id })
         .unwrap();
     assert!(matches!(cluster.state(), TopicMirror { state: MirrorState::Stopped { .. }, has_fence: false, .. }));
+}
+
+#[test]
+fn topic_configs_from_an_earlier_config_epoch_are_rejected() {
+    let mut cluster = Cluster::mirroring();
+    let short = SourceTopic { configs: Some(strings(&[("retention.ms", "500")])), ..source(2) };
+    for partitions in [3, 4] {
+        let late = cluster.topic_update(SourceTopic { partitions, ..short.clone() });
+        let growth = cluster.topic_update(SourceTopic { configs: None, ..source(partitions) });
+        cluster.update(MirrorUpdate::RaiseConfigEpoch).unwrap();
+        assert!(cluster.update(late).unwrap_err().to_string().contains("outdated"));
+        cluster.update(growth).unwrap();
+        assert_eq!(cluster.orders().partitions.len(), partitions as usize);
+    }
+    cluster.follow(SourceTopic { partitions: 4, ..short });
+    assert_eq!(cluster.orders().configs["retention.ms"], "500");
+}
+
+#[test]
+fn late_queue_configs_are_rejected_after_a_move_a_fail_over_or_another_change() {
+    let changes: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.update(MirrorUpdate::RaiseConfigEpoch).unwrap(),
+        |cluster| cluster.command(MirrorCommand::FailOver { topics: BTreeSet::new() }).unwrap(),
+        |cluster| _ = cluster.run(&crate::group_configs::alter("jobs", &[(BACKOFF, "7")], &[])).unwrap(),
+    ];
+    for change in changes {
+        let mut cluster = Cluster::mirroring();
+        cluster.update(cluster.queue_update("5")).unwrap();
+        assert_eq!(cluster.image.group_configs.of_group(&GroupId::new("jobs").unwrap())[BACKOFF], "5");
+        let late = cluster.queue_update("6");
+        change(&mut cluster);
+        assert!(matches!(cluster.update(late), Err(CommandError::InvalidRequest { .. })));
+    }
 }

@@ -190,7 +190,12 @@ async fn store_last_copy(
         return Err(reason);
     }
     mirror
-        .store(group, target, OffsetsCopy { moves_in: topics.all().collect(), complete: evidence.unchanged, ..copy })
+        .store(
+            topics,
+            group,
+            target,
+            OffsetsCopy { moves_in: topics.all().collect(), complete: evidence.unchanged, ..copy },
+        )
         .await
 }
 

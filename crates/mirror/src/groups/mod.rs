@@ -265,6 +265,7 @@ async fn copy_group(
         let moves_in = topics.all().filter(|_| is_last).collect();
         mirror
             .store(
+                topics,
                 &group.id,
                 &target,
                 OffsetsCopy { is_queue: group.is_queue, offsets, moves_in, ..OffsetsCopy::default() },

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_coordination::group::{CopiedOffset, MirrorTarget, MirroredTopic, OffsetsCopy, Request, Response};
 use highwater_diagnostics::MirroredPartition;
 use highwater_kafka_client::Metadata;
-use highwater_metadata::{AdminCommand, ClusterImage, MirrorState, TopicState};
+use highwater_metadata::{ClusterImage, MirrorState, MirrorUpdate, TopicState};
 use highwater_types::share::normalize_group_config;
 use highwater_types::{ErrorCode, GroupId, Offset, RequestError, TopicId, TopicPartition};
 
@@ -130,29 +130,42 @@ impl RunningMirror {
     }
 
     /// Stores offsets. A queue first gets the source's configs, unless it has been in use here.
-    pub(super) async fn store(&self, group: &GroupId, target: &MirrorTarget, copy: OffsetsCopy) -> Result<(), String> {
+    pub(super) async fn store(
+        &self,
+        topics: &GroupTopics<'_>,
+        group: &GroupId,
+        target: &MirrorTarget,
+        copy: OffsetsCopy,
+    ) -> Result<(), String> {
         let is_copy = |tp: &TopicPartition| {
             target.marks.get(tp).is_some_and(|mark| !mark.has_moved)
                 || copy.offsets.iter().any(|one| one.tp() == *tp && target.takes(one))
         };
         if copy.is_queue && !copy.offsets.is_empty() && target.offsets.keys().all(is_copy) {
-            let configs = self.source.group_configs(group.as_str()).await?.into_iter();
-            let mut set: BTreeMap<_, _> = configs
-                .filter_map(|(key, value)| Some((key.clone(), normalize_group_config(&key, &value).ok()?)))
-                .collect();
-            let image = self.broker.api.image();
-            set.retain(|key, value| image.group_configs.of_group(group).get(key) != Some(value));
-            if !set.is_empty() {
-                let alter = AdminCommand::AlterGroupConfigs {
-                    group: group.clone(),
-                    set,
-                    unset: BTreeSet::new(),
-                    validate_only: false,
-                };
-                self.broker.api.link.execute(alter).await.map_err(|error| error.message)?;
+            self.copy_queue_configs(topics.image, group).await?;
+            if !copy.moves_in.is_empty() {
+                // No later round corrects the configs, so earlier copies must not arrive after this one.
+                self.raise_config_epoch().await.map_err(|error| error.message)?;
+                self.copy_queue_configs(&self.broker.api.image(), group).await?;
             }
         }
         let stored = self.broker.coordinators.ask_group(group, Request::CopyOffsets(group.clone(), copy)).await;
         stored.map(drop).map_err(|error| error.message)
+    }
+
+    /// Gives a queue the source's configs. `image` must be from a time at which the queue had not moved.
+    async fn copy_queue_configs(&self, image: &ClusterImage, queue: &GroupId) -> Result<(), String> {
+        let configs = self.source.group_configs(queue.as_str()).await?.into_iter();
+        let mut set: BTreeMap<_, _> = configs
+            .filter_map(|(key, value)| Some((key.clone(), normalize_group_config(&key, &value).ok()?)))
+            .collect();
+        let previous = image.group_configs.of_group(queue).clone();
+        set.retain(|key, value| previous.get(key) != Some(value));
+        if set.is_empty() {
+            return Ok(());
+        }
+        let config_epoch = self.config_epoch(image);
+        let update = MirrorUpdate::FollowQueue { queue: queue.clone(), previous, set, config_epoch };
+        self.update(update).await.map_err(|error| error.message)
     }
 }

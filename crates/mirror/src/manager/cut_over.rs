@@ -3,7 +3,7 @@
 //! 1. *Fence* the source: create an ACL for each topic that denies Write to everybody. Wait until each leader has it.
 //! 2. Read the log end offset of each partition. No transaction may be open; its markers pass the fence.
 //! 3. Wait until each partition has committed exactly these records here, in the same leader epochs of the source.
-//!    Copy the configs for the last time.
+//!    Raise the config epoch, and copy the configs for the last time.
 //! 4. Read the offsets again, at least [`QUIET`] later. If they are the same, promote all topics in one decision.
 //!
 //! If that does not succeed in time, the topics follow the source again, and the fence is removed.
@@ -180,6 +180,7 @@ impl<'a> CutOver<'a> {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.to_string()).collect();
         let metadata = self.mirror.source.metadata(Some(&names)).await?;
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        self.mirror.raise_config_epoch().await.map_err(|error| Obstacle::Wait(error.message))?;
         super::follow(self.mirror, &metadata, &names)
             .await
             .pop()

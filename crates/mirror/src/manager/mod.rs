@@ -5,11 +5,12 @@ mod cut_over;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_kafka_client::Metadata;
 use highwater_metadata::{ClusterImage, MirrorUpdate, SourceTopic, TopicMirror, TopicState};
-use highwater_types::{TimestampMs, TopicId};
+use highwater_types::{MetadataVersion, Outcome, TimestampMs, TopicId};
 use kafka_protocol::ResponseError;
 use tokio::time::sleep;
 
@@ -45,8 +46,13 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
 
 async fn follow_topics(mirror: &RunningMirror) {
     let mut missing = BTreeSet::new();
+    // The previous manager may only be paused.
+    let mut needs_epoch = true;
     for round in 0.. {
         let next_round = sleep(mirror.broker.refresh_interval());
+        if mirror.has_configs_in_flight.swap(false, Ordering::Relaxed) || needs_epoch {
+            needs_epoch = mirror.raise_config_epoch().await.is_err();
+        }
         if let Ok(metadata) = mirror.source.metadata(None).await {
             let image = mirror.broker.api.image();
             let names = to_follow(mirror, &image, &metadata, round);
@@ -100,6 +106,7 @@ pub(crate) fn conflicts(mirror: &RunningMirror, image: &ClusterImage, metadata: 
 
 /// Creates these topics, or gives them the source's partitions and configs. Returns what has failed.
 async fn follow(mirror: &RunningMirror, metadata: &Metadata, names: &[&str]) -> Vec<String> {
+    let config_epoch = mirror.config_epoch(&mirror.broker.api.image());
     let (configs, failed_request) = match mirror.source.topic_configs(names).await {
         Ok(configs) => (configs, None),
         Err(error) => (vec![Err(error.clone()); names.len()], Some(error)),
@@ -112,7 +119,7 @@ async fn follow(mirror: &RunningMirror, metadata: &Metadata, names: &[&str]) -> 
             let known = image.topic_by_name(name);
             // New partitions do not wait for configs that can't be read or applied.
             if known.is_some_and(|known| known.partitions.len() < topic.partitions as usize) {
-                send(mirror, topic.clone()).await?;
+                send(mirror, topic.clone(), config_epoch).await?;
             }
             let configs = configs?.copied;
             let differs =
@@ -120,7 +127,7 @@ async fn follow(mirror: &RunningMirror, metadata: &Metadata, names: &[&str]) -> 
             if known.is_none_or(differs) {
                 // An outdated broker of the source may name fewer partitions.
                 let partitions = topic.partitions.max(known.map_or(0, |known| known.partitions.len() as u32));
-                send(mirror, SourceTopic { configs: Some(configs), partitions, ..topic }).await?;
+                send(mirror, SourceTopic { configs: Some(configs), partitions, ..topic }, config_epoch).await?;
             }
             Ok::<_, String>(())
         };
@@ -134,12 +141,12 @@ async fn follow(mirror: &RunningMirror, metadata: &Metadata, names: &[&str]) -> 
     problems
 }
 
-async fn send(mirror: &RunningMirror, topic: SourceTopic) -> Result<(), String> {
+async fn send(mirror: &RunningMirror, topic: SourceTopic, config_epoch: MetadataVersion) -> Result<(), String> {
     let source_cluster_id = mirror.created.source_cluster_id.clone();
-    mirror
-        .update(MirrorUpdate::Follow { source_cluster_id, topic, at: mirror.broker.now() })
-        .await
-        .map_err(|error| error.message)
+    let update = MirrorUpdate::Follow { source_cluster_id, topic, at: mirror.broker.now(), config_epoch };
+    let Err(error) = mirror.update(update).await else { return Ok(()) };
+    mirror.has_configs_in_flight.fetch_or(error.outcome == Outcome::Unknown, Ordering::Relaxed);
+    Err(error.message)
 }
 
 /// Returns how the source has lost a topic. `None`: it has not, or does not say.
