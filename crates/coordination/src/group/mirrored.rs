@@ -165,6 +165,20 @@ impl GroupShard {
         if found > max { Err(Error::TooLarge { group: id.clone(), found, max }) } else { Ok(records) }
     }
 
+    /// Returns the tombstones of the offsets that still have these values, and that no open transaction is changing.
+    pub(super) fn delete_unchanged_offsets(
+        &self,
+        id: &GroupId,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+    ) -> Vec<CoordinatorRecord> {
+        let Some(entry) = self.groups.get(id) else { return Vec::new() };
+        let unchanged = entry
+            .offsets
+            .iter()
+            .filter(|&(tp, stored)| offsets.get(tp) == Some(&stored.offset) && !entry.is_pending(tp));
+        unchanged.map(|(tp, _)| record::offset(id, tp, None)).collect()
+    }
+
     /// Returns the record of an offset that is new. An unchanged one is written again long before it would expire. It has no
     /// leader epoch, because the source's epochs mean nothing here (KIP-1279).
     fn changed_offset(&self, now: Now, id: &GroupId, copied: CopiedOffset) -> Option<CoordinatorRecord> {

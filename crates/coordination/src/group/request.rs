@@ -183,6 +183,8 @@ pub enum Request {
         group: GroupId,
         partitions: Vec<TopicPartition>,
     },
+    /// Deletes those of the offsets that still have these values.
+    DeleteUnchangedOffsets(GroupId, BTreeMap<TopicPartition, Offset>),
     ListGroups,
     CountGroups,
     /// Asks for the progress of a group, or of all consumer groups if it is `None`.

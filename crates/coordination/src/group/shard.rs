@@ -216,6 +216,9 @@ impl GroupShard {
                 let records = self.delete_offsets(&group, &partitions)?;
                 written(Response::Deleted, records)
             }
+            Request::DeleteUnchangedOffsets(group, offsets) => {
+                written(Response::Deleted, self.delete_unchanged_offsets(&group, &offsets))
+            }
             Request::CountGroups => Ok((Response::Counted(self.count()), None)),
             Request::DescribeProgress(group) => Ok((Response::Progress(self.progress(now, group.as_ref())?), None)),
             Request::ListGroups => Ok((Response::Groups(self.list()), None)),

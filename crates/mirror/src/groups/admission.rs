@@ -90,7 +90,7 @@ async fn try_to_move(mirror: &RunningMirror, group: &GroupId) -> Result<Option<S
     if topics.is_empty() {
         return Ok(None);
     }
-    let target = mirror.target(group).await?;
+    let target = mirror.broker.target(group).await?;
     let has_moved = topics.has_moved(&target);
     // The source may have listed the group, although none of its offsets could be stored yet.
     let is_listed = mirror.groups.listed.lock().get(group).is_some_and(|listed| !listed.report.has_moved);

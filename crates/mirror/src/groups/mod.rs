@@ -248,7 +248,7 @@ async fn copy_group(
     offsets: Result<Vec<CopiedOffset>, String>,
 ) -> Result<Copied, String> {
     let mut offsets = offsets?;
-    let target = mirror.target(&group.id).await.map_err(|error| error.message)?;
+    let target = mirror.broker.target(&group.id).await.map_err(|error| error.message)?;
     offsets.retain(|one| target.takes(one));
     let has_moved = target.has_members || (offsets.is_empty() && topics.has_moved(&target) == Some(true));
     let mut is_catching_up = false;
@@ -299,7 +299,7 @@ async fn compare_offsets(mirror: &RunningMirror) -> Result<Outcome, RequestError
     let mut outcome = Outcome { difference, ..Outcome::default() };
     let Some(evidence) = evidence else { return Ok(outcome) };
     for (group, offsets) in groups {
-        let target = mirror.target(&group.id).await?;
+        let target = mirror.broker.target(&group.id).await?;
         for one in offsets.map_err(RequestError::invalid)? {
             let topic = topics.topic(one.topic.id);
             let is_reached = evidence.copied_to(topic, one.tp()).is_ok_and(|copied_to| one.offset <= copied_to);

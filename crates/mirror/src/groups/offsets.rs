@@ -12,7 +12,7 @@ use highwater_metadata::{ClusterImage, MirrorState, MirrorUpdate, TopicState};
 use highwater_types::share::normalize_group_config;
 use highwater_types::{ErrorCode, GroupId, Offset, RequestError, TopicId, TopicPartition};
 
-use crate::service::RunningMirror;
+use crate::service::{Broker, RunningMirror};
 use crate::source::{SourceError, SourceOffset, source_topic};
 
 /// The topics of a mirror whose offsets come from the source. A fail-over ends that.
@@ -121,14 +121,16 @@ impl Evidence {
     }
 }
 
-impl RunningMirror {
+impl Broker {
     pub(super) async fn target(&self, group: &GroupId) -> Result<MirrorTarget, RequestError> {
-        match self.broker.coordinators.ask_group(group, Request::DescribeMirrorTarget(group.clone())).await? {
+        match self.coordinators.ask_group(group, Request::DescribeMirrorTarget(group.clone())).await? {
             Response::MirrorTarget(target) => Ok(target),
             other => Err(RequestError::new(ErrorCode::Internal, format!("the coordinator responded with {other:?}"))),
         }
     }
+}
 
+impl RunningMirror {
     /// Stores offsets. A queue first gets the source's configs, unless it has been in use here.
     pub(super) async fn store(
         &self,

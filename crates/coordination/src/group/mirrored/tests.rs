@@ -132,3 +132,17 @@ fn a_queue_rejects_the_offsets_of_a_consumer_group() {
     world.copy(OffsetsCopy { is_queue: true, ..copy.clone() });
     assert_eq!(world.ask(Request::CopyOffsets(group(), copy)), Err(Error::IsShareGroup(group())));
 }
+
+#[test]
+fn a_late_deletion_keeps_an_offset_that_was_committed_since_it_was_planned() {
+    let mut world = World::new();
+    let plan = |world: &World| Request::DeleteUnchangedOffsets(group(), world.shard.mirror_target(&group()).offsets);
+    world.commit_here(2);
+    let late = plan(&world);
+    world.commit_here(3);
+    assert_eq!(world.ask(late), Ok(Response::Deleted));
+    assert_eq!(world.mirrored(topic(7, true)), [(3, None)]);
+    let current = plan(&world);
+    assert_eq!(world.ask(current), Ok(Response::Deleted));
+    assert!(world.mirrored(topic(7, true)).is_empty());
+}

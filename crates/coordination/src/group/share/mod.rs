@@ -122,6 +122,7 @@ impl GroupShard {
             | Request::Leave { group, .. }
             | Request::CommitOffsets { group, .. }
             | Request::CopyOffsets(group, _)
+            | Request::DeleteUnchangedOffsets(group, _)
             | Request::DeleteOffsets { group, .. } => group,
             Request::Join(_)
             | Request::AwaitNews { .. }
