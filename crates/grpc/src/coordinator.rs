@@ -175,7 +175,8 @@ impl CoordinatorService {
         let transactional_id = names::transactional_id(&request.transactional_id)?;
         let producer = names::producer(request.producer_id, request.producer_epoch)?;
         let joins = !request.verify_only;
-        let commit = self.requests.commit_offsets_in_transaction(&caller, commit, transactional_id, producer, joins);
+        let commit =
+            self.requests.commit_offsets_in_transaction(&caller, commit, transactional_id, producer, joins, None);
         Ok(CommitOffsetsInTransactionResponse { partitions: wire::commit_results(commit.await?) })
     }
 

@@ -19,7 +19,7 @@ use highwater_types::{
 };
 use tokio::time::Instant;
 
-use super::{Caller, CoordinatorRequests, names, unexpected_response};
+use super::{Caller, ConnectionNumber, CoordinatorRequests, names, unexpected_response};
 use crate::audit::{AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
 use crate::coordinator::{CallError, GroupLag};
 
@@ -338,12 +338,13 @@ impl CoordinatorRequests {
         transactional_id: TransactionalId,
         producer: ProducerIdentity,
         joins: bool,
+        connection: Option<ConnectionNumber>,
     ) -> Result<CommitResults, RequestError> {
         self.check_transactional_id(caller, Operation::Write, &transactional_id)?;
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
         let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
         let partition = self.partition_of_group(&commit.group)?;
-        let request = commit.into_request(Some(OffsetsInTransaction { producer }));
+        let request = commit.into_request(Some(OffsetsInTransaction { producer, connection }));
         let question = Verification { transactional_id, producer, partition, joins };
         let groups = &self.coordinators.groups;
         loop {

@@ -91,6 +91,8 @@ pub enum Error {
     ReplacedLeader { partition: TopicPartition, found: LeaderEpoch, current: LeaderEpoch },
     #[error("the state of queue {group:?} in {partition} was reset, deleted, or opened by another leader")]
     NotShareOwner { group: GroupId, partition: TopicPartition },
+    #[error("the offsets for group {0:?} may be late ones of an earlier transaction: send them again")]
+    PossiblyLate(GroupId),
 }
 
 impl Error {
@@ -125,6 +127,8 @@ impl Error {
             Self::RebalanceInProgress(_) => ErrorCode::RebalanceInProgress,
             Self::TooLarge { .. } => ErrorCode::RecordTooLarge,
             Self::InvalidSessionTimeout { .. } => ErrorCode::InvalidSessionTimeout,
+            // All Kafka clients retry TxnOffsetCommit after this error.
+            Self::PossiblyLate(_) => ErrorCode::CoordinatorLoadInProgress,
             Self::NonEmpty(_) => ErrorCode::NonEmptyGroup,
             Self::SubscribedToTopic(_) => ErrorCode::GroupSubscribedToTopic,
             Self::MetadataTooLarge { .. } => ErrorCode::OffsetMetadataTooLarge,

@@ -10,7 +10,7 @@ use super::admin::tombstones;
 use super::request::Unstable;
 use super::shard::GroupShard;
 use super::state::ReplayedGroup;
-use super::{CommittedOffset, Error, GroupConfig, OffsetCommit, Request, Response, record};
+use super::{CommittedOffset, Error, GroupConfig, OffsetCommit, OffsetsInTransaction, Request, Response, record};
 use crate::{CoordinatorRecord, Now, Write};
 
 /// The member that sends a request, with the epoch that it states. `None`: the sender is not a member.
@@ -29,6 +29,13 @@ impl GroupShard {
         let Request::CommitOffsets { group: id, member, instance, offsets, transaction } = request else {
             return Ok((Response::Committed(Vec::new()), None));
         };
+        if let Some(OffsetsInTransaction { producer, connection: Some(connection) }) = &transaction {
+            let (connections, used_at) = self.producer_connections.entry(producer.id).or_default();
+            *used_at = now.elapsed;
+            if !connections.admit_offsets(*connection) {
+                return Err(Error::PossiblyLate(id));
+            }
+        }
         let instance = instance.filter(|_| member.is_some() || !mutation::is_on(Mutation::EmptyMemberIdUnfenced));
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(&id).unwrap_or(&nothing);

@@ -15,6 +15,7 @@ use super::{
     ShareResponse, Subscription, SubscriptionChange, SyncReply, SyncRequest,
 };
 use crate::ProducerIdentity;
+use crate::transaction::ConnectionNumber;
 
 /// Settings that apply to all groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,6 +140,8 @@ pub struct CommittedOffset {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetsInTransaction {
     pub producer: ProducerIdentity,
+    /// The Kafka connection of a producer that keeps its epoch, by which a late request is recognized.
+    pub connection: Option<ConnectionNumber>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

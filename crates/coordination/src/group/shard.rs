@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_types::reach::{self, Mark};
-use highwater_types::{GroupId, LeaderEpoch, MemberChangeKind, MemberEpoch, MemberId, Offset};
+use highwater_types::{GroupId, LeaderEpoch, MemberChangeKind, MemberEpoch, MemberId, Offset, ProducerId};
 
 use super::classic::{ClassicEffects, ClassicGroup, ClassicOperation};
 use super::history::MemberHistory;
@@ -16,6 +16,7 @@ use super::state::{Group, PendingOffset, ReplayedGroup};
 use super::subscription::CompiledPatterns;
 use super::timers::{GroupTimers, Timer};
 use super::{Action, Error, GroupConfig, JoinRequest, Request, Response};
+use crate::transaction::ProducerConnections;
 use crate::{
     CoordinatorRecord, CorruptRecord, Effects, EndMarker, Now, ProducerIdentity, RequestId, Shard, Topics, Write,
 };
@@ -24,6 +25,8 @@ type GroupEffects = Effects<Response, Error, Action>;
 
 /// Time between two searches for expired offsets.
 const RETENTION_PERIOD: Duration = Duration::from_secs(600);
+/// Time after a producer's last commit for which its connections are remembered.
+const CONNECTIONS_RETENTION: Duration = Duration::from_secs(3600);
 
 /// The state of all groups in one partition of `__consumer_offsets`.
 #[derive(Debug, Clone)]
@@ -41,6 +44,8 @@ pub struct GroupShard {
     pub(super) history: MemberHistory,
     /// The highest heartbeat number of each KIP-848 member that numbers its heartbeats.
     pub(super) heartbeat_numbers: BTreeMap<GroupId, BTreeMap<MemberId, u64>>,
+    /// The connections on which each producer has committed offsets, and the time of its last commit.
+    pub(super) producer_connections: BTreeMap<ProducerId, (ProducerConnections, Duration)>,
     pub(super) holds: Holds,
     /// When a heartbeat has last caused a write: see [`GroupConfig::lease_period`].
     pub(super) lease_renewed_at: Option<Duration>,
@@ -77,6 +82,7 @@ impl GroupShard {
             timers: GroupTimers::default(),
             history: MemberHistory::default(),
             heartbeat_numbers: BTreeMap::new(),
+            producer_connections: BTreeMap::new(),
             holds: Holds::default(),
             lease_renewed_at: None,
             share_records: 0,
@@ -454,6 +460,7 @@ impl Shard for GroupShard {
         if self.next_retention.is_some_and(|at| at <= now.elapsed) {
             self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
             all.records.extend(self.expire_offsets(now));
+            self.producer_connections.retain(|_, (_, used_at)| now.elapsed < *used_at + CONNECTIONS_RETENTION);
         }
         all.into()
     }

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::compacted_log::{InMemoryLog, LogEntry};
+use crate::transaction::ConnectionNumber;
 use crate::{EndMarker, Now, ProducerIdentity, RequestId, Shard, TopicInfo, Topics};
 
 /// A shard with its log, driven as in the broker.
@@ -160,7 +161,7 @@ impl World {
             member: member.map(|(id, epoch)| (id, MemberEpoch::new(epoch))),
             instance: None,
             offsets: tps.iter().map(one).collect(),
-            transaction: transaction.map(|producer| OffsetsInTransaction { producer }),
+            transaction: transaction.map(|producer| OffsetsInTransaction { producer, connection: None }),
         };
         match self.ask(request)? {
             Response::Committed(results) => results.into_iter().try_for_each(|(_, result)| result),
@@ -1076,4 +1077,30 @@ fn stable_offsets_wait_for_a_write_that_a_replaced_coordinator_cannot_commit() {
         world.append(write);
         assert!(world.shard.groups().is_empty());
     }
+}
+
+#[test]
+fn offsets_on_a_replaced_connection_do_not_join_the_next_transaction() {
+    let producer = ProducerIdentity { id: ProducerId::new(7), epoch: ProducerEpoch::FIRST };
+    let commit = |connection: u64, offset: i64| Request::CommitOffsets {
+        group: group(),
+        member: None,
+        instance: None,
+        offsets: vec![commit_of(tp(1, 0), offset, "")],
+        transaction: Some(OffsetsInTransaction { producer, connection: Some(ConnectionNumber(connection)) }),
+    };
+    let mut world = World::new();
+    // The request for offset 20 stalls on connection 1, and the producer repeats it on connection 2.
+    for (connection, offset) in [(1, 10), (2, 20)] {
+        world.ask(commit(connection, offset)).unwrap();
+        world.mark(producer, true);
+    }
+    world.ask(commit(2, 30)).unwrap();
+    assert_eq!(world.ask(commit(1, 20)), Err(Error::PossiblyLate(group())));
+    world.mark(producer, true);
+    assert_eq!(world.committed(tp(1, 0), false), Some(Some(30)));
+
+    world.ask(commit(1, 40)).expect("a client that still uses the connection can retry");
+    world.pass(Duration::from_secs(2 * 3600));
+    assert!(world.shard.producer_connections.is_empty());
 }

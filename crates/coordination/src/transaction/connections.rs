@@ -1,6 +1,6 @@
-//! Recognizes a late EndTxn request of a producer that keeps its epoch (KAFKA-17754).
+//! Recognizes a late EndTxn or TxnOffsetCommit request of a producer that keeps its epoch (KAFKA-17754).
 //!
-//! Such a request does not say which transaction it ends. But a client closes a connection on which a request has timed
+//! Such a request does not name its transaction. But a client closes a connection on which a request has timed
 //! out, so a late request is the last one on a connection that the client has replaced.
 //!
 //! Example:
@@ -21,10 +21,10 @@ pub struct ConnectionNumber(pub u64);
 const CONNECTIONS_MAX: usize = 16;
 
 /// The connections that a producer has used in its open transaction. A coordinator that has loaded the transaction from
-/// its log knows none.
-#[derive(Debug, Default)]
-pub(super) struct ProducerConnections {
-    /// The newest connection on which partitions were added.
+/// its log knows none. A group coordinator does not see transactions begin, so it starts over at each newer connection.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ProducerConnections {
+    /// The newest connection on which partitions or offsets were added.
     newest: Option<ConnectionNumber>,
     /// The connections that have had a request in this transaction.
     in_use: BTreeSet<ConnectionNumber>,
@@ -41,6 +41,14 @@ impl ProducerConnections {
         let is_current = self.in_use.contains(&connection) || self.newest.is_some_and(|newest| newest <= connection);
         self.insert(connection);
         is_current
+    }
+
+    /// Returns whether a TxnOffsetCommit request on `connection` is accepted. If not, its retry will be.
+    pub(crate) fn admit_offsets(&mut self, connection: ConnectionNumber) -> bool {
+        if self.newest < Some(connection) {
+            *self = Self { newest: Some(connection), in_use: BTreeSet::new() };
+        }
+        self.admit_end(connection)
     }
 
     fn insert(&mut self, connection: ConnectionNumber) {

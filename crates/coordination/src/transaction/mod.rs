@@ -33,6 +33,7 @@ mod state;
 mod timers;
 
 pub use connections::ConnectionNumber;
+pub(crate) use connections::ProducerConnections;
 pub use error::Error;
 pub use request::{Action, Request, Response, TransactionDescription};
 pub use shard::{TransactionConfig, TransactionShard};

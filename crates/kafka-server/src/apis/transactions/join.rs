@@ -201,8 +201,9 @@ impl Handler for TxnOffsetCommit {
             let id = names::transactional_id(&request.transactional_id)?;
             let producer = names::producer(request.producer_id.0, request.producer_epoch.into())?;
             let joins = call.version >= IMPLICIT_ADD_SINCE;
+            let connection = (!joins).then_some(ConnectionNumber(call.client.number));
             let coordinator = &call.listener.api.coordinator;
-            coordinator.commit_offsets_in_transaction(&call.caller(), commit, id, producer, joins).await
+            coordinator.commit_offsets_in_transaction(&call.caller(), commit, id, producer, joins, connection).await
         };
         let known_error = |error| match commit_error(error) {
             // Clients do not handle these errors in a response to TxnOffsetCommit. They handle the replacements.

@@ -23,7 +23,7 @@ fn creating_requests(name: &str) -> [Request; 5] {
         Request::Join(JoinRequest { group: group(), require_known_member: true, ..joining("a") }),
         Request::Heartbeat(Heartbeat { group: group(), ..other_beat(0) }),
         commit_to(name, None),
-        commit_to(name, Some(OffsetsInTransaction { producer: PRODUCER })),
+        commit_to(name, Some(OffsetsInTransaction { producer: PRODUCER, connection: None })),
     ]
 }
 
@@ -78,7 +78,7 @@ fn a_group_that_is_deleted_or_never_gets_a_member_makes_room() {
 #[test]
 fn a_classic_group_still_counts_after_its_only_offsets_are_aborted() {
     let mut world = world_for(1);
-    let commit = commit_to("g", Some(OffsetsInTransaction { producer: PRODUCER }));
+    let commit = commit_to("g", Some(OffsetsInTransaction { producer: PRODUCER, connection: None }));
     for record in world.shard.handle(world.now, RequestId(0), commit).write.unwrap().records {
         world.shard.replay(Offset::ZERO, Some(PRODUCER), &record).unwrap();
     }
