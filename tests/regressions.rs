@@ -50,6 +50,7 @@ fn rewritten(file: &Path) -> String {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn each_regression_is_readable_and_is_written_back_without_a_loss() {
     let directory = TempDir::new().expect("a temporary directory");
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/regressions");
@@ -67,6 +68,7 @@ fn each_regression_is_readable_and_is_written_back_without_a_loss() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn a_recorded_file_has_all_that_its_seed_has_drawn() {
     let directory = TempDir::new().expect("a temporary directory");
     for (seed, faults) in ["all"; 10].into_iter().chain(SCHEDULED_KINDS.split_whitespace()).enumerate() {
@@ -80,6 +82,7 @@ fn a_recorded_file_has_all_that_its_seed_has_drawn() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn a_file_with_an_unknown_name_or_without_a_mark_is_rejected() {
     let directory = TempDir::new().expect("a temporary directory");
     for (valid, invalid, error) in [
@@ -94,6 +97,7 @@ fn a_file_with_an_unknown_name_or_without_a_mark_is_rejected() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn a_regression_fails_if_no_attempt_reaches_its_marks() {
     let directory = TempDir::new().expect("a temporary directory");
     write(&directory, MINIMAL);
@@ -104,6 +108,7 @@ fn a_regression_fails_if_no_attempt_reaches_its_marks() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn recording_keeps_only_the_fault_that_reaches_the_mark() {
     let directory = TempDir::new().expect("a temporary directory");
     let episodes = r#"

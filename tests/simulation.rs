@@ -19,6 +19,7 @@ fn assert_passed(output: &Output) {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn p1_to_p7_the_guarantees_hold_under_random_faults() {
     match std::env::var("HIGHWATER_SIM_SEED") {
         Ok(seed) => assert_passed(&simulate(&["--seed", &seed])),
@@ -27,39 +28,46 @@ fn p1_to_p7_the_guarantees_hold_under_random_faults() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn clients_leave_a_broker_that_stays_isolated() {
     assert_passed(&simulate(&["--seed", "1", "--lasting", "isolated", "--workloads", "none"]));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn the_guarantees_hold_while_replicas_move_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--faults", "moves,crash,network", "--minutes", "0.2"]));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn the_guarantees_hold_while_logs_move_between_data_dirs_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--faults", "log-moves", "--minutes", "0.2"]));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
     let run = ["--seed", "1", "--workloads", "none", "--minutes", "0.3"];
     assert_passed(&simulate(&[&run[..], &["--faults", "scaling,crash,network"]].concat()));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn q1_to_q7_the_guarantees_of_queues_hold_while_leaders_change_and_workers_die() {
     let run = ["--seed", "5", "--workloads", "queue,ordered-queue", "--minutes", "0.2"];
     assert_passed(&simulate(&[&run[..], &["--faults", "crash,network,moves,members"]].concat()));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn the_guarantees_of_queues_hold_while_their_topics_lose_records() {
     let run = ["--seed", "1", "--workloads", "pruned-queue,fast-queue", "--minutes", "0.2"];
     assert_passed(&simulate(&[&run[..], &["--faults", "power"]].concat()));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn tiered_topics_keep_their_records_while_the_bucket_is_away_and_are_restored() {
     let run =
         ["--seed", "1", "--size", "large", "--workloads", "tiered,held,trims,retention,table", "--minutes", "0.1"];
@@ -67,12 +75,14 @@ fn tiered_topics_keep_their_records_while_the_bucket_is_away_and_are_restored() 
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn a_replica_that_starts_at_the_end_of_the_tier_recognizes_retries() {
     let run = ["--seed", "1", "--size", "large", "--workloads", "tiered", "--minutes", "0.1"];
     assert_passed(&simulate(&[&run[..], &["--faults", "retry-at-tier-end"]].concat()));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn the_winner_of_an_unclean_election_continues_the_tier() {
     let run = ["--seed", "1", "--size", "large", "--workloads", "tiered,acks", "--minutes", "0.1"];
     assert_passed(&simulate(&[&run[..], &["--faults", "diverged-from-tier"]].concat()));
@@ -80,11 +90,13 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
 
 /// These seeds end with a cut-over, a fail-over, an unclean election and a recreated topic.
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn m1_to_m4_a_mirror_keeps_its_guarantees_under_faults_on_both_clusters() {
     assert_passed(&simulate(&["--mirror", "--seed", "11", "--seeds", "4"]));
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn with_json_the_result_is_the_only_output() {
     let run = ["--seed", "1", "--minutes", "0.1", "--faults", "none", "--workloads", "none"];
     let output = simulate(&[&run[..], &["--seeds", "1", "--json"]].concat());
@@ -100,7 +112,11 @@ fn with_json_the_result_is_the_only_output() {
 
 /// A failure can only be studied if its seed gives the same history again.
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "sim/real_clock.rs hides the real clock only on Linux")]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
+#[cfg_attr(
+    all(tokio_unstable, not(target_os = "linux")),
+    ignore = "sim/real_clock.rs hides the real clock only on Linux"
+)]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
     let dir = TempDir::new().expect("a temporary directory");
     // Seed 11 is tiered, and seed 3 has queues.

@@ -9,7 +9,9 @@ use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A symbolic link to the root's `proto/`. `cargo package` follows it, so the package contains the files.
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
+    // Git for Windows checks the link out as a text file.
+    let package = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
+    let root = package.join(if package.join("proto").is_dir() { "proto" } else { "../../proto" });
     let client = [
         "common",
         "data",

@@ -4,14 +4,6 @@
 //! The oracle checks the guarantees of `docs/concepts/guarantees.md` at the end of each run. The same seed always gives the
 //! same history, so a failure can be repeated.
 
-// turmoil needs this flag to seed tokio's scheduler. Otherwise a seed would not determine its history.
-// rustdoc does not get the flag, and does not need it.
-#[cfg(not(any(tokio_unstable, doc)))]
-compile_error!(
-    "the simulation needs `--cfg tokio_unstable`. .cargo/config.toml sets it, but the variable RUSTFLAGS replaces that \
-     setting: unset RUSTFLAGS, or add the flag to it"
-);
-
 mod administration;
 mod args;
 mod budget;
@@ -61,6 +53,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    // turmoil needs this flag to seed tokio's scheduler. Otherwise a seed would not determine its history.
+    if !cfg!(tokio_unstable) {
+        eprintln!(
+            "error: the simulation must be built with `--cfg tokio_unstable`. .cargo/config.toml sets it, but the \
+             variable RUSTFLAGS replaces that setting: unset RUSTFLAGS, or add the flag to it"
+        );
+        return ExitCode::from(2);
+    }
     match args.mutation.apply() {
         Ok(true) => {}
         Ok(false) => return ExitCode::SUCCESS,

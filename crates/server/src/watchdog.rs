@@ -210,6 +210,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
     fn a_worker_with_many_slow_polls_is_not_blocked() {
         // Unlike `tokio::task::yield_now`, this does not make the worker park.
         let end_poll = || {
@@ -227,6 +228,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
     fn a_poll_with_many_slow_writes_is_not_blocked_but_stuck_in_the_end() {
         let directory = tempfile::tempdir().unwrap();
         let file = RealDisk::new().open(&directory.path().join("file"), OpenMode::Create).unwrap();
@@ -238,6 +240,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
     async fn one_blocked_worker_of_two_is_reported_until_it_continues() {
         let (watched, workers) = build_watched_runtime(&mut Builder::new_multi_thread(), 2).unwrap();
         let ((block, blocked), (release, released)) = (channel(), channel());
