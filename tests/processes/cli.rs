@@ -226,8 +226,13 @@ fn without_a_cluster_commands_print_one_line_and_exit_with_3() {
         let said = fails("127.0.0.1:1", &format!("{args} --timeout 0.3"), "", 3);
         assert!(said.contains("127.0.0.1:1") && said.lines().count() == 1, "{said}");
     }
-    let said = fails("nonsense", "topic list", "", 2);
+    let said = fails("nonsense:port", "topic list", "", 2);
     assert!(said.contains("nonsense") && said.contains("host:port"), "{said}");
+}
+
+#[test]
+fn version_is_a_command_and_a_flag() {
+    assert_eq!(succeeds("", "version", ""), succeeds("", "--version", ""));
 }
 
 #[test]

@@ -30,9 +30,9 @@ pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection")]
 pub struct ConnectArgs {
-    /// Bootstrap brokers, comma-separated. [default: HIGHWATER_BOOTSTRAP, then the current context, then
-    /// 127.0.0.1:9092]
-    #[arg(long, short = 'b', visible_alias = "bootstrap-server", value_name = "HOST:PORT,...")]
+    /// Bootstrap brokers, comma-separated. The default port is 9092. [default: HIGHWATER_BOOTSTRAP, then the current
+    /// context, then 127.0.0.1:9092]
+    #[arg(long, short = 'b', visible_aliases = ["bootstrap-server", "brokers"], value_name = "HOST:PORT,...")]
     pub bootstrap: Option<String>,
     /// Context to use instead of the current one (see `highwater context`). Also set by HIGHWATER_CONTEXT.
     #[arg(long, value_name = "NAME", add = complete_name())]
@@ -122,7 +122,7 @@ impl ConnectArgs {
             (None, Some(_)) => Context::default(),
             (context, _) => Contexts::load()?.find(context.as_deref())?,
         };
-        let given = Context { bootstrap: names.bootstrap.unwrap_or_default(), ..self.given() };
+        let given = Context { bootstrap: add_default_port(&names.bootstrap.unwrap_or_default()), ..self.given() };
         let mut cluster = given.filled_from(saved);
         if cluster.bootstrap.is_empty() {
             DEFAULT_BOOTSTRAP.clone_into(&mut cluster.bootstrap);
@@ -216,6 +216,17 @@ impl ConnectArgs {
         let builder = client_builder(&cluster, password).ok()?;
         builder.connect_timeout(timeout).request_timeout(timeout).build().await.ok()
     }
+}
+
+/// Appends Kafka's default port to each address of a comma-separated list that has no port.
+fn add_default_port(addresses: &str) -> String {
+    let complete = |address: &str| {
+        let host = address.trim();
+        // A number alone is a port without a host, which the client rejects.
+        let is_host = host.ends_with(']') || !(host.contains(':') || host.chars().all(|c| c.is_ascii_digit()));
+        if is_host { format!("{host}:9092") } else { address.to_owned() }
+    };
+    addresses.split(',').map(complete).collect::<Vec<_>>().join(",")
 }
 
 /// Returns a builder for a client that authenticates. `password` is that of the cluster's user, if it has one.
@@ -461,6 +472,14 @@ pub fn parse_separator(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_without_a_port_gets_the_default_port() {
+        assert_eq!(add_default_port("localhost, 10.0.0.1,a:1,[::1]"), "localhost:9092,10.0.0.1:9092,a:1,[::1]:9092");
+        for unchanged in ["", "a:1,", "[::1]:1", "9092"] {
+            assert_eq!(add_default_port(unchanged), unchanged);
+        }
+    }
 
     #[test]
     fn times_may_have_a_fraction_but_must_be_above_zero() {

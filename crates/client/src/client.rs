@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Creates a missing topic if the cluster has `auto.create.topics.enable`, and the user may create it. Otherwise does
-    /// nothing. A producer's `send` and a consumer's `assign` do this by themselves.
+    /// nothing. A producer's `send` does this by itself. Consumers never create a topic.
     pub async fn auto_create_topic(&self, name: &str) {
         self.inner.auto_create_topic(name).await;
     }

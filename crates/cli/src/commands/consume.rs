@@ -120,9 +120,6 @@ impl Consume {
         let mut printer = Printer::new(self)?;
         let client = self.connect.connect().await?;
         report_connection_loss(&client);
-        for topic in self.topics.names() {
-            client.auto_create_topic(topic).await;
-        }
         let consumed = match &self.group {
             Some(group) => Box::pin(group::consume(self, &client, group, &mut printer)).await,
             None => Box::pin(self.consume(&client, &mut printer)).await,

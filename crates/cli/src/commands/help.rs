@@ -60,6 +60,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("context", "Manage saved cluster connections"),
             ("use", "Switch to another context"),
             ("completions", "Print a shell completion script"),
+            ("version", "Print the version"),
         ],
     ),
 ];
@@ -85,7 +86,7 @@ pub fn template() -> String {
         text.push_str(&format!("\n{heading}{group}:{heading:#}\n"));
         text.extend(commands.iter().map(|(name, line)| format!("  {bold}{name:14}{bold:#}{line}\n")));
     }
-    text + "\n`highwater COMMAND --help` shows a command's options and examples. --version prints the version.{after-help}"
+    text + "\n`highwater COMMAND --help` shows a command's options and examples.{after-help}"
 }
 
 /// Returns the command that a user of another tool means by these arguments.

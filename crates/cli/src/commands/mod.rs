@@ -35,6 +35,7 @@ mod user;
 use clap::{Parser, Subcommand};
 
 use crate::failure::{Failure, Outcome};
+use crate::output::print_line;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -93,13 +94,16 @@ enum Command {
     Use(context::Use),
     Context(context::ContextCommands),
     Completions(completions::Completions),
+    /// Print the version.
+    #[command(after_help = "Example:\n  highwater version")]
+    Version,
 }
 
 pub fn run(cli: Cli) -> Outcome {
     use Command as C;
     let talks_to_none = match &cli.command {
         C::Quickstart(_) | C::Server(_) | C::Config(_) | C::Certificates(_) => true,
-        C::Health(_) | C::Use(_) | C::Completions(_) => true,
+        C::Health(_) | C::Use(_) | C::Completions(_) | C::Version => true,
         C::Context(command) => !command.takes_address(),
         _ => false,
     };
@@ -138,6 +142,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Use(command) => command.run(),
         Command::Context(command) => command.run(),
         Command::Completions(command) => command.run(),
+        Command::Version => print_line(concat!("highwater ", env!("CARGO_PKG_VERSION"))),
     }
 }
 
@@ -158,6 +163,7 @@ mod tests {
             "consume --bootstrap-server a:1 --topic t --from-beginning --max-messages 1",
             "--bootstrap-server a:1 produce --topic t",
             "topic create --topic t --partitions 1 --replication-factor 1",
+            "topic list --brokers a:1",
             "topic describe --topic t",
             "topic alter --topic t --replication-factor 3",
             "topic delete --topic t",

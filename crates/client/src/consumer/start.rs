@@ -36,7 +36,6 @@ impl StartPoint {
 
 /// Returns the topic. Fails if it does not appear within the time that the client waits for unknown topics.
 pub(crate) async fn find_topic(client: &Arc<ClientInner>, name: &str) -> Result<Arc<TopicMetadata>, ConsumeError> {
-    client.auto_create_topic(name).await;
     client.topic(name).await.ok_or_else(|| unknown_topic(client, name))
 }
 

@@ -36,6 +36,8 @@ struct ReleaseArgs {
 #[command(after_help = "\
 Example:
   highwater kubernetes before-scaling --broker-set b --brokers 3 --controller-set c --controllers 3")]
+// Here --brokers is a count, and not an alias of --bootstrap.
+#[command(mut_arg("bootstrap", |bootstrap| bootstrap.alias(None::<&'static str>)))]
 pub struct BeforeScaling {
     /// Number of brokers after the upgrade.
     #[arg(long, value_name = "COUNT")]
