@@ -19,12 +19,15 @@ beside() { docker run --rm --user root --network "$name" --entrypoint /bin/sh "$
 
 docker network create --label "com.docker.compose.project=$COMPOSE_PROJECT_NAME" "$name" >/dev/null
 docker run -d --name "$name" --network "$name" --user 1000:0 -v /var/lib/kafka/data -e CLUSTER_ID=test-cluster \
+  -e KAFKA_AUTHORIZER_CLASS_NAME=StandardAuthorizer -e KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true \
   -p 127.0.0.1:19395:9092 -e HIGHWATER_BROKER_ADVERTISED=127.0.0.1:19395 "$image" >/dev/null
 until [ "$(docker inspect -f '{{.State.Health.Status}}' "$name")" = healthy ]; do
   [ $SECONDS -lt 60 ] || fail "the container is not healthy in time"
   sleep 0.2
 done
 prints '' inside ': >/tmp/file; : >/var/lib/kafka/data/file'
+prints '' inside 'cd /var/lib/kafka/data/highwater; test -d broker; test -d controller'
+inside highwater acl create --brokers localhost --allow User:alice --operation read --topic private >/dev/null
 
 # The host and another container use the same port of the node.
 echo hello | timeout 60 kcat -b 127.0.0.1:19395 -t greetings -P || fail "the host can't write"

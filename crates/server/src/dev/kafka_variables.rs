@@ -21,6 +21,10 @@ const UNITS: [(&str, &str, i64); 3] = [
     ("log.roll.hours", "log.roll.ms", 3_600_000),
 ];
 
+/// The class names of Kafka's own authorizers, without their packages.
+const AUTHORIZERS: [&str; 3] = ["StandardAuthorizer", "AclAuthorizer", "SimpleAclAuthorizer"];
+const ANONYMOUS: &str = "User:ANONYMOUS";
+
 #[derive(Clone)]
 struct Variable {
     name: String,
@@ -56,11 +60,19 @@ fn accepts(setting: &Setting, value: &str) -> bool {
     setting.set(&mut config, &RawValue::Text(value.to_owned())).and_then(|()| setting.check(&config)).is_ok()
 }
 
+/// Returns a warning if Kafka has stored data in `directory`.
+pub(super) fn kafka_data_warning(directory: &str) -> Option<String> {
+    let has_data = Path::new(directory).join("meta.properties").exists();
+    has_data.then(|| format!("{directory} has topics of Kafka, which Highwater does not read"))
+}
+
 /// The effects of all variables.
 #[derive(Default)]
 pub(super) struct Translation {
     pub settings: Vec<GivenSetting>,
     pub topic_defaults: BTreeMap<String, String>,
+    /// Set if the variables ask for an authorizer that allows everyone.
+    pub super_user: Option<&'static str>,
     pub warnings: Vec<String>,
 }
 
@@ -82,6 +94,7 @@ impl Translation {
             }
         }
         this.take_listeners(&mut variables)?;
+        this.take_authorizer(&mut variables)?;
         for (key, variable) in variables {
             if !this.apply(&key, &variable)? {
                 ignored.push(variable.name);
@@ -141,9 +154,29 @@ impl Translation {
         let of_broker: Vec<_> = variable.items().map(|directory| format!("{directory}/highwater/broker")).collect();
         self.set("broker.data_dirs", of_broker.join(","), variable);
         self.set("controller.data_dir", format!("{first}/highwater/controller"), variable);
-        if Path::new(first).join("meta.properties").exists() {
-            self.warnings.push(format!("{first} has topics of Kafka, which Highwater does not read"));
+        self.warnings.extend(kafka_data_warning(first));
+    }
+
+    /// Accepts Kafka's own authorizer if it allows anonymous clients, which all clients of this node are.
+    fn take_authorizer(&mut self, variables: &mut Variables) -> Result<(), String> {
+        let Some(class) = variables.remove("authorizer.class.name") else { return Ok(()) };
+        if !class.value.rsplit('.').next().is_some_and(|name| AUTHORIZERS.contains(&name)) {
+            return Err(class.security_error());
         }
+        let [allow_everyone, super_users] =
+            ["allow.everyone.if.no.acl.found", "super.users"].map(|key| variables.remove(key));
+        if super_users.is_some_and(|users| users.value.split(';').any(|user| user.trim() == ANONYMOUS)) {
+            self.super_user = Some(ANONYMOUS);
+        } else if allow_everyone.is_some_and(|allow| allow.value.eq_ignore_ascii_case("true")) {
+            // Only a super user enables ACLs. No client can authenticate as this one, so ACLs apply to all clients.
+            self.super_user = Some("User:nobody");
+        } else {
+            return Err(class.error(
+                "--dev has no security, so all clients are anonymous and would be denied; set \
+                 KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true",
+            ));
+        }
+        Ok(())
     }
 
     /// Translates the listeners for clients. Port 9092 serves in any case, so that the image's health check finds it.
@@ -214,7 +247,7 @@ mod tests {
 
     #[test]
     fn the_variables_of_one_kafka_node_become_settings_defaults_and_a_warning() {
-        let Translation { settings, topic_defaults, warnings } = translate(
+        let Translation { settings, topic_defaults, warnings, .. } = translate(
             "NODE_ID=0 PROCESS_ROLES=broker,controller CONTROLLER_QUORUM_VOTERS=0@kafka:9093 CONTROLLER_LISTENER_NAMES=RAFT
              LISTENERS=HOST://:9092,RAFT://:9093,DOCKER://kafka:29092 ADVERTISED_LISTENERS=HOST://localhost:19092,DOCKER://kafka:29092
              LISTENER_SECURITY_PROTOCOL_MAP=HOST:PLAINTEXT,RAFT:PLAINTEXT,DOCKER:PLAINTEXT,SSL:SSL NUM_PARTITIONS=3
@@ -240,11 +273,26 @@ mod tests {
     }
 
     #[test]
+    fn an_authorizer_that_allows_everyone_enables_acls() {
+        for (allowing, expected) in [
+            ("ALLOW_EVERYONE_IF_NO_ACL_FOUND=True", "User:nobody"),
+            ("SUPER_USERS=User:admin;User:ANONYMOUS", ANONYMOUS),
+        ] {
+            let variables = format!("AUTHORIZER_CLASS_NAME=kafka.security.authorizer.AclAuthorizer {allowing}");
+            let translation = translate(&variables).unwrap();
+            assert_eq!(translation.super_user, Some(expected));
+            assert!(translation.warnings.is_empty());
+            assert_eq!(translate(allowing).unwrap().super_user, None);
+        }
+    }
+
+    #[test]
     fn a_request_for_security_or_for_several_nodes_stops_the_start() {
         for (variables, expected) in [
             ("LISTENERS=SASL_PLAINTEXT://:9092", "no security"),
             ("ADVERTISED_LISTENERS=A://a:1 LISTENER_SECURITY_PROTOCOL_MAP=a:ssl", "no security"),
             ("AUTHORIZER_CLASS_NAME=StandardAuthorizer", "no security"),
+            ("AUTHORIZER_CLASS_NAME=OpaAuthorizer ALLOW_EVERYONE_IF_NO_ACL_FOUND=true", "no security"),
             ("SSL_KEY_PASSWORD=hunter2", "no security"),
             ("PROCESS_ROLES=broker", "several nodes"),
             ("CONTROLLER_QUORUM_VOTERS=1@a:1,2@b:1", "several nodes"),

@@ -20,7 +20,7 @@ use highwater_types::HostPort;
 use tracing::warn;
 
 use self::container_net::ContainerNet;
-use self::kafka_variables::Translation;
+use self::kafka_variables::{Translation, kafka_data_warning};
 use crate::config::{Origin, SettingFlags, load_over};
 
 const LOOPBACK: &str = "127.0.0.1";
@@ -29,6 +29,8 @@ const ALL_ADDRESSES: &str = "0.0.0.0";
 const LAST_DEFAULTS_FILE: &str = "kafka-variables";
 /// The volume of Kafka's images.
 const KAFKA_VOLUME: &str = "/var/lib/kafka/data";
+/// The volume of Highwater's image. The Dockerfile puts the data directories there.
+const IMAGE_VOLUME: &str = "/data";
 
 type Configs = BTreeMap<String, String>;
 
@@ -47,7 +49,7 @@ impl DevNode {
         // Outside of the image, variables such as KAFKA_SASL_USERNAME are meant for clients.
         let variables = std::env::vars_os().filter(|_| is_container);
         let variables = variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let Translation { settings, topic_defaults, mut warnings } = Translation::of(variables)?;
+        let Translation { settings, topic_defaults, super_user, mut warnings } = Translation::of(variables)?;
         let mut given = [flags.0.clone(), settings].concat();
         given.sort_by_key(|given| matches!(given.origin, Origin::Flag { .. }));
         let mut config =
@@ -60,12 +62,13 @@ impl DevNode {
                 "--dev is a single node without security, but the settings ask for {what}; use the command `server` without --dev"
             ));
         }
+        if let Some(super_user) = super_user {
+            config.security.super_users = vec![super_user.parse().expect("the principal is valid")];
+            config.security.allow_everyone_if_no_acl = true;
+        }
         let device = |path| std::fs::metadata(path).map(|found| found.dev()).ok();
-        let is_mounted = is_container && device(KAFKA_VOLUME).is_some_and(|volume| Some(volume) != device("/"));
-        if is_mounted && !config.broker.data_dirs.iter().any(|directory| directory.starts_with("/var/lib/kafka")) {
-            warnings.push(format!(
-                "the volume at {KAFKA_VOLUME} is not used; KAFKA_LOG_DIRS={KAFKA_VOLUME} keeps the data there"
-            ));
+        if is_container && device(KAFKA_VOLUME).is_some_and(|volume| Some(volume) != device("/")) {
+            warnings.extend(use_kafka_volume(&mut config, Path::new(IMAGE_VOLUME)));
         }
         let net = is_container.then(|| ContainerNet::add_listener(&mut config)).flatten().map(Arc::new);
         Ok((config, Self { warnings, topic_defaults, net }))
@@ -100,6 +103,21 @@ impl DevNode {
     }
 }
 
+/// Puts the data directories into Kafka's volume, as `KAFKA_LOG_DIRS` would. They stay where they are if the user has
+/// chosen them, or if `image_volume` already has data. Returns a warning for the log, if there is one.
+fn use_kafka_volume(config: &mut Config, image_volume: &Path) -> Option<String> {
+    let directories = |root: &Path| (vec![root.join("broker")], root.join("controller"));
+    let (of_broker, of_controller) = directories(image_volume);
+    if config.broker.data_dirs == of_broker && config.controller.data_dir == of_controller && !of_controller.exists() {
+        (config.broker.data_dirs, config.controller.data_dir) = directories(&Path::new(KAFKA_VOLUME).join("highwater"));
+        return kafka_data_warning(KAFKA_VOLUME);
+    }
+    let is_used = config.broker.data_dirs.iter().any(|directory| directory.starts_with("/var/lib/kafka"));
+    (!is_used).then(|| {
+        format!("the volume at {KAFKA_VOLUME} is not used; KAFKA_LOG_DIRS={KAFKA_VOLUME} keeps the data there")
+    })
+}
+
 /// Returns the changes by which the `stored` configs follow the variables from their `last` values to their `current` ones.
 /// As in Kafka, a value that an administrator has set overrides the variable.
 fn follow_variables(stored: &Configs, last: &Configs, current: &Configs) -> BTreeMap<String, Option<String>> {
@@ -131,6 +149,23 @@ fn defaults(is_container: bool) -> Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kafkas_volume_is_used_unless_the_data_is_elsewhere() {
+        let image_volume = tempfile::tempdir().unwrap();
+        let root = image_volume.path();
+        let is_used = |broker_directory: &str| {
+            let mut config = Config::default();
+            config.broker.data_dirs = vec![root.join(broker_directory)];
+            config.controller.data_dir = root.join("controller");
+            use_kafka_volume(&mut config, root);
+            [&config.broker.data_dirs[0], &config.controller.data_dir].map(|path| path.starts_with(KAFKA_VOLUME))
+        };
+        assert_eq!(is_used("broker"), [true, true]);
+        assert_eq!(is_used("chosen"), [false, false]);
+        std::fs::create_dir(root.join("controller")).unwrap();
+        assert_eq!(is_used("broker"), [false, false]);
+    }
 
     #[test]
     fn defaults_follow_their_variables_unless_an_administrator_has_set_them() {
