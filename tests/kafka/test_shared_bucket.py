@@ -179,6 +179,25 @@ def test_a_cluster_that_was_taken_over_deletes_again_once_the_claim_is_deleted(b
         until("the finding is gone", lambda: not finding(old, "tier_taken_over"))
 
 
+def test_a_takeover_fails_while_another_cluster_has_a_claim(binary, bucket, tmp_path):
+    with running(binary, tmp_path / "old", 1, bucket) as old:
+        create(old, "orders", *TIERED)
+        upload(old, "orders", "a")
+        file = uploaded(old, bucket, "orders", 1)
+        next_catalog(old)
+    owners = bucket.joinpath(*file.relative_to(bucket).parts[:2], "owner")
+    claim = owners / "rival" / "00000001"
+    with running(binary, tmp_path / "new", 1, bucket, cluster_id="new") as new:
+        restore(new, "cluster")
+        claim.parent.mkdir(parents=True)
+        claim.touch()
+        assert "rival@00000001" in rejection(new, "take-over", "--force")
+        assert list(owners.glob("*/*")) == [claim]
+        claim.unlink()
+        restore(new, "take-over", "--force")
+        assert [path.parent.name for path in owners.glob("*/*")] == ["new"]
+
+
 def test_objects_in_the_wrong_bucket_are_read_once_they_are_copied(binary, bucket, tmp_path):
     (wrong := tmp_path / "wrong").mkdir()
     with running(binary, tmp_path / "cluster", 2, bucket) as cluster:

@@ -464,3 +464,17 @@ async fn a_rejected_command_has_a_reason_and_changes_nothing() {
     }
     assert_eq!(quorum.running[&1].image(), before);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hand_over_from_an_earlier_term_or_another_controller_is_rejected() {
+    let (quorum, port) = one_controller().await;
+    let current = quorum.running[&1].raft_position().term;
+    let mut raft = RaftClient::new(highwater_env::channel(&Env::real().net, "127.0.0.1", port));
+    for (from, term) in [(1, current - 1), (2, current)] {
+        let body = serde_json::json!({ "term": term, "successor": 1 });
+        let envelope = serde_json::json!({ "from": from, "to": 1, "cluster": "", "body": body });
+        let message = RaftMessage { payload: envelope.to_string().into(), feature_level: 0 };
+        let error = error_from_status(&raft.hand_over(message).await.unwrap_err());
+        assert!(error.message.contains("does not lead in term"), "{error:?}");
+    }
+}

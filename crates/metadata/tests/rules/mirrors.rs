@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use highwater_metadata::{
-    AdminCommand, CommandError, Mirror, MirrorCommand, MirrorState, MirrorUpdate, NodeCommand, Record, SourceTopic,
-    TopicMirror, TopicState, Writer,
+    AdminCommand, CommandError, Mirror, MirrorCommand, MirrorState, MirrorUpdate, MissedRecords, NodeCommand, Record,
+    SourceTopic, TopicMirror, TopicState, Writer,
 };
-use highwater_types::{FeatureLevel, GroupId, LeaderEpoch, TimestampMs, TopicId, TopicName};
+use highwater_types::{FeatureLevel, GroupId, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicName};
 
 use crate::cluster::{Cluster, strings};
 
@@ -255,4 +255,30 @@ fn late_queue_configs_are_rejected_after_a_move_a_fail_over_or_another_change() 
         change(&mut cluster);
         assert!(matches!(cluster.update(late), Err(CommandError::InvalidRequest { .. })));
     }
+}
+
+#[test]
+fn late_progress_neither_lowers_the_catch_up_time_nor_changes_a_restarted_topic() {
+    let mut cluster = Cluster::mirroring();
+    let topic = cluster.orders().id;
+    let caught_up = |at| MirrorUpdate::CaughtUp { topics: vec![(topic, TimestampMs::new(at))] };
+    cluster.update(caught_up(3000)).unwrap();
+    cluster.update(caught_up(2000)).unwrap();
+    assert_eq!(cluster.state().caught_up_at, Some(TimestampMs::new(3000)));
+
+    cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).unwrap();
+    let restarted = cluster.state();
+    let missed = MissedRecords { partition: PartitionId::new(0), from: Offset::ZERO, to: Offset::new(5), at: AT };
+    cluster.update(caught_up(4000)).unwrap();
+    cluster.update(MirrorUpdate::Missed { topic, missed }).unwrap();
+    assert_eq!(cluster.state(), restarted);
+}
+
+#[test]
+fn a_late_report_of_a_removed_fence_does_not_affect_a_cut_over_in_progress() {
+    let mut cluster = Cluster::mirroring();
+    let late = MirrorUpdate::FenceRemoved { topics: vec![cluster.orders().id] };
+    cluster.begin_cut_over();
+    cluster.update(late).unwrap();
+    assert!(cluster.state().has_fence);
 }

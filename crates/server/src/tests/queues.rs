@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 
 use highwater_metadata::{AdminCommand, QuotaChange};
+use highwater_proto::internal::share_partitions_client::SharePartitionsClient;
+use highwater_proto::internal::{OpenSharePartitionRequest, SharePartitionId};
 use highwater_proto::v1::queues_client::QueuesClient;
 use highwater_proto::v1::share_response::Result as ShareResult;
 use highwater_proto::v1::{self, AcknowledgeType};
@@ -385,4 +387,19 @@ async fn a_member_gets_one_record_after_its_locks_have_expired_and_a_discarded_f
         slow.send(id, fixture.fetch(10, LONG_MS));
         assert_eq!(slow.fetched(id).await, expected);
     }
+}
+
+#[tokio::test]
+async fn a_former_leader_cannot_open_a_queue_whose_offsets_were_reset() {
+    let fixture = Fixture::start().await;
+    let current = fixture.fake.image().partition(fixture.tp).unwrap().leader_epoch.get();
+    let id = SharePartitionId { group_id: GROUP.into(), topic_id: topic_id_bytes(fixture.tp.topic), partition: 0 };
+    let request =
+        |leader_epoch| OpenSharePartitionRequest { id: Some(id.clone()), leader_epoch, token: 1, ..Default::default() };
+    let mut client = SharePartitionsClient::new(fixture.node.channel_of_node());
+    let error = error_from_status(&soon(client.open_share_partition(request(current - 1))).await.unwrap_err());
+    assert_eq!(error.error_code(), ErrorCode::FencedLeaderEpoch);
+    assert!(error.message.contains("has ended"), "{error:?}");
+    soon(client.open_share_partition(request(current))).await.unwrap();
+    fixture.node.stop().await;
 }

@@ -137,6 +137,20 @@ fn the_locks_of_an_ordered_queue_outlast_its_leader_and_a_lost_connection() {
 }
 
 #[test]
+fn a_renewal_is_confirmed_only_after_a_save() {
+    for config in [ShareConfig::default(), ordered()] {
+        let mut queue = Queue::new(config, [1]);
+        queue.fetch(0, 1);
+        queue.save();
+        let renewal = [one(0, AcknowledgeType::Renew)];
+        let save = queue.leader.acknowledge(&member(0), &renewal, Offset::new(100), queue.now).unwrap();
+        assert!(save > queue.leader.committed_save());
+        queue.save();
+        assert!(save <= queue.leader.committed_save());
+    }
+}
+
+#[test]
 fn a_renewed_lock_keeps_its_duration_when_the_config_is_lowered() {
     let mut queue = Queue::new(ordered(), [1]);
     queue.fetch(0, 1);
