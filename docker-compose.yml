@@ -4,6 +4,7 @@
 #   docker compose run --rm -T cli produce orders < lines.txt
 #   docker compose --profile observability up -d     # with Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000
 #   HIGHWATER_TIER_BUCKET=s3://highwater docker compose --profile tiered up -d     # with an S3 server for tiered storage
+#   HIGHWATER_IMAGE=NAME HIGHWATER_PULL_POLICY=if_not_present docker compose up -d # with an existing image
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
 # The cluster has no TLS and no authentication. deploy/compose.tls.yml adds both: see docs/guides/deployment.md.
@@ -31,9 +32,8 @@ x-contained: &contained
 x-node: &node
   <<: *contained
   image: ${HIGHWATER_IMAGE:-highwater:latest}
-  build:
-    context: .
-    dockerfile: deploy/Dockerfile
+  # controller-1 builds the image for all services.
+  pull_policy: ${HIGHWATER_PULL_POLICY:-never}
   command: ["server"]
   user: "65532:65532"
   # Leadership moves away and data is flushed first; a node gives up on that after 60 s by itself.
@@ -91,6 +91,14 @@ x-broker-settings: &broker-settings
 services:
   controller-1:
     <<: *controller
+    # Every `up` builds, so that it never runs an outdated image. Only what has changed is compiled.
+    pull_policy: ${HIGHWATER_PULL_POLICY:-build}
+    build:
+      context: .
+      dockerfile: deploy/Dockerfile
+      args:
+        PROFILE: ${HIGHWATER_PROFILE:-quick}
+        HIGHWATER_IMAGE: ${HIGHWATER_IMAGE:-}
     environment:
       <<: *controller-settings
       HIGHWATER_CONTROLLER_ID: 1

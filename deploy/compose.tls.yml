@@ -33,8 +33,7 @@ services:
   # Creates the certificates and the token for metrics at the first start. Later starts change nothing.
   certificates:
     image: ${HIGHWATER_IMAGE:-highwater:latest}
-    # Compose resolves paths from the directory of the first file.
-    build: {context: ., dockerfile: deploy/Dockerfile}
+    pull_policy: ${HIGHWATER_PULL_POLICY:-never}
     command: >-
       certificates --keep-existing --dir /data --days 3650 --user admin --metrics-token
       --controller 1@controller-1 --controller 2@controller-2 --controller 3@controller-3

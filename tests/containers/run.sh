@@ -15,7 +15,7 @@ if ! timeout 10 docker info >/dev/null 2>&1; then
 fi
 fail() { echo "WRONG: $*"; exit 1; }
 
-export COMPOSE_PROJECT_NAME=highwater-test-$$ HIGHWATER_IMAGE=highwater-test:$$
+export COMPOSE_PROJECT_NAME=highwater-test-$$ HIGHWATER_IMAGE=highwater-test:$$ HIGHWATER_PULL_POLICY=never
 work=$(mktemp -d)
 finish() {
   local project=(--quiet --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")

@@ -110,6 +110,13 @@ class Compose(Case):
         for name in ("prometheus", "grafana"):
             self.assertEqual(self.services[name]["profiles"], ["observability"])
 
+    def test_one_service_builds_the_image_at_each_start_and_none_pulls_it(self):
+        self.assertEqual([name for name, it in self.services.items() if "build" in it], ["controller-1"])
+        for name, service in self.services.items():
+            if "HIGHWATER_IMAGE" in service["image"]:
+                policy = "build" if "build" in service else "never"
+                self.assertEqual(service["pull_policy"], "${HIGHWATER_PULL_POLICY:-" + policy + "}", name)
+
     def test_every_container_is_isolated_and_has_limits(self):
         for name, it in self.services.items():
             with self.subTest(name):

@@ -35,5 +35,8 @@ metadata:
   {{- include "highwater.metadata" (list . "alerts" "") | nindent 2 }}
     {{- with $labels }}{{ toYaml . | nindent 4 }}{{ end }}
 # alerts.yml is a symbolic link to deploy/prometheus/alerts.yml.
+{{- if not (contains "groups:" (.Files.Get "alerts.yml")) }}
+  {{- fail "this clone has no symbolic links: copy deploy/prometheus/alerts.yml to deploy/chart/alerts.yml" }}
+{{- end }}
 spec: {{- .Files.Get "alerts.yml" | nindent 2 }}
 {{- end }}
