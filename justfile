@@ -179,6 +179,16 @@ macos:
 package:
     cargo package --locked --package=highwater-{types,security,views,record,proto,env,client}
 
+# Run `docker compose up` from source, and again after changes; needs root, Docker, debootstrap and micromamba
+[group("before a release")]
+from-source:
+    timeout 7200 tests/containers/from-source.sh
+
+# Run the set-up of the hosted CI job in a bare Debian container; needs the same as `from-source`
+[group("before a release")]
+hosted-setup:
+    timeout 3600 tests/containers/hosted-setup.sh
+
 # Create a debug build of the previous release, or of another commit
 [group("before a release")]
 previous-release commit="":

@@ -40,7 +40,7 @@ summary() { # name, file with its output
     quickstart) tail -n 25 "$2" ;;
     containers) grep -aE 'SKIPPED|image:|acknowledged|blocks run' "$2" ;;
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
-    workflows | dist | dist-test) grep -aE '^(Ran|SKIPPED)' "$2" ;;
+    workflows | dist | dist-test | from-source) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     progress) grep -aE '^(SKIPPED|Longest|FAULT)| ok$' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
@@ -103,6 +103,7 @@ install_for() { # step
       install_for kafka
       { has iptables && has ip && has mkfs.ext4; } || debian iptables iproute2 e2fsprogs
       ;;
+    from-source | hosted-setup) has debootstrap || debian debootstrap ;;
     lint | fuzz) has c++ || debian g++ ;;
   esac
 }
@@ -120,7 +121,7 @@ hash_inputs() { # step
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
     progress) paths=("${product[@]}" tests/{install.sh,progress,python,kafka} :^crates/testkit) ;;
-    kafka | kubernetes | chart | containers | console) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
+    kafka | kubernetes | chart | containers | console | from-source) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
     *) paths=(.) ;;
   esac
   git ls-files --stage -- "${paths[@]}" :^.ci/passed-steps | git hash-object --stdin

@@ -12,8 +12,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A binary for Linux needs the glibc of its build machine or a later one, so an older Ubuntu builds it.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm, macos-15-intel, macos-15]
+        # A binary for Linux needs the glibc of its build machine or a later one, so this is the oldest LTS runner.
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15-intel, macos-15]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
