@@ -44,5 +44,25 @@ fn main() -> Result<(), Box<dyn Error>> {
     // `src/access.rs` implements `Debug` for credentials, without their keys.
     let secrets = [".highwater.v1.ScramCredential", ".highwater.v1.CredentialChange"];
     tonic_prost_build::configure().bytes(".").skip_debug(secrets).compile_fds(all)?;
+    for file in ["highwater.v1.rs", "highwater.internal.v1.rs"].map(|name| out.join(name)) {
+        std::fs::write(&file, share_unary_code(&std::fs::read_to_string(&file)?))?;
+    }
     Ok(())
+}
+
+/// Makes unary calls use `src/unary.rs`. tonic has no option for that. If a new version generates other text, the calls
+/// still work, and the compiler reports that module as unused.
+fn share_unary_code(generated: &str) -> String {
+    // Each call creates its codec first.
+    const CODEC: &str = "tonic_prost::ProstCodec::default()";
+    let mut calls = generated.split(CODEC);
+    let mut code = calls.next().unwrap_or_default().to_owned();
+    for call in calls {
+        let shared = call
+            .replace("self.inner.unary(", "crate::unary::call(&mut self.inner, ")
+            .replace("grpc.unary(method,", "grpc.unary(crate::unary::AnyMethod::new(method),");
+        code += if shared == call { CODEC } else { "crate::unary::AnyCodec" };
+        code += &shared;
+    }
+    code
 }

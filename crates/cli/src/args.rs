@@ -354,6 +354,11 @@ fn describe_out_of_range(topic: &str, partition: PartitionId, asked: Offset, sta
 
 /// Runs an asynchronous command on a runtime of its own.
 pub fn block_on<T>(future: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    block_on_boxed(Box::pin(future))
+}
+
+/// With a trait object, the runtime is not compiled again for each command.
+fn block_on_boxed<T>(future: futures::future::LocalBoxFuture<'_, Outcome<T>>) -> Outcome<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(std::thread::available_parallelism().map_or(1, usize::from))
         .enable_all()

@@ -13,6 +13,7 @@ mod inbound;
 mod move_reason;
 pub mod queue;
 mod tier_status;
+mod unary;
 pub mod vectored;
 mod views;
 

@@ -119,11 +119,11 @@ struct Delete {
 impl Queue {
     pub fn run(self) -> Outcome {
         match self.command {
-            QueueCommand::Create(command) => block_on(Box::pin(command.run())),
+            QueueCommand::Create(command) => block_on(command.run()),
             QueueCommand::List(command) => block_on(command.run()),
             QueueCommand::Describe(command) => block_on(command.run()),
             QueueCommand::Alter(command) => block_on(command.run()),
-            QueueCommand::Work(command) => block_on(Box::pin(command.run())),
+            QueueCommand::Work(command) => block_on(command.run()),
             QueueCommand::Release(record) => block_on(record.run(Intervention::Release)),
             QueueCommand::Reject(record) => block_on(record.run(Intervention::Reject)),
             QueueCommand::Redrive(command) => block_on(run_until_signal(Box::pin(command.run()))),

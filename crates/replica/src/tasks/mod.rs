@@ -30,6 +30,11 @@ pub struct Tasks {
 impl Tasks {
     /// Runs `work` until it ends or the broker stops.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(work));
+    }
+
+    /// With a trait object, tokio's task is not compiled again for each kind of work.
+    fn spawn_boxed(&self, work: futures::future::BoxFuture<'static, ()>) {
         let stop = self.stopping.clone().cancelled_owned();
         self.tracker.spawn(async move {
             tokio::select! {
