@@ -132,7 +132,7 @@ impl ActiveTerm {
                 () = sleep_until(self.sessions.next_deadline()) => {
                     self.check_own_pause(controller);
                     // The successor has never heard these brokers, so it fences them if they are really gone.
-                    let are_silent = self.sessions.have_several_fallen_silent(Instant::now());
+                    let are_silent = self.sessions.have_several_fallen_silent(&self.image, self.links.unanswered_pings(), Instant::now());
                     if are_silent && controller.hand_over_for_brokers().await {
                         return Err(Deposed);
                     }

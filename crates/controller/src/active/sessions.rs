@@ -191,23 +191,38 @@ impl LivenessTracker {
         expired
     }
 
-    /// Returns whether more than one broker has an open stream, and has used up half of its session timeout.
-    pub(crate) fn have_several_fallen_silent(&self, now: Instant) -> bool {
-        let connected = self.brokers.values().filter(|session| session.connection.is_some());
-        connected.filter(|session| session.deadline.is_some_and(|at| at <= now + self.timeout / 2)).count() > 1
+    /// Returns whether a broker has been silent for half of its session timeout, and is not the only one that is lost.
+    /// A broker that has never connected counts only if none has: the previous controller may have lost it too.
+    pub(crate) fn have_several_fallen_silent(
+        &self,
+        image: &ClusterImage,
+        unanswered_pings: &Unreachable,
+        now: Instant,
+    ) -> bool {
+        let has_heard_none = self.brokers.values().all(|session| session.heard_at.is_none());
+        let is_silent = |session: &&BrokerLiveness| {
+            (session.connection.is_some() || (has_heard_none && session.cause == FenceCause::Silent))
+                && session.deadline.is_some_and(|at| at <= now + self.timeout / 2)
+        };
+        let silent = self.brokers.values().filter(is_silent).count();
+        silent > 0 && silent + self.count_unreachable(image, unanswered_pings) > 1
     }
 
-    /// Returns whether more than one fenced broker may be running without reaching this controller: a connected broker
-    /// gets its responses to pings. If no broker is connected, that holds for each one that was connected in this term.
     pub(crate) fn are_several_unreachable(&self, image: &ClusterImage, unanswered_pings: &Unreachable) -> bool {
+        self.count_unreachable(image, unanswered_pings) > 1
+    }
+
+    /// Counts the fenced brokers that may be running without reaching this controller: a connected broker gets their
+    /// responses to pings. If no broker is connected, that holds for each one that was fenced in this term.
+    fn count_unreachable(&self, image: &ClusterImage, unanswered_pings: &Unreachable) -> usize {
         let connected = self.brokers.iter().filter(|(_, session)| session.connection.and(session.deadline).is_some());
         let connected: Vec<BrokerId> = connected.map(|(id, _)| *id).collect();
         let may_run = |id: BrokerId| match connected[..] {
-            [] => self.brokers.get(&id).is_some_and(|session| session.heard_at.is_some()),
+            [] => self.brokers.contains_key(&id),
             _ => connected.iter().any(|witness| !unanswered_pings.contains(&(*witness, id))),
         };
         let fenced = image.brokers.values().filter(|broker| broker.fenced && !broker.shutting_down);
-        fenced.filter(|broker| !connected.contains(&broker.id) && may_run(broker.id)).count() > 1
+        fenced.filter(|broker| !connected.contains(&broker.id) && may_run(broker.id)).count()
     }
 
     /// Returns why a broker whose time has passed counts as gone.
@@ -435,13 +450,16 @@ mod tests {
         let now = Instant::now();
         let other = BrokerId::new(2);
         let mut sessions = opened(now);
-        assert!(!sessions.have_several_fallen_silent(now + TIMEOUT));
+        assert!(!sessions.have_several_fallen_silent(&known(), &Unreachable::new(), now + TIMEOUT));
         sessions.on_opened(other, EPOCH, NEW, MetadataVersion::ZERO, now + ms(500));
-        assert!(sessions.have_several_fallen_silent(now + TIMEOUT));
+        assert!(sessions.have_several_fallen_silent(&known(), &Unreachable::new(), now + TIMEOUT));
         sessions.on_heartbeat(other, NEW, now + TIMEOUT - ms(500));
-        assert!(!sessions.have_several_fallen_silent(now + TIMEOUT));
+        assert!(!sessions.have_several_fallen_silent(&known(), &Unreachable::new(), now + TIMEOUT));
         sessions.on_closed(other, NEW, now + TIMEOUT);
-        assert!(!sessions.have_several_fallen_silent(now + TIMEOUT), "the other broker has died");
+        assert!(
+            !sessions.have_several_fallen_silent(&known(), &Unreachable::new(), now + TIMEOUT),
+            "the other broker has died"
+        );
     }
 
     #[tokio::test]
@@ -463,5 +481,18 @@ mod tests {
         assert!(sessions.are_several_unreachable(&image, &all_respond), "all streams were reset");
         let successor = LivenessTracker::new(&image, TIMEOUT, GRACE, now);
         assert!(!successor.are_several_unreachable(&image, &all_respond));
+    }
+
+    #[tokio::test]
+    async fn a_controller_suspects_itself_if_it_hears_no_broker_or_loses_a_second_one() {
+        let (now, other, all_respond) = (Instant::now(), BrokerId::new(2), Unreachable::new());
+        let mut image = known();
+        image.brokers.insert(other, highwater_metadata::BrokerState { id: other, ..image.brokers[&BROKER].clone() });
+        let elected = LivenessTracker::new(&image, TIMEOUT, GRACE, now);
+        assert!(elected.have_several_fallen_silent(&image, &all_respond, now + TIMEOUT));
+        image.brokers.get_mut(&other).unwrap().fenced = true;
+        assert!(opened(now).have_several_fallen_silent(&image, &all_respond, now + TIMEOUT));
+        let other_is_dead = [(BROKER, other)].into();
+        assert!(!opened(now).have_several_fallen_silent(&image, &other_is_dead, now + TIMEOUT));
     }
 }
