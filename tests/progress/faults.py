@@ -93,6 +93,11 @@ class FaultyCluster(contextlib.ExitStack):
                 match = ["-p", "tcp", "-m", "owner", "--gid-owner", source.group, "--dport", self.peer_ports[target]]
                 system("iptables", "-A", "OUTPUT", *match, "-j", "CONNMARK", "--set-mark", 1)
 
+    def drop_large_packets(self):
+        match = ["-m", "connmark", "--mark", 1, "-m", "length", "--length", "0:1400"]
+        system("iptables", "-I", "INPUT", *match, "-j", "ACCEPT")
+        self.cut(self.victim, self.nodes)
+
     def starve_victim(self):
         def stutter():
             while self.victim.process.poll() is None:
@@ -143,6 +148,7 @@ FAULTS = {
     "cut-one-controller": Fault(
         "cut off from the active controller", lambda c: c.cut(c.victim, [c.active_controller()])
     ),
+    "wrong-mtu": Fault("its links to other nodes drop packets over 1,400 bytes", FaultyCluster.drop_large_packets),
     "controller-paused": Fault(
         "SIGSTOP of the active controller", lambda c: pause(c.active_controller()), hits_broker=False
     ),

@@ -117,12 +117,9 @@ pub struct LinkStatus {
 }
 
 impl LinkStatus {
-    fn set_active(&mut self, active: Option<HostPort>) {
-        self.no_controller_since = match active {
-            Some(_) => None,
-            None => self.no_controller_since.or_else(|| Some(Instant::now())),
-        };
-        self.active = active;
+    fn lose_controller(&mut self) {
+        self.no_controller_since.get_or_insert_with(Instant::now);
+        self.active = None;
     }
 }
 

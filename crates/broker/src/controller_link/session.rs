@@ -82,7 +82,7 @@ pub(super) async fn run(shared: Arc<LinkContext>) {
             shared.status.send_modify(|status| status.fatal = Some(fatal));
         }
     }
-    shared.status.send_modify(|status| status.set_active(None));
+    shared.status.send_modify(|status| status.lose_controller());
 }
 
 /// Opens sessions one after the other. Returns when an error can't be repaired.
@@ -101,10 +101,11 @@ async fn stay_connected(shared: &LinkContext) -> LinkFatal {
         LinkMetrics::add(&shared.metrics.sessions, 1);
         let endpoint = session.endpoint.clone();
         tracing::info!(broker = %shared.config.broker, controller = %endpoint, "registered with the active controller");
-        shared.status.send_modify(|status| status.set_active(Some(endpoint.clone())));
+        shared.status.send_modify(|status| status.active = Some(endpoint.clone()));
+        session.end_outage_if_caught_up(shared);
         let opened = Instant::now();
         let end = session.run(shared).await;
-        shared.status.send_modify(|status| status.set_active(None));
+        shared.status.send_modify(|status| status.lose_controller());
         match end {
             SessionEnd::Closed => std::future::pending().await,
             SessionEnd::Lost(error) => {
@@ -125,7 +126,8 @@ async fn stay_connected(shared: &LinkContext) -> LinkFatal {
                     controller = %endpoint,
                     "the active controller has sent nothing for too long; looking for another one"
                 );
-                silent = Some(session);
+                // A broker that can register but gets no metadata closes the stream, so that it is fenced.
+                silent = session.has_caught_up(shared).then_some(session);
             }
             SessionEnd::Confused(why) => {
                 tracing::error!(
@@ -324,6 +326,17 @@ fn accept_registration(shared: &LinkContext, registered: &Registered) -> Result<
 }
 
 impl ControllerSession {
+    fn has_caught_up(&self, shared: &LinkContext) -> bool {
+        shared.image().version >= self.version_at_registration
+    }
+
+    /// A registration alone does not end an outage: a link may pass small packets, and drop the metadata.
+    fn end_outage_if_caught_up(&self, shared: &LinkContext) {
+        if self.has_caught_up(shared) {
+            shared.status.send_if_modified(|status| status.no_controller_since.take().is_some());
+        }
+    }
+
     async fn run(&mut self, shared: &LinkContext) -> SessionEnd {
         let mut heartbeats = tokio::time::interval(self.heartbeat_interval);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -433,6 +446,7 @@ impl ControllerSession {
         }
         let was_fenced = shared.is_fenced();
         shared.image.send_replace(Arc::new(image));
+        self.end_outage_if_caught_up(shared);
         if was_fenced != shared.is_fenced() {
             tracing::info!(
                 broker = %shared.config.broker, fenced = !was_fenced,

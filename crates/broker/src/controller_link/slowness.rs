@@ -6,6 +6,8 @@
 //!
 //! Example with a limit of 750 ms: from 0 s on, each fsync of broker 1 takes 2 s. At about 4 s it counts as slow, and
 //! gives up its roles. If broker 2 also has delays of over 250 ms, the cause is a common one, and nothing changes.
+//!
+//! If only the link between two quick brokers is slow, the one with the higher id counts as slow.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,6 +29,8 @@ const QUICK_FACTOR: u32 = 3;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerSpeed {
     pub round_trip: Duration,
+    pub measured_at: Instant,
+    pub has_lower_id: bool,
     /// That broker's [`Slowness::is_quick`].
     pub is_quick: bool,
 }
@@ -35,6 +39,8 @@ pub(crate) struct PeerSpeed {
 pub(crate) struct Slowness {
     /// The brokers that respond to pings.
     peers: BTreeMap<BrokerId, PeerSpeed>,
+    /// The first slow ping on each slow link for which this broker has to step back.
+    slow_links: BTreeMap<BrokerId, Instant>,
     /// The last time at which this broker was not quick.
     delayed_at: Option<Instant>,
     /// The first and the last delay over the limit, in the current incident.
@@ -63,6 +69,9 @@ impl Slowness {
         if delay > limit {
             self.incident.get_or_insert(now..now).end = now;
         }
+        if let Some(since) = self.find_slow_link(limit) {
+            self.incident = Some(since..now);
+        }
         let is_lasting = self.incident.as_ref().is_some_and(|incident| incident.end >= incident.start + SLOW_AFTER);
         let mut peers = self.peers.values();
         // The others take over this broker's work, so a delay at one of them does not end the state.
@@ -74,8 +83,22 @@ impl Slowness {
         self.is_slow = is_lasting && is_outlier;
     }
 
-    /// Returns the shortest round trip to another broker.
-    pub fn nearest_peer(&self) -> Option<Duration> {
+    /// Returns since when a link has been slow. By its later pings, a peer would have noticed that it is the cause.
+    fn find_slow_link(&mut self, limit: Duration) -> Option<Instant> {
+        let is_slow = |peer: &PeerSpeed| peer.round_trip > limit && peer.is_quick && peer.has_lower_id;
+        self.slow_links.retain(|id, _| self.peers.get(id).is_some_and(is_slow));
+        self.peers.iter().filter(|(_, peer)| is_slow(peer)).find_map(|(id, peer)| {
+            let since = *self.slow_links.entry(*id).or_insert(peer.measured_at);
+            (peer.measured_at >= since + SLOW_AFTER).then_some(since)
+        })
+    }
+
+    /// Returns the round trip to each broker that responds.
+    pub fn round_trips(&self) -> Vec<(u32, Duration)> {
+        self.peers.iter().map(|(id, peer)| (id.get(), peer.round_trip)).collect()
+    }
+
+    fn nearest_peer(&self) -> Option<Duration> {
         self.peers.values().map(|peer| peer.round_trip).min()
     }
 
@@ -97,14 +120,15 @@ mod tests {
     const NEAR: (u64, bool) = (1, true);
 
     /// Returns the times at which the decision changes within a minute. `peers` has round trips, and whether each peer
-    /// is quick. All times are in milliseconds.
+    /// is quick. Only the first has a lower id. All times are in milliseconds.
     fn changes(peers: &[(u64, bool)], delay_at: impl Fn(u64) -> u64) -> Vec<u64> {
         let (start, mut slowness) = (Instant::now(), Slowness::default());
-        for (id, &(round_trip, is_quick)) in (1..).zip(peers) {
-            let round_trip = Duration::from_millis(round_trip);
-            slowness.note_peer(BrokerId::new(id), Some(PeerSpeed { round_trip, is_quick }));
-        }
         let has_changed = |at: &u64| {
+            for (id, &(round_trip, is_quick)) in (1..).zip(peers) {
+                let (round_trip, measured_at) = (Duration::from_millis(round_trip), start + Duration::from_millis(*at));
+                let speed = PeerSpeed { round_trip, measured_at, has_lower_id: id == 1, is_quick };
+                slowness.note_peer(BrokerId::new(id), Some(speed));
+            }
             let was_slow = slowness.is_slow();
             slowness.note_delay(Duration::from_millis(delay_at(*at)), LIMIT, start + Duration::from_millis(*at));
             slowness.is_slow() != was_slow
@@ -119,8 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn single_delays_and_one_distant_peer_make_no_broker_slow() {
+    fn single_delays_make_no_broker_slow() {
         assert!(changes(&[NEAR, NEAR], |at| if at % 5_000 == 0 { 2_500 } else { 0 }).is_empty());
+    }
+
+    #[test]
+    fn only_one_end_of_a_slow_link_is_slow() {
+        assert_eq!(changes(&[(2_000, true), NEAR], |_| 0), [3_000]);
+        assert!(changes(&[(2_000, false), NEAR], |_| 0).is_empty());
         assert!(changes(&[NEAR, (2_000, true)], |_| 0).is_empty());
     }
 

@@ -12,7 +12,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_proto::internal::PingRequest;
 use highwater_proto::internal::reports_client::ReportsClient;
-use highwater_types::{BrokerEpoch, BrokerId, HostPort, MetadataVersion};
+use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::controller_link::{ClusterLink, PeerSpeed};
@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a ping with a response, and after one without.
 const PAUSE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Fills an Ethernet frame. A link with a wrong MTU passes small packets, but no records (RFC 2923).
+const PADDING: &[u8] = &[0; 1500];
 
 pub(crate) async fn run(observer: Arc<Observer>, link: ClusterLink) {
     let mut images = link.subscribe();
@@ -59,7 +61,7 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
         }
         let has_changed = |image: &Arc<ClusterImage>| image.broker(id).map(state_of) != Some(state_of(&broker));
         let ping_and_pause = async {
-            let speed = ping(link, &broker.internal_endpoint).await;
+            let speed = ping(link, &broker).await;
             note(speed);
             sleep(if speed.is_some() { PAUSE } else { RETRY_PAUSE }).await;
         };
@@ -76,10 +78,16 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
 }
 
 /// Returns `None` if there is no response.
-async fn ping(link: &ClusterLink, endpoint: &HostPort) -> Option<PeerSpeed> {
+async fn ping(link: &ClusterLink, broker: &BrokerState) -> Option<PeerSpeed> {
     let began = Instant::now();
-    let mut client = ReportsClient::new(link.peers().channel(endpoint));
-    let response = timeout(TIMEOUT, client.ping(PingRequest { broker_id: link.broker().get() })).await.ok()?.ok()?;
+    let mut client = ReportsClient::new(link.peers().channel(&broker.internal_endpoint));
+    let request = PingRequest { broker_id: link.broker().get(), padding: PADDING.into() };
+    let response = timeout(TIMEOUT, client.ping(request)).await.ok()?.ok()?;
     link.note_fenced_in(MetadataVersion::new(response.get_ref().fenced_in_version));
-    Some(PeerSpeed { round_trip: began.elapsed(), is_quick: response.get_ref().is_quick })
+    Some(PeerSpeed {
+        round_trip: began.elapsed(),
+        measured_at: Instant::now(),
+        has_lower_id: broker.id < link.broker(),
+        is_quick: response.get_ref().is_quick,
+    })
 }

@@ -26,7 +26,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, link: ClusterLink, sync_tim
         match (partitions.set_slow(is_slow), is_slow) {
             (false, _) => {}
             (true, true) => tracing::warn!(
-                ?cpu_wait, ?fsync, round_trip = ?link.slowness().nearest_peer().unwrap_or_default(),
+                ?cpu_wait, ?fsync, round_trips = ?link.slowness().round_trips(),
                 "this broker is much slower than the others; they take over where enough replicas are in sync"
             ),
             (true, false) => tracing::info!("this broker is as quick as the others, and can lead again"),
