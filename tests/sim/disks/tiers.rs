@@ -105,7 +105,7 @@ impl DiskWatch {
     }
 
     /// Returns why a new start leaves less than `retention.bytes` in the tier and the rest of the leader's log (T75),
-    /// although nobody has asked to delete those records.
+    /// although nobody has asked to delete those records. The oracle checks the topics whose records expire by age.
     fn why_too_small(&self, partition: TopicPartition, state: &TierState) -> Option<String> {
         let watched = &self.partitions[&partition];
         let least = self.topic(partition).config().retention_bytes?;
@@ -115,8 +115,12 @@ impl DiskWatch {
         let uploaded: u64 = watched.tier.objects.values().map(|object| object.log.bytes_from(state.start)).sum();
         let left = uploaded + self.brokers[&leader].segments(partition).bytes_from(state.end());
         let name = PartitionName::new(self.topic(partition).name.as_str(), partition.partition.get());
-        let is_request = |timed: &Timed| matches!(&timed.event, Event::DeleteRecords { partition, before } if *partition == name && *before >= state.start);
-        (left < least && watched.tier.offsets.start == state.start && !self.history.events().iter().any(is_request))
+        let is_other_cause = |timed: &Timed| match &timed.event {
+            Event::DeleteRecords { partition, before } => *partition == name && *before >= state.start,
+            Event::Keeps { topic, age, .. } => **topic == *self.topic(partition).name.as_str() && age.is_some(),
+            _ => false,
+        };
+        (left < least && watched.tier.offsets.start == state.start && !self.history.events().iter().any(is_other_cause))
             .then(|| format!("retention leaves {left} bytes from offset {}, and is to keep {least}", state.start))
     }
 
