@@ -126,8 +126,7 @@ async fn stay_connected(shared: &LinkContext) -> LinkFatal {
                     controller = %endpoint,
                     "the active controller has sent nothing for too long; looking for another one"
                 );
-                // A broker that can register but gets no metadata closes the stream, so that it is fenced.
-                silent = session.has_caught_up(shared).then_some(session);
+                silent = Some(session);
             }
             SessionEnd::Confused(why) => {
                 tracing::error!(
@@ -326,13 +325,9 @@ fn accept_registration(shared: &LinkContext, registered: &Registered) -> Result<
 }
 
 impl ControllerSession {
-    fn has_caught_up(&self, shared: &LinkContext) -> bool {
-        shared.image().version >= self.version_at_registration
-    }
-
     /// A registration alone does not end an outage: a link may pass small packets, and drop the metadata.
     fn end_outage_if_caught_up(&self, shared: &LinkContext) {
-        if self.has_caught_up(shared) {
+        if shared.image().version >= self.version_at_registration {
             shared.status.send_if_modified(|status| status.no_controller_since.take().is_some());
         }
     }

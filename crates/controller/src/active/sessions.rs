@@ -37,6 +37,9 @@ struct BrokerLiveness {
     cause: FenceCause,
     /// The time of the last heartbeat, or of the end of the last stream. `None`: this controller has had neither.
     heard_at: Option<Instant>,
+    /// The first registration since the last heartbeat. A broker that gets no responses registers again and again, and
+    /// that must not prolong its session.
+    registered_at: Option<Instant>,
     /// The metadata version that the broker must have applied before it is unfenced.
     version_needed: MetadataVersion,
     /// The broker's last report of replicas that it can't serve. `None`: no report yet.
@@ -64,6 +67,7 @@ impl LivenessTracker {
                     deadline: None,
                     cause: FenceCause::Silent,
                     heard_at: None,
+                    registered_at: None,
                     version_needed: image.version,
                     storage: None,
                 },
@@ -86,10 +90,13 @@ impl LivenessTracker {
         if self.brokers.get(&broker).is_some_and(|known| known.broker_epoch > broker_epoch) {
             return;
         }
+        let known = self.brokers.get(&broker).filter(|known| known.broker_epoch == broker_epoch);
+        let registered_at = known.and_then(|known| known.deadline.and(known.registered_at)).unwrap_or(now);
         let session = BrokerLiveness {
             broker_epoch,
             connection: Some(connection),
-            deadline: Some(now + self.timeout),
+            deadline: Some(self.reconnecting_until.max(registered_at + self.timeout)),
+            registered_at: Some(registered_at),
             cause: FenceCause::Silent,
             heard_at: Some(now),
             version_needed: version,
@@ -104,6 +111,7 @@ impl LivenessTracker {
             Some(session) if session.connection == Some(connection) => {
                 session.deadline = Some(now + self.timeout);
                 session.heard_at = Some(now);
+                session.registered_at = None;
                 true
             }
             _ => false,
@@ -494,5 +502,16 @@ mod tests {
         assert!(opened(now).have_several_fallen_silent(&image, &all_respond, now + TIMEOUT));
         let other_is_dead = [(BROKER, other)].into();
         assert!(!opened(now).have_several_fallen_silent(&image, &other_is_dead, now + TIMEOUT));
+    }
+
+    #[tokio::test]
+    async fn registrations_without_a_heartbeat_do_not_prolong_a_session() {
+        let now = Instant::now();
+        let mut sessions = opened(now);
+        sessions.on_opened(BROKER, EPOCH, NEW, MetadataVersion::ZERO, now + TIMEOUT / 2);
+        assert_eq!(sessions.next_deadline(), Some(now + TIMEOUT));
+        sessions.on_heartbeat(BROKER, NEW, now + TIMEOUT / 2);
+        sessions.on_opened(BROKER, EPOCH, OLD, MetadataVersion::ZERO, now + TIMEOUT);
+        assert_eq!(sessions.next_deadline(), Some(now + TIMEOUT * 2));
     }
 }
