@@ -2,7 +2,7 @@
 //! argument.
 //!
 //! A broker can meet each timeout and still stall clients: a transaction waits for it about a dozen times. Its *delay*
-//! is the longest of three times: a running fsync, the wait for the CPU, and the round trip to its nearest peer.
+//! is the longest of three times: a running fsync, the wait for the CPU, and two round trips to its nearest peer.
 //!
 //! Example with a limit of 750 ms: from 0 s on, each fsync of broker 1 takes 2 s. At about 4 s it counts as slow, and
 //! gives up its roles. If broker 2 also has delays of over 250 ms, the cause is a common one, and nothing changes.
@@ -24,6 +24,8 @@ const GAP_MAX: Duration = Duration::from_secs(4);
 const RECOVERED_AFTER: Duration = Duration::from_secs(8);
 /// A quick broker stays below the limit by this factor.
 const QUICK_FACTOR: u32 = 3;
+/// A write waits for one fsync, but crosses the network twice: from the caller, and to a follower.
+const ROUND_TRIPS_PER_WRITE: u32 = 2;
 
 /// The result of the last ping of another broker.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +68,7 @@ impl Slowness {
         }
         let gap_max = if self.is_slow { RECOVERED_AFTER } else { GAP_MAX };
         self.incident.take_if(|incident| now > incident.end + gap_max);
-        if delay > limit {
+        if local > limit || nearest.is_some_and(|round_trip| round_trip * ROUND_TRIPS_PER_WRITE > limit) {
             self.incident.get_or_insert(now..now).end = now;
         }
         if let Some(since) = self.find_slow_link(limit) {
@@ -85,7 +87,8 @@ impl Slowness {
 
     /// Returns since when a link has been slow. By its later pings, a peer would have noticed that it is the cause.
     fn find_slow_link(&mut self, limit: Duration) -> Option<Instant> {
-        let is_slow = |peer: &PeerSpeed| peer.round_trip > limit && peer.is_quick && peer.has_lower_id;
+        let is_slow =
+            |peer: &PeerSpeed| peer.round_trip * ROUND_TRIPS_PER_WRITE > limit && peer.is_quick && peer.has_lower_id;
         self.slow_links.retain(|id, _| self.peers.get(id).is_some_and(is_slow));
         self.peers.iter().filter(|(_, peer)| is_slow(peer)).find_map(|(id, peer)| {
             let since = *self.slow_links.entry(*id).or_insert(peer.measured_at);
@@ -139,7 +142,7 @@ mod tests {
     #[test]
     fn a_broker_is_slow_while_its_long_delays_recur() {
         assert_eq!(changes(&[NEAR, NEAR], |at| if at < 20_000 { at % 2_000 } else { 0 }), [5_000, 28_000]);
-        assert_eq!(changes(&[(900, true), (2_000, true)], |_| 0), [3_000]);
+        assert_eq!(changes(&[(400, true), (2_000, true)], |_| 0), [3_000]);
     }
 
     #[test]
