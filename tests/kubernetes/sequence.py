@@ -143,6 +143,19 @@ def loss_of_a_machine():
     return broker
 
 
+def loss_of_all_controllers():
+    """The brokers stay ready, for longer than the liveness probe needs to restart a pod."""
+    before = {name: process for name, process in processes().items() if "-broker-" in name}
+    kubectl("scale", "statefulset/highwater-controller", "--replicas=0")
+    wait_for("the end of the controllers", lambda: pods().keys() == before.keys())
+    end = time.monotonic() + 70
+    while time.monotonic() < end:
+        expect(all(map(is_ready, pods().values())), "a broker is not ready without controllers")
+        time.sleep(2)
+    expect(processes() == before, "a broker was restarted without controllers")
+    kubectl("scale", "statefulset/highwater-controller", "--replicas=3")
+
+
 def scale_to(count):
     before = processes()
     helm("upgrade", with_replicas("brokers", count))
@@ -180,7 +193,7 @@ def scale_up_on_the_old_volume():
 
 STEPS = [
     rolling_upgrade, tiered_storage, rejected_upgrades, eviction, loss_of_volumes, loss_of_a_machine, scale_up, scale_down,
-    renewal, scale_up_on_the_old_volume,
+    renewal, scale_up_on_the_old_volume, loss_of_all_controllers,
 ]
 
 
