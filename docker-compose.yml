@@ -1,5 +1,5 @@
 # A cluster of 3 controllers and 3 brokers on one machine, with either generation of Compose (docker compose, docker-compose).
-#   docker compose up -d --wait                      # builds the image from source the first time
+#   docker compose up -d --wait                      # builds the image from source, if that has changed
 #   docker compose run --rm cli topic create orders --partitions 6
 #   docker compose run --rm -T cli produce orders < lines.txt
 #   docker compose --profile observability up -d     # with Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000

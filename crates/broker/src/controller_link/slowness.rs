@@ -33,7 +33,7 @@ pub(crate) struct PeerSpeed {
     pub round_trip: Duration,
     pub measured_at: Instant,
     pub has_lower_id: bool,
-    /// That broker's [`Slowness::is_quick`].
+    /// The pinged broker has had no notable delay: see [`Slowness::is_quick`].
     pub is_quick: bool,
 }
 

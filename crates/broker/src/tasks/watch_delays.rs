@@ -11,7 +11,7 @@ use crate::controller_link::ClusterLink;
 const PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(partitions: Arc<Partitions>, link: ClusterLink, sync_time_max: Duration) {
-    // By default, a dozen delays below this limit fit into the 15 s of the fault model.
+    // The default limit is 750 ms, so the dozen waits of a transaction fit into the 15 s of the fault model.
     let limit = sync_time_max * 3 / 10;
     loop {
         let due = Instant::now() + PERIOD;

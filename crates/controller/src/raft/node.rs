@@ -111,7 +111,7 @@ fn raft_config(config: &ControllerConfig) -> Result<openraft::Config, StartError
     let lease_ms = config.settings.election_timeout_max_ms;
     let raft = openraft::Config {
         cluster_name: "highwater".to_owned(),
-        // Without its timers, openraft uses these as the lease, the timeout of a vote, and the timeout of AppendEntries.
+        // openraft uses these three values as the lease, the timeout of a vote, and the timeout of AppendEntries.
         // It requires descending values. A call may take as long as a leader may be silent.
         election_timeout_max: lease_ms,
         election_timeout_min: lease_ms.saturating_sub(1),
