@@ -10,7 +10,7 @@ simulator := target / "sim/highwater-sim"
 bug_description := "a batch that a producer sends again is appended again"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "92172"
+first_seed := "93500"
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
@@ -200,12 +200,11 @@ previous-release commit="":
     previous=$(realpath -m "{{ target }}/previous/$(git rev-parse "$commit")")
     mkdir -p "$previous"
     git archive "$commit" | tar -x -C "$previous"
-    # Releases up to 0.4.0 optimize all dependencies, which takes minutes.
     (cd "$previous" && CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
-      cargo build --locked -p highwater-cli --config 'profile.dev.package."*".opt-level=0')
+      cargo build --locked -p highwater-cli)
     ln -sf "$previous/target/debug/highwater" "{{ target }}/previous/highwater"
 
-# Upgrade a cluster of the previous release node by node under load, and roll it back; takes another commit instead
+# Upgrade a stopped cluster of the previous release, and verify its data; takes another commit instead
 [group("before a release")]
 upgrade commit="": release (previous-release commit)
     HIGHWATER_PREVIOUS=$(realpath "{{ target }}/previous/highwater") timeout 900 tests/kafka/run.sh "{{ binary }}" upgrade.py
@@ -239,7 +238,8 @@ regressions: simulator
 # Simulate the scenarios that neither random seeds nor the deliberate bugs run
 [group("before a release")]
 scenarios seeds="2": simulator
-    for faults in left-behind rejoin stale shrink stale-epoch-cache deposed controllers-restart double-vote bit-rot returned wiped; do \
+    for faults in left-behind rejoin stale shrink stale-epoch-cache deposed controllers-restart double-vote \
+      bit-rot returned wiped corrupt-returns-first; do \
       "{{ simulator }}" --seeds {{ seeds }} --seed 1 --size large --minutes 0.1 --faults "$faults" --workloads table,acks,hasty,transactions; \
     done
 
@@ -269,6 +269,11 @@ chaos minutes="10": release
 [group("before a release")]
 progress *faults: release
     timeout 3600 tests/progress/run.sh "{{ binary }}" {{ faults }}
+
+# Check that nothing acknowledged is lost when all nodes lose power, on real file systems; skipped without root
+[group("before a release")]
+power-loss rounds="8": release
+    timeout 3600 tests/power-loss/run.sh "{{ binary }}" --rounds {{ rounds }}
 
 # Check that memory, descriptors and disk space level off while clients come and go; needs at least 60 minutes for that
 [group("before a release")]

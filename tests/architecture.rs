@@ -284,7 +284,9 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
         }
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
         for_each_source(&src, &mut |path, text| {
-            for word in ["Instant::now", "SystemTime", "std::fs", "std::net", "std::thread", "std::env"] {
+            for word in
+                ["Instant::now", "DateTime::now", "SystemTime", "std::fs", "std::net", "std::thread", "std::env"]
+            {
                 assert!(!text.contains(word), "{} names {word}", path.display());
             }
         });

@@ -90,6 +90,8 @@ const fn setup_of(mutation: Mutation) -> Setup {
         M::AckBeforeSync => scenario("power-loss-during-fsync", "none", ANY),
         M::TombstonesGoAtOnce => scenario("absent", "table", ANY),
         M::AbortedNotListed => scenario("none", "held,leavers", &[1]),
+        M::CrashedReplicaStaysEligible => scenario("snapshot-returns-first", "none", ANY),
+        // Only a run beyond the fault model shows this bug, as a loss that is not reported.
         M::OldDiskIsNewest => setup("old-disk", "none"),
         M::ExpiryByOwnClock => setup("clock", "retention"),
         M::StaleDecisions => scenario("none", "permissions", ANY),

@@ -9,12 +9,12 @@ use tempfile::TempDir;
 /// The scenarios and `scaling`, whose schedules have single faults besides actions.
 const SCHEDULED_KINDS: &str = "scaling left-behind rejoin stale shrink cascade stale-epoch-cache deposed absent bit-rot \
     power-loss-during-fsync controllers-restart double-vote corrupt-segments wiped cancelled returned bucket-outage \
-    deposed-uploader retry-at-tier-end diverged-from-tier";
+    deposed-uploader retry-at-tier-end diverged-from-tier snapshot-returns-first corrupt-returns-first";
 
 /// A regression in the first form of the file, without the fields that have a default. Never add a field to it.
 const MINIMAL: &str = r#"
 what = "nothing"
-marks = ["ElectedFromElr"]
+marks = ["UncleanElectionWaits"]
 attempts = 2
 load = 1
 
@@ -86,8 +86,8 @@ fn a_recorded_file_has_all_that_its_seed_has_drawn() {
 fn a_file_with_an_unknown_name_or_without_a_mark_is_rejected() {
     let directory = TempDir::new().expect("a temporary directory");
     for (valid, invalid, error) in [
-        ("ElectedFromElr", "Renamed", "there is no mark Renamed"),
-        ("\"ElectedFromElr\"", "", "at least one mark"),
+        ("UncleanElectionWaits", "Renamed", "there is no mark Renamed"),
+        ("\"UncleanElectionWaits\"", "", "at least one mark"),
         ("internal_partitions", "misspelled", "unknown field `misspelled`"),
     ] {
         write(&directory, &MINIMAL.replace(valid, invalid));
@@ -103,7 +103,7 @@ fn a_regression_fails_if_no_attempt_reaches_its_marks() {
     write(&directory, MINIMAL);
     let printed = output_of(&["--regressions", path_text(directory.path()), "--json"], 1);
     let summary: Summary = serde_json::from_str(&printed).expect("one JSON object");
-    assert_eq!(summary.failure.as_deref(), Some("the run has not reached ElectedFromElr"));
+    assert_eq!(summary.failure.as_deref(), Some("the run has not reached UncleanElectionWaits"));
     assert!(summary.arguments.ends_with("--attempt 2"), "{}", summary.arguments);
 }
 

@@ -35,6 +35,16 @@ fn clients_leave_a_broker_that_stays_isolated() {
 
 #[test]
 #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
+fn a_restored_snapshot_that_returns_first_costs_no_record() {
+    let run = ["--seed", "1", "--size", "small", "--workloads", "table", "--minutes", "0.1"];
+    let output = simulate(&[&run[..], &["--faults", "snapshot-returns-first"]].concat());
+    assert_passed(&output);
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(!printed.contains("left out, because") && printed.contains("checks suppressed by excuses: none"));
+}
+
+#[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn the_guarantees_hold_while_replicas_move_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--faults", "moves,crash,network", "--minutes", "0.2"]));
 }

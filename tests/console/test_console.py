@@ -317,7 +317,8 @@ def check_rejections(cluster):
             return error.code
 
     own = {"Origin": cluster.url}
-    form = urllib.parse.urlencode({"id": "billing", "topic": "orders", "offsets": "0:1"}).encode()
+    topic_id = json.loads(cluster.command("topic", "describe", "orders", "--output", "json"))["topic_id"]
+    form = urllib.parse.urlencode({"id": "billing", "topic": "orders", "topic_id": topic_id, "offsets": "0:1"}).encode()
     assert status("/", {}) == 200
     assert status("/", {"Host": "evil.example"}) == 403
     assert status("/group/reset", {}, form) == 403

@@ -8,6 +8,7 @@ Usage: tests/python/run.sh tests/console/test_permissions.py path/to/highwater
 import base64
 import contextlib
 import html
+import json
 import re
 import ssl
 import sys
@@ -196,7 +197,8 @@ def check_reader(server):
     for path in RECORD_PAGES:
         assert RECORD in server.request("reader", path)[1], path
     server.expect(200, "reader", [RESET_PREVIEW])
-    server.expect(200, "reader", ["/group/reset"], RESET_FORM)
+    topic_id = json.loads(server.run("topic describe orders --output json"))["topic_id"]
+    server.expect(200, "reader", ["/group/reset"], RESET_FORM | {"topic_id": topic_id})
     server.run("acl create --deny User:reader --operation read --topic orders")
     server.expect(403, "reader", [*RECORD_PAGES, RESET_PREVIEW])
 

@@ -84,6 +84,12 @@ def finding(cluster, code):
     return "".join(str(found) for found in json.loads(done.stdout)["findings"] if found["code"] == code)
 
 
+def confirm_configs(cluster):
+    """Resumes retention and compaction after a restore of the metadata."""
+    until("deletion is paused", lambda: finding(cluster, "deletion_paused"))
+    cluster.command("cluster", "config", "unset", "log.deletion.paused")
+
+
 def create(cluster, topic, *options):
     cluster.command("topic", "create", topic, "-p", 1, "-r", 1, *options)
 

@@ -1,4 +1,4 @@
-"""Creates the data directories that each release leaves in tests/releases/, and that every later build must serve.
+"""Creates the data directories that a release leaves in tests/releases/, and that the next release must serve.
 
 Usage: tests/python/run.sh tests/kafka/released_data.py path/to/highwater tests/releases/VERSION.tar.xz
 """
@@ -28,11 +28,9 @@ GROUP, COMMITTED_OFFSET = "billing", 12
 # What compaction leaves of the topic `prices`: the last value of each key but "c", which is deleted.
 PRICES = {b"a": b"9", b"b": b"9"}
 TRANSACTIONAL_ID = "payer"
-# An ordered queue on `orders`, and the offsets that its worker has released. Releases before 0.3.0 have no queue.
+# An ordered queue on `orders`, and the offsets that its worker has released.
 QUEUE, RELEASED_OFFSETS = "invoices", [3, 7, 19]
-RELEASES_WITHOUT_QUEUE = ["0.1.0", "0.2.0"]
 # The tiered topic `history` has each half of ORDERS in an object, and the first half nowhere else. `prices` has a snapshot.
-RELEASES_WITHOUT_BUCKET = [*RELEASES_WITHOUT_QUEUE, "0.3.0"]
 
 
 def server(binary, directory):

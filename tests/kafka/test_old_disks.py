@@ -1,13 +1,12 @@
 """Clusters that start from a copy of their disks, by the steps of the guides."""
 
 import re
-import shlex
 
 import pytest
 
 from backups import (
-    TIERED, copy_disks, create, created, delete_records, finding, kill, next_catalog, restart, restore, restore_point, running,
-    tier_status, upload, uploaded, values,
+    TIERED, confirm_configs, copy_disks, create, created, delete_records, finding, kill, next_catalog, restore,
+    restore_point, running, tier_status, upload, uploaded, values,
 )
 from clients import Confluent, Record
 from cluster import until
@@ -57,7 +56,7 @@ def test_a_read_only_clone_leaves_its_original_alone(binary, cluster, bucket, co
         assert not finding(cluster, "tier_cluster_cloned")
 
 
-def test_restored_metadata_does_not_take_the_configs_of_a_clone(binary, cluster, bucket, copy, tmp_path):
+def test_restored_metadata_is_not_compared_with_the_configs_of_a_clone(binary, cluster, bucket, copy, tmp_path):
     with created(binary, tmp_path / "clone", 1, bucket) as clone:
         copy_disks(copy, clone.directory)
         clone.start()
@@ -76,8 +75,8 @@ def test_restored_metadata_does_not_take_the_configs_of_a_clone(binary, cluster,
     cluster.end()
     copy_disks(copy, cluster.directory, METADATA)
     cluster.start()
-    until("a newer retention", lambda: retention(cluster, "short") != "1000")
-    assert retention(cluster, "short") == "-1"
+    lost = until("the lost configs", lambda: re.search(r"other configs.* topic=short .*\n", cluster.brokers[1].log()))
+    assert '"retention.ms": "-1"' in lost[0]
 
 
 def test_restored_metadata_keeps_the_objects_of_a_copy_that_it_lacks(cluster, copy):
@@ -87,9 +86,12 @@ def test_restored_metadata_keeps_the_objects_of_a_copy_that_it_lacks(cluster, co
     cluster.end()
     copy_disks(copy, cluster.directory, METADATA)
     cluster.start()
-    advice = until("advice", lambda: re.search(r"Run `highwater (restore topic archive [^`]*)`", cluster.brokers[1].log()))
-    cluster.command(*shlex.split(advice[1]))
-    until("the newer retention", lambda: retention(cluster, "orders") == "1")
+    warning = r"lacks partitions.* topic=archive .*catalog=(\S+)"
+    lost = until("the lost topic", lambda: re.search(warning, cluster.brokers[1].log()))
+    restore(cluster, "topic", "archive", "--own", "--from", lost[1])
+    cluster.command("topic", "alter", "orders", "-c", "retention.ms=1", "--yes")
+    confirm_configs(cluster)
+    until("the records of orders expire", lambda: tier_status(cluster, "orders").get("start_offset") == 1)
     next_catalog(cluster)
     assert values(cluster, "archive") == ["old"]
 
@@ -107,20 +109,15 @@ def test_a_copy_from_before_a_rollback_has_the_records_that_the_disks_lack(clust
     assert values(cluster, "found") == ["old", "lost"]
 
 
-def test_a_start_without_the_bucket_gives_time_to_repeat_a_longer_retention(cluster, bucket, copy):
-    catalogs = set(bucket.glob("catalogs.v1/*/*/*"))
+def test_an_older_retention_deletes_nothing_until_it_is_confirmed(cluster, bucket, copy):
     cluster.command("topic", "alter", "short", "-c", "retention.ms=-1", "--yes")
     Confluent(cluster.kafka).produce("short", [Record(b"ancient", timestamp=1000)])
     uploaded(cluster, bucket, "short", 1)
     cluster.end()
-    for newer in set(bucket.glob("catalogs.v1/*/*/*")) - catalogs:
-        newer.unlink()
     copy_disks(copy, cluster.directory, METADATA)
-    cluster.brokers[1].configure("tier", bucket="")
     cluster.start()
-    until("the broker leads without a bucket", lambda: finding(cluster, "tier_bucket_missing"))
-    assert retention(cluster, "short") == "1000"
-    cluster.command("topic", "alter", "short", "-c", "retention.ms=-1", "--yes")
-    restart(cluster, bucket=f"file://{bucket}")
+    until("the tier is found", lambda: tier_status(cluster, "short").get("end_offset") == 1)
     next_catalog(cluster)
-    assert (retention(cluster, "short"), values(cluster, "short")) == ("-1", ["ancient"])
+    assert (retention(cluster, "short"), values(cluster, "short")) == ("1000", ["ancient"])
+    confirm_configs(cluster)
+    until("the record expires", lambda: tier_status(cluster, "short").get("start_offset") == 1)

@@ -1,4 +1,4 @@
-"""This build opens and serves the data directories of every release. released_data.py says what is in them."""
+"""This build opens and serves the data directories of the previous release. released_data.py says what is in them."""
 
 import tarfile
 from pathlib import Path
@@ -7,9 +7,8 @@ import confluent_kafka
 import pytest
 
 from cluster import SOON_S, until
-from released_data import COMMITTED_OFFSET, GROUP, ORDERS, PRICES, QUEUE, RELEASED_OFFSETS, TRANSACTIONAL_ID
-from released_data import RELEASES_WITHOUT_BUCKET, RELEASES_WITHOUT_QUEUE, consumer, read, server, work, write
-from test_queues import configure
+from released_data import COMMITTED_OFFSET, GROUP, ORDERS, PRICES, RELEASED_OFFSETS, TRANSACTIONAL_ID
+from released_data import consumer, read, server, work, write
 from test_restore import committed, restore, running
 
 ARCHIVES = sorted((Path(__file__).parent.parent / "releases").glob("*.tar.xz"))
@@ -28,7 +27,6 @@ def extract(archive, directory):
 @pytest.fixture(scope="module", params=ARCHIVES, ids=version)
 def released(request, binary, tmp_path_factory):
     secured = server(binary, extract(request.param, tmp_path_factory.mktemp("released")))
-    secured.version = version(request.param)
     secured.start()
     yield secured
     secured.end()
@@ -56,12 +54,10 @@ def test_a_compacted_topic_has_the_last_value_of_each_key(released):
 
 
 def test_a_tiered_topic_has_the_records_that_are_only_in_the_bucket(released):
-    if released.version in RELEASES_WITHOUT_BUCKET:
-        pytest.skip("the release has no bucket")
     assert read(released.as_admin(), "history") == ORDERS
 
 
-@pytest.mark.parametrize("archive", [it for it in ARCHIVES if version(it) not in RELEASES_WITHOUT_BUCKET], ids=version)
+@pytest.mark.parametrize("archive", ARCHIVES, ids=version)
 def test_a_new_cluster_is_restored_from_the_bucket(archive, binary, tmp_path):
     with running(binary, tmp_path / "new", 1, extract(archive, tmp_path / "old") / "bucket") as cluster:
         assert restore(cluster, "cluster")["acls"] == 2
@@ -74,9 +70,6 @@ def test_a_new_cluster_is_restored_from_the_bucket(archive, binary, tmp_path):
 
 def test_a_queue_delivers_the_records_that_it_has_not_finished(released):
     expected = [(offset, 2) for offset in RELEASED_OFFSETS]
-    if released.version in RELEASES_WITHOUT_QUEUE:
-        configure(released.as_admin(), QUEUE, {"share.ordering": "key"})
-        expected = [(offset, 1) for offset in range(len(ORDERS))]
     assert [(message.offset(), message.delivery_count()) for message in work(released.as_admin())] == expected
 
 

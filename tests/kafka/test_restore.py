@@ -9,8 +9,8 @@ import confluent_kafka
 import pytest
 
 from backups import (
-    CLONE_WARNING, TIERED, attempt, committed, create, delete_topic, next_catalog, ranges, rejection, restore, running, tier_status, upload,
-    uploaded, values,
+    CLONE_WARNING, TIERED, attempt, committed, confirm_configs, create, delete_topic, next_catalog, ranges, rejection,
+    restore, running, tier_status, upload, uploaded, values,
 )
 from clients import Confluent, KafkaPython, Record
 from cluster import SOON_S, until
@@ -238,8 +238,10 @@ def test_restored_metadata_gets_its_newer_configs_partitions_and_topics_back(bin
             rows = json.loads(cluster.command("tier", "status", "-o", "json"))
             return {row["topic"]: (row.get("start_offset"), row.get("end_offset")) for row in rows}
 
+        for topic, configs in [("raised", ["-c", "retention.ms=-1"]), ("enabled", TIERED)]:
+            until("the lost configs", lambda: re.search(f"other configs.* topic={topic} ", cluster.brokers[1].log()))
+            cluster.command("topic", "alter", topic, *configs, "--yes")
         until("both tiers are found", lambda: tiers() == {"raised": (0, 10), "enabled": (0, 10), "grown": (0, 0)})
-        until("the newer retention", lambda: {it["name"]: it["value"] for it in cluster.describe("raised")["configs"]}["retention.ms"] == "-1")
         assert read(Confluent(cluster.kafka), "raised", 10) == [(number, b"%d" % number) for number in range(10)]
 
         cluster.command("topic", "alter", "grown", "--partitions", 2, "--yes")
@@ -248,5 +250,6 @@ def test_restored_metadata_gets_its_newer_configs_partitions_and_topics_back(bin
         catalog = re.search(r"lacks partitions.* topic=last .*catalog=(\S+)", cluster.brokers[1].log())[1]
         restore(cluster, "topic", "last", "--own", "--from", catalog)
         assert values(cluster, "last") == ["created"]
+        confirm_configs(cluster)
         next_catalog(cluster)
         assert CLONE_WARNING not in cluster.brokers[1].log()

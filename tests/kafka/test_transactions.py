@@ -11,7 +11,7 @@ import kafka
 import pytest
 
 from clients import CLIENTS, Confluent, Kcat, Record
-from cluster import SOON_S, until
+from cluster import SOON_S, Cluster, until
 
 
 class ConfluentTransactions:
@@ -198,6 +198,23 @@ def test_a_new_producer_with_the_same_transactional_id_fences_the_old_one_and_ab
     new.commit()
     got = library.consume(topic, {0: 0}, 1, committed_only=True)
     assert [it.value for it in got] == [b"of the new one"]
+
+
+def test_a_transaction_commits_the_first_offsets_of_a_cluster(binary, tmp_path):
+    with Cluster(binary, tmp_path) as new:
+        new.start()
+        new.command("topic", "create", "input")
+        # A consumer of the new cluster would look for the coordinator, and so create the internal topic.
+        offline = confluent_kafka.Consumer({"group.id": "first"})
+        producer = ConfluentTransactions(new.kafka, "first")
+        producer.begin()
+        offsets = [confluent_kafka.TopicPartition("input", 0, 3)]
+        producer.producer.send_offsets_to_transaction(offsets, offline.consumer_group_metadata(), SOON_S)
+        producer.commit()
+        consumer = Confluent(new.kafka).consumer(**{"group.id": "first"})
+        assert consumer.committed(offsets, timeout=SOON_S)[0].offset == 3
+        consumer.close()
+        offline.close()
 
 
 def test_offsets_are_committed_with_their_transaction(library, transactions, new_topic):

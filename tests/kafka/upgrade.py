@@ -1,51 +1,134 @@
-"""Upgrades a cluster of the previous release node by node under load, and rolls it back.
+"""Upgrades a stopped cluster of the previous release.
 
-pytest does not collect this file by itself. `just upgrade` builds the previous release, and names it in HIGHWATER_PREVIOUS.
+pytest does not collect this file by itself. `just upgrade` builds the previous release, and names it in
+HIGHWATER_PREVIOUS.
 """
 
+import json
 import os
 
+import confluent_kafka
+import pytest
+
+from backups import committed
 from clients import Confluent
-from cluster import Cluster, until
+from cluster import SOON_S, Cluster, until
 from conftest import NOTHING_MOVES_BY_ITSELF
-from loads import ConfluentLoad, ConfluentTransactionLoad, Reader, all_in_sync, check_log
+from loads import ConfluentLoad, ConfluentTransactionLoad, all_in_sync, check_log
+from released_data import ORDERS, PRICES, read, server, write
 
 
-def test_a_rolling_upgrade_and_its_rollback_lose_nothing_and_fail_no_request(binary, tmp_path):
-    previous = os.environ["HIGHWATER_PREVIOUS"]
+@pytest.fixture
+def previous():
+    return os.environ["HIGHWATER_PREVIOUS"]
+
+
+@pytest.fixture
+def old_cluster(previous, tmp_path):
     cluster = Cluster(previous, tmp_path / "cluster", settings=NOTHING_MOVES_BY_ITSELF, controllers=3)
+    (tmp_path / "bucket").mkdir()
+    for broker in cluster.brokers.values():
+        broker.configure("tier", bucket=f"file://{tmp_path / 'bucket'}", upload_interval_ms=300)
+        broker.configure("broker", compaction_interval_ms=200, retention_interval_ms=200)
     try:
         cluster.start()
-        for topic in "records", "transactions":
-            cluster.command("topic", "create", topic, "-p", 6, "-r", 3)
-        records = ConfluentLoad(cluster.kafka, "records")
-        transactions = ConfluentTransactionLoad(cluster.kafka, "transactions", "upgrade")
-        reader = Reader(cluster.kafka, "records", brokers_stop=True)
-        for client in records, transactions, reader:
-            client.start()
-
-        def restart(node, with_binary, step):
-            node.stop()
-            records.until_acknowledged(500)
-            node.binary = str(with_binary)
-            node.start()
-            until("a healthy cluster", cluster.is_healthy)
-            until("all replicas in sync", lambda: all_in_sync(cluster, "records") and all_in_sync(cluster, "transactions"))
-            # Nodes of both versions have to read what this one writes to the metadata.
-            cluster.command("topic", "create", step, "-r", 3)
-            records.until_acknowledged(500)
-            transactions.until_committed(3)
-
-        nodes = [*cluster.controllers, *cluster.brokers.values()]
-        for number, node in enumerate(nodes):
-            restart(node, binary, f"upgraded-{number}")
-        for number, node in enumerate(reversed(nodes)):
-            restart(node, previous, f"rolled-back-{number}")
-
-        records.end()
-        transactions.end()
-        check_log(Confluent(cluster.kafka), records)
-        transactions.check_log()
-        reader.end(records.sent)
+        yield cluster
     finally:
         cluster.end()
+
+
+def create_topic(cluster, name, partitions, *configs):
+    flags = [word for config in configs for word in ("-c", config)]
+    cluster.command("topic", "create", name, "-p", partitions, "-r", 3, *flags)
+
+
+def run_loads(cluster, name):
+    """Writes plain records and transactions to two new topics, and returns both loads when they have ended."""
+    records = ConfluentLoad(cluster.kafka, f"{name}-records")
+    transactions = ConfluentTransactionLoad(cluster.kafka, f"{name}-transactions", "upgrade")
+    for load in records, transactions:
+        create_topic(cluster, load.topic, 6)
+        load.start()
+    records.until_acknowledged(2000)
+    transactions.until_committed(6)
+    records.end()
+    transactions.end()
+    return records, transactions
+
+
+def write_compacted_and_tiered(cluster, settings):
+    """Leaves PRICES in `prices` and ORDERS in `history`, whose first half is then only in the bucket."""
+    create_topic(cluster, "prices", 1, "cleanup.policy=compact", "segment.ms=100", "min.cleanable.dirty.ratio=0.01")
+    create_topic(cluster, "history", 1, "remote.storage.enable=true", "local.retention.ms=1", "segment.ms=100")
+    producer = confluent_kafka.Producer({**settings, "enable.idempotence": True})
+    write(producer, "prices", [(key, b"outdated") for key in PRICES])
+    write(producer, "prices", PRICES.items())
+    until("compaction", lambda: len(read(settings, "prices")) == len(PRICES))
+
+    def tier():
+        return json.loads(cluster.command("tier", "status", "history", "-o", "json"))[0]
+
+    write(producer, "history", ORDERS[:10])
+    until("an upload", lambda: tier()["end_offset"] == 10)
+    write(producer, "history", ORDERS[10:])
+    until("local retention", lambda: tier()["local_start_offset"] >= 10)
+
+
+def check_rejected(node, binary, reason):
+    node.binary = str(binary)
+    node.start()
+    try:
+        assert node.process.wait(SOON_S) != 0
+    finally:
+        node.kill()
+    assert reason in node.log()
+
+
+def test_a_cleanly_stopped_cluster_is_converted_and_cannot_go_back(old_cluster, binary, previous):
+    cluster, settings = old_cluster, {"bootstrap.servers": old_cluster.kafka}
+    old_loads = run_loads(cluster, "old")
+    write_compacted_and_tiered(cluster, settings)
+    committed(cluster, "billing", "history", 12)
+    cluster.end()
+
+    nodes = [*cluster.controllers, *cluster.brokers.values()]
+    for upgraded in cluster, *nodes:
+        upgraded.binary = str(binary)
+    cluster.start()
+    until("a healthy cluster", cluster.is_healthy)
+    until("all replicas in sync", lambda: all_in_sync(cluster, "old-records"))
+    for records, transactions in old_loads, run_loads(cluster, "new"):
+        check_log(Confluent(cluster.kafka), records)
+        transactions.check_log()
+    assert dict(read(settings, "prices")) == PRICES
+    write(confluent_kafka.Producer({**settings, "enable.idempotence": True}), "history", ORDERS)
+    assert read(settings, "history") == ORDERS + ORDERS
+    assert committed(cluster, "billing", "history") == 12
+    cluster.end()
+
+    for node in nodes:
+        assert "corrupt or torn" not in node.log()
+        # A controller of 0.6.0 reads the store's checksum before its format version.
+        reason = "an unknown key" if node in cluster.controllers else "start this node with the newer release"
+        check_rejected(node, previous, reason)
+
+
+def test_a_killed_node_is_rejected_unchanged_until_it_was_stopped_cleanly(binary, previous, tmp_path):
+    secured = server(previous, tmp_path)
+
+    def files():
+        paths = [*(tmp_path / "controller").rglob("*"), *(tmp_path / "broker").rglob("*")]
+        return {path: path.read_bytes() for path in paths if path.is_file()}
+
+    with secured.serving():
+        producer = confluent_kafka.Producer({**secured.as_admin(), "enable.idempotence": True})
+        write(producer, secured.create_topic("orders"), ORDERS)
+        secured.node.kill()
+    before = files()
+    check_rejected(secured.node, binary, "was not shut down cleanly")
+    assert files() == before
+
+    for version in previous, binary:
+        secured.node.binary = str(version)
+        with secured.serving():
+            assert read(secured.as_admin(), "orders") == ORDERS

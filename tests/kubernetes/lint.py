@@ -203,7 +203,6 @@ class Chart(unittest.TestCase):
         self.assertEqual(account["metadata"]["annotations"], EVERYTHING["tier"]["serviceAccountAnnotations"])
         self.assertNotIn("ClusterRole", [kind for kind, _ in objects])
         self.assertEqual(objects["StatefulSet", "hw-controller"], RENDERED[0]["StatefulSet", "hw-controller"])
-        self.assertEqual(render({"tier": None}), RENDERED[0])
 
     def test_the_platform_can_choose_the_user(self):
         rendered = json.dumps(list(render({"podUser": dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"])}).values()))

@@ -162,6 +162,21 @@ pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
+/// Waits until `backlog` is 0. Panics if it stops shrinking. A slower machine has a larger backlog and drains it more
+/// slowly, so the whole wait has no deadline.
+pub async fn wait_until_drained(what: &str, backlog: impl Fn() -> usize) {
+    let (mut least, mut deadline) = (backlog(), Instant::now() + SOON);
+    while least > 0 {
+        assert!(Instant::now() < deadline, "{least} {what} have been left for {SOON:?}");
+        // Counting reads the whole history, and would take the CPU from the clients.
+        sleep(Duration::from_millis(200)).await;
+        let left = backlog();
+        if left < least {
+            (least, deadline) = (left, Instant::now() + SOON);
+        }
+    }
+}
+
 /// Returns whether the process `pid` runs. A zombie does not.
 pub fn is_running(pid: u32) -> bool {
     let state = if cfg!(target_os = "linux") {

@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use highwater_client::NewTopic;
-use highwater_storage::{Disk as _, RealDisk};
-use highwater_testkit::local_cluster::report_skip;
 use highwater_testkit::oracle::Expectations;
 
 use crate::common::{Fixture, broker, wait_until};
@@ -59,9 +57,6 @@ async fn a_cluster_that_was_shut_down_whole_comes_back_with_everything() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_durability_replicated_partitions_come_back_by_themselves_after_all_brokers_were_killed() {
     let mut fixture = Fixture::with(|config| config, |topic| topic.config("durability", "replicated")).await;
-    if RealDisk::new().page_cache_id(fixture.cluster.dir()).is_none() {
-        return report_skip("it needs ext4 or XFS");
-    }
     let writers = fixture.start_writers();
     fixture.wait_acknowledged(200).await;
     let brokers: Vec<_> = fixture.cluster.broker_ids().into_iter().map(broker).collect();

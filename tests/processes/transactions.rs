@@ -8,7 +8,7 @@ use highwater_testkit::workloads::pipeline::{self, Pipeline};
 use highwater_testkit::workloads::readers::{Reader, Tail, read_whole_as};
 use highwater_testkit::workloads::transactors::{TransactionLoad, Transactor};
 
-use crate::common::{Fixture, PARTITIONS, SOON, TOPIC, broker, wait_until};
+use crate::common::{Fixture, PARTITIONS, SOON, TOPIC, broker, wait_until, wait_until_drained};
 
 const OUT: &str = "totals";
 const GROUP: &str = "totals";
@@ -55,8 +55,7 @@ async fn p4_pipelines_copy_each_record_exactly_once_whatever_is_killed() {
         fixture.wait_all_in_sync().await;
     }
     writers.stop().await;
-    let all_out = || pipeline::not_copied(&history.events(), TOPIC, OUT).is_empty();
-    wait_until("every acknowledged input in the output", all_out).await;
+    wait_until_drained("inputs without a copy", || pipeline::not_copied(&history.events(), TOPIC, OUT).len()).await;
     for pipeline in pipelines.into_iter().flatten() {
         pipeline.close().await;
     }

@@ -1,11 +1,9 @@
 """A cluster of three controllers and three brokers with default settings, and the faults that it can be given."""
 
 import contextlib
-import fcntl
 import os
 import re
 import signal
-import struct
 import subprocess
 import threading
 import time
@@ -13,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cluster import Node, reserve_ports, run_command, until
+from loop_disk import LoopDisk, shut_down
 
 # The broker that gets the fault.
 VICTIM = 1
-EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 
 
 def system(*words):
@@ -58,12 +56,9 @@ class FaultyCluster(contextlib.ExitStack):
         return node
 
     def start(self, slow_sync_library):
-        image, disk = self.directory / "disk.img", self.victim.directory / "disk"
-        system("truncate", "--size=16G", image)
-        system("mkfs.ext4", "-q", image)
-        system("mount", "-o", "loop,noinit_itable,X-mount.mkdir", image, disk)
-        image.unlink()
-        self.callback(system, "umount", "--lazy", disk)
+        disk = LoopDisk(self.victim.directory / "disk")
+        disk.image.unlink()
+        self.callback(system, "umount", "--lazy", disk.path)
         self.callback(system, "iptables", "--flush")
         # Connections are only tracked once a rule refers to their marks.
         system("iptables", "-A", "INPUT", "-m", "connmark", "--mark", 1, "-j", "DROP")
@@ -112,9 +107,7 @@ class FaultyCluster(contextlib.ExitStack):
         (self.victim.directory / "sync-delay-ms").write_text(str(ms))
 
     def shut_disk_down(self):
-        descriptor = os.open(self.victim.directory / "disk", os.O_RDONLY)
-        fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
-        os.close(descriptor)
+        shut_down(self.victim.directory / "disk")
 
     def kill_controllers(self):
         for node in self.controllers.values():
@@ -132,6 +125,8 @@ class Fault:
     # True if the broker keeps its connections open and sends nothing, so that a client needs its own timeout.
     is_silent: bool = False
     hits_broker: bool = True
+    # The broker at the other end of a broken link. The controllers can't tell which end is at fault.
+    peer: int | None = None
 
 
 FAULTS = {
@@ -144,7 +139,7 @@ FAULTS = {
     "cut-nodes": Fault("cut off from all nodes", lambda c: c.cut(c.victim, c.nodes)),
     "cut-controllers": Fault("cut off from the controllers", lambda c: c.cut(c.victim, c.controllers.values())),
     "cut-brokers": Fault("cut off from the other brokers", lambda c: c.cut(c.victim, c.brokers.values())),
-    "cut-one-broker": Fault("cut off from one broker", lambda c: c.cut(c.victim, [c.brokers[2]])),
+    "cut-one-broker": Fault("cut off from one broker", lambda c: c.cut(c.victim, [c.brokers[2]]), peer=2),
     "cut-one-controller": Fault(
         "cut off from the active controller", lambda c: c.cut(c.victim, [c.active_controller()])
     ),

@@ -116,8 +116,8 @@ def find_name(cluster, kind, prefix, template="{}"):
         return until(f"broker {VICTIM} is a coordinator for {prefix}", try_next)
 
 
-def failed_probes(brokers):
-    for (number, broker), path in itertools.product(brokers.items(), ("healthz", "readyz")):
+def failed_probes(brokers, paths=("healthz", "readyz")):
+    for (number, broker), path in itertools.product(brokers.items(), paths):
         try:
             urllib.request.urlopen(f"http://{broker.config['node']['metrics_listen']}/{path}", timeout=5).close()
         except OSError as error:
@@ -165,7 +165,12 @@ def measure(cluster, fault):
     cells, problems = [], set()
 
     def probe():
-        problems.update(failed_probes(healthy))
+        problems.update(failed_probes({number: node for number, node in healthy.items() if number != fault.peer}))
+        if fault.peer:
+            peer = {fault.peer: cluster.brokers[fault.peer]}
+            problems.update(failed_probes(peer, ["healthz"]))
+            if all(any(failed_probes(end, ["readyz"])) for end in (peer, {VICTIM: cluster.victim})):
+                problems.add("neither end of the broken link is ready")
         return all(client.is_decided(began) for client in clients)
 
     until("each client has resumed or is given up", probe, within_s=300, pause_s=1)

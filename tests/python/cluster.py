@@ -204,7 +204,7 @@ class SupervisedCluster:
             try:
                 until("cluster up", lambda: "Ctrl-C" in printed() or self.supervisor.poll() is not None)
                 assert self.supervisor.poll() is None, f"cluster up: exit code {self.supervisor.returncode}\n{printed()}"
-                # Users take the addresses from the same output. The patterns must also match earlier releases.
+                # Users take the addresses from the same output. The patterns must also match the previous release.
                 self.bootstrap = re.search(r"HIGHWATER_BOOTSTRAP=(\S+)", printed())[1]
                 self.kafka = re.search(r"bootstrap\.servers=(\S+)", printed())[1]
                 self.url = re.search(r"(http://\S+)", printed())[1]

@@ -47,7 +47,8 @@ pub struct Args {
     /// reconfiguration, moments. The kind lasting can only be named alone. Scenarios run
     /// one after the other, and all draws only from the last four: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache,
     /// deposed, power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped,
-    /// cancelled, returned, bucket-outage, deposed-uploader, retry-at-tier-end, diverged-from-tier.
+    /// snapshot-returns-first, corrupt-returns-first, cancelled, returned, bucket-outage, deposed-uploader,
+    /// retry-at-tier-end, diverged-from-tier.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// Like --faults lasting, with this fault: one node keeps it until the progress of all clients has been judged.

@@ -105,6 +105,8 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
             rebuild_from_survivors: switch.rebuilds(),
             // A low value, so that logs are purged and snapshots are sent during a run.
             snapshot_interval_entries: 200,
+            // Longer than most faults, and short enough for a recovery after a broker has died for good.
+            replica_wait_ms: 8_000,
             auto_balance: balances_itself(world.seed()),
             ..plain.settings
         };

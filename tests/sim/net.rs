@@ -265,56 +265,40 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// Runs a server that responds to each byte with the next one, and a client that asks once and then waits for the
-    /// end of the connection. `after_response` is called once the client has its response.
-    fn simulate(after_response: impl FnOnce(&Connections)) {
+    #[test]
+    fn a_reset_fails_both_ends_of_a_simulated_connection() {
+        async fn expect_reset(mut io: BoxedIo) -> turmoil::Result {
+            assert_eq!(io.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+            assert_eq!(io.write_u8(1).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+            Ok(())
+        }
+
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();
         let server = connections.net_for("server");
         let client = connections.net_for("client");
-        sim.host("server", move || {
-            let server = server.clone();
-            async move {
-                let mut listener = server.bind(ListenerRole::Nodes, "server", 9092).await?;
-                let mut io = listener.accept().await?;
-                let mut byte = [0; 1];
-                while io.read(&mut byte).await? > 0 {
-                    io.write_all(&[byte[0] + 1]).await?;
-                }
-                Ok(())
-            }
+        // Both ends are clients of turmoil, because `run` waits only for those.
+        sim.client("server", async move {
+            let mut listener = server.bind(ListenerRole::Nodes, "server", 9092).await?;
+            let mut io = listener.accept().await?;
+            let byte = io.read_u8().await?;
+            io.write_u8(byte + 1).await?;
+            expect_reset(io).await
         });
-        let (asked, was_asked) = tokio::sync::watch::channel(false);
+        let (responded, has_response) = watch::channel(false);
         sim.client("client", async move {
             let mut io = client.connect("server", 9092).await?;
-            io.write_all(&[41]).await?;
-            let mut byte = [0; 1];
-            io.read_exact(&mut byte).await?;
-            assert_eq!(byte, [42]);
-            asked.send_replace(true);
-            let error = io.read_exact(&mut byte).await.unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
-            let error = io.write_all(&[1]).await.unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
-            Ok(())
+            io.write_u8(41).await?;
+            assert_eq!(io.read_u8().await?, 42);
+            responded.send_replace(true);
+            expect_reset(io).await
         });
-        while !*was_asked.borrow() {
+        while !*has_response.borrow() {
             sim.step().unwrap();
         }
-        after_response(&connections);
-        // The server's host fails with the same error.
-        let ended =
-            (0..1000).find_map(|_| sim.step().map(|done| done.then_some(Ok(()))).unwrap_or_else(|e| Some(Err(e))));
-        let error = ended.expect("the call ends").unwrap_err();
-        assert!(error.to_string().contains("reset"), "{error}");
-    }
-
-    #[test]
-    fn a_reset_fails_both_ends_of_a_simulated_connection() {
-        simulate(|connections| {
-            assert_eq!(connections.reset(|a, b| a == "server" && b == "other"), 0);
-            assert_eq!(connections.reset(|a, b| a == "server" && b == "client"), 2);
-        });
+        assert_eq!(connections.reset(|a, b| a == "server" && b == "other"), 0);
+        assert_eq!(connections.reset(|a, b| a == "server" && b == "client"), 2);
+        sim.run().unwrap();
     }
 
     #[test]

@@ -37,7 +37,11 @@ pub fn run(args: &Args) -> io::Result<Verdict> {
     let faults = task.schedule.chosen(task.only.as_ref()).count();
     // A run without an acknowledged record proves nothing.
     let result = result.and_then(|outcome| {
-        if outcome.report.acknowledged == 0 { Err("nothing was acknowledged".to_owned()) } else { Ok(outcome) }
+        if outcome.report.acknowledged == 0 && !progress.is_beyond_model() {
+            Err("nothing was acknowledged".to_owned())
+        } else {
+            Ok(outcome)
+        }
     });
     if let (Ok(outcome), Some(file)) = (&result, &args.history) {
         std::fs::write(file, &outcome.history)?;
@@ -82,7 +86,7 @@ pub fn run(args: &Args) -> io::Result<Verdict> {
 
 /// Says which of `marks` this process has not reached, if there are any.
 fn missed_marks(marks: &[Mark]) -> Option<String> {
-    let is_missed = |mark: &&Mark| reach::reached().all(|reached| reached != **mark);
+    let is_missed = |mark: &&Mark| !reach::is_reached(**mark);
     let names: Vec<&str> = marks.iter().filter(is_missed).map(|mark| mark.name()).collect();
     (!names.is_empty()).then(|| format!("the run has not reached {}", names.join(", ")))
 }

@@ -15,6 +15,11 @@ pub fn parse_mark(name: &str) -> Result<Mark, String> {
     found.ok_or_else(|| format!("there is no mark {name}; crates/types/src/reach.rs has all marks"))
 }
 
+/// Describes a safety check that has failed on a follower. Those of leaders and controllers panic in a debug build.
+pub fn failed_safety_check() -> Option<&'static str> {
+    reach::is_reached(Mark::TruncationRejected).then_some(Mark::TruncationRejected.what())
+}
+
 /// Prints the marks that this process has reached, in one line.
 pub fn print_own() {
     let names: Vec<&str> = reach::reached().map(Mark::name).collect();

@@ -1,15 +1,16 @@
 //! The part of the administrator that gives up what the faults have destroyed, once they are over.
 //!
-//! It acts only where the injected faults explain why the cluster needs it. Any other partition without a leader stays
-//! so, and the run fails.
+//! Inside the fault model it holds no election, unless a broker is gone for good. Any other partition without a leader
+//! stays so, and the run fails. It also resumes deletion after a restore of the metadata, even during the faults.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use highwater_client::{Admin, AdminError, HangingTransaction, TopicAlteration};
+use highwater_client::{Admin, AdminError, ClusterAlteration, HangingTransaction, TopicAlteration};
 use highwater_metadata::{PartitionState, TierState, TopicState};
 use highwater_testkit::oracle::Excuse;
+use highwater_types::cluster_config::DELETION_PAUSED_KEY;
 use highwater_types::{TRANSACTIONS_TOPIC, TopicPartition, UncleanElection};
 
 use crate::committed::CommittedMetadata;
@@ -34,6 +35,7 @@ impl Rescuer {
         let mut was_settled = false;
         loop {
             tokio::time::sleep(INTERVAL).await;
+            self.resume_deletion(&admin).await;
             let is_settled = self.are_faults_over.get() && self.watch.borrow().are_all_brokers_back();
             if std::mem::replace(&mut was_settled, is_settled)
                 && is_settled
@@ -44,16 +46,25 @@ impl Rescuer {
         }
     }
 
+    /// Confirms the configs after a restore or a rebuild of the quorum. No run loses a change of retention in these.
+    async fn resume_deletion(&self, admin: &Admin) {
+        if self.metadata.newest().cluster_configs.is_deletion_paused() {
+            let change = ClusterAlteration::default().unset(vec![DELETION_PAUSED_KEY.to_owned()]);
+            let result = tokio::time::timeout(2 * INTERVAL, Box::pin(admin.alter_cluster_configs(change))).await;
+            self.event_log.add(format!("resuming deletion: {result:?}"));
+        }
+    }
+
     async fn rescue(&self, admin: &Admin) -> Result<(), AdminError> {
-        for topic in self.metadata.newest().topics.values() {
-            let Some(excuses) = self.excuses_for_unclean_election(topic) else { continue };
-            excuses.into_iter().for_each(|excuse| self.watch.borrow().count(excuse));
+        for topic in self.metadata.newest().topics.values().filter(|topic| self.may_elect_uncleanly(topic)) {
+            if !self.watch.borrow().is_beyond_model() {
+                self.watch.borrow().count(Excuse::BrokerGone);
+            }
             let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
             self.event_log.add(format!("done: {elected} unclean elections in {}", topic.name));
         }
         for topic in self.metadata.newest().topics.values().filter(|topic| self.waits_for_destroyed_disk(topic)) {
             let proactive = TopicAlteration::new().set("unclean.leader.election", "proactive");
-            self.watch.borrow().count(Excuse::AwaitedDisk);
             admin.alter_topic(topic.name.as_str(), proactive).await?;
             self.event_log.add(format!("done: {} waits for no missing disk any more", topic.name));
         }
@@ -107,15 +118,16 @@ impl Rescuer {
                 !state.missing_replicas().is_empty() || state.removing.iter().any(|broker| !image.is_active(*broker));
             state.leader.is_some_and(|leader| state.is_unusable(leader)) && is_destroyed
         };
-        topic.config().unclean_election != UncleanElection::Proactive
+        self.watch.borrow().is_beyond_model()
+            && topic.config().unclean_election != UncleanElection::Proactive
             && topic.iter().any(|(partition, state)| waits(state) && self.watch.borrow().has_given_up(partition))
     }
 
-    /// Returns the excuse of each partition of the topic that has no leader. The election is held for all of them, so this is
-    /// `None` if one has no excuse, or if there is no such partition.
-    fn excuses_for_unclean_election(&self, topic: &TopicState) -> Option<Vec<Excuse>> {
-        let offline = topic.iter().filter(|(_, state)| state.is_offline());
-        let excuses = offline.map(|(partition, _)| self.watch.borrow().excuse_to_wait_for_operator(partition));
-        excuses.collect::<Option<Vec<_>>>().filter(|excuses| !excuses.is_empty())
+    /// The election is held for all partitions of the topic that have no leader, so each of them needs a reason.
+    fn may_elect_uncleanly(&self, topic: &TopicState) -> bool {
+        let watch = self.watch.borrow();
+        let mut offline = topic.iter().filter(|(_, state)| state.is_offline()).peekable();
+        offline.peek().is_some()
+            && (watch.is_beyond_model() || offline.all(|(partition, _)| watch.waits_for_gone_broker(partition)))
     }
 }

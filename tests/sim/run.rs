@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::disks::{DiskWatch, SharedDiskWatch};
 use crate::event_log::EventLog;
 use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan, Schedule};
 use crate::operator::Operator;
+use crate::reach::failed_safety_check;
 use crate::restore::Restore;
 use crate::scaler::Scaler;
 use crate::workloads::mix::Workload;
@@ -68,7 +69,8 @@ pub struct Progress {
     /// Set if the run was given up because something did not work again. The history does not show that.
     not_recovered: Arc<OnceLock<Violation>>,
     /// The checks that the watch of the disks has suppressed.
-    suppressed: Arc<Mutex<Suppressed>>,
+    pub suppressed: Arc<Mutex<Suppressed>>,
+    is_beyond_model: Arc<AtomicBool>,
     /// Simulated milliseconds.
     simulated: Arc<AtomicU64>,
 }
@@ -82,6 +84,7 @@ impl Default for Progress {
             expectations: Arc::default(),
             not_recovered: Arc::default(),
             suppressed: Arc::default(),
+            is_beyond_model: Arc::default(),
             simulated: Arc::default(),
         }
     }
@@ -96,6 +99,16 @@ impl Progress {
     /// Returns the violation for which the run was given up, if something did not work again after the faults.
     pub fn not_recovered(&self) -> Option<Violation> {
         self.not_recovered.get().cloned()
+    }
+
+    /// Returns whether the faults have exceeded the fault model. Nothing is promised to clients then.
+    pub fn is_beyond_model(&self) -> bool {
+        self.is_beyond_model.load(Ordering::Relaxed)
+    }
+
+    pub fn leave_model(&self, at: Duration, why: &str) {
+        self.is_beyond_model.store(true, Ordering::Relaxed);
+        self.event_log.add_at(at, format!("the run leaves the fault model: {why}"));
     }
 
     pub fn set_simulated(&self, elapsed: Duration) {
@@ -118,12 +131,12 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &event_log));
-    let watch = DiskWatch::start(&nodes, &world, &history, &progress.suppressed);
+    let watch = DiskWatch::start(&nodes, &world, progress);
     let operator = Operator::start(&mut sim, &world, &event_log, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &history, &operator, &event_log);
     let administrator = Administrator::start(&mut sim, &world, &history, &event_log);
     while !work.is_ready() {
-        step(&mut sim, progress, &history);
+        step(&mut sim, progress);
     }
     let start = sim.elapsed();
     event_log.add_at(start, format!("the load begins, with {}", world.swarm));
@@ -141,7 +154,10 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         let now = sim.elapsed();
         let change = world.metadata.record_changes(&history, now);
         if !watch.borrow_mut().advance(now, change.as_ref()) {
-            give_up(&history, &format!("at {now:?}: a check of the disks has failed"), "");
+            give_up(progress, &format!("at {now:?}: a check of the disks has failed"), "");
+        }
+        if let Some(what) = failed_safety_check().filter(|_| !progress.is_beyond_model()) {
+            give_up(progress, &format!("at {now:?}: {what}"), "");
         }
         administrator.iter().for_each(|administrator| administrator.observe(now));
         restore.iter_mut().for_each(|restore| restore.advance(now));
@@ -184,9 +200,13 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
                 give_up_recovery(progress, now, "the administrator can't complete a change of a topic");
             }
         }
-        if step(&mut sim, progress, &history) {
+        let is_recovery_overdue = agenda.is_empty() && now > last_fault.max(load_end) + RECOVERY;
+        if step(&mut sim, progress) || (is_recovery_overdue && progress.is_beyond_model()) {
             break;
         }
+    }
+    if progress.is_beyond_model() {
+        return Outcome { history: history.to_json_lines(), report: report_of(progress) };
     }
     event_log.add_at(sim.elapsed(), "everything works again, and all records were read back");
     watch.borrow_mut().check_replicas(world.swarm.scrubs);
@@ -225,10 +245,10 @@ fn run_restore(
         for reported in injector.advance(sim) {
             progress.event_log.add_at(sim.elapsed(), reported);
         }
-        step(sim, progress, history);
+        step(sim, progress);
     }
     restore.start(sim, history);
-    while !step(sim, progress, history) {}
+    while !step(sim, progress) {}
 }
 
 /// Adds a fault to the history.
@@ -284,13 +304,15 @@ pub fn new_simulation<'a>(timing_seed: u64, lasts: Duration) -> turmoil::Sim<'a>
         .build()
 }
 
-fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> bool {
+fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress) -> bool {
     progress.set_simulated(sim.elapsed());
     match catch_unwind(AssertUnwindSafe(|| sim.step())) {
         Ok(Ok(is_over)) => is_over,
+        // A client has given up, which is no failure beyond the fault model.
+        Ok(Err(_)) if progress.is_beyond_model() => true,
         Ok(Err(error)) => give_up_recovery(progress, sim.elapsed(), &error.to_string()),
         // The panic's place and message are printed already.
-        Err(_) => give_up(history, &format!("at {:?}: a panic", sim.elapsed()), ""),
+        Err(_) => give_up(progress, &format!("at {:?}: a panic", sim.elapsed()), ""),
     }
 }
 
@@ -299,29 +321,35 @@ fn give_up_recovery(progress: &Progress, at: Duration, why: &str) -> ! {
     let anomaly = Anomaly::NotRecovered;
     let promise = anomaly.promise();
     let violation = progress.not_recovered.get_or_init(|| Violation { promise, anomaly, at, what: why.to_owned() });
-    give_up(&progress.history, &format!("at {:.3} s: {why}", at.as_secs_f64()), &format!("\n {promise}\n  {violation}"))
+    give_up(progress, &format!("at {:.3} s: {why}", at.as_secs_f64()), &format!("\n {promise}\n  {violation}"))
 }
 
 /// Ends a run that could not be finished. The panic has the violations that the history shows so far, because they
 /// may tell why.
-fn give_up(history: &History, why: &str, also: &str) -> ! {
-    let report = report_so_far(history);
-    panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
+fn give_up(progress: &Progress, why: &str, also: &str) -> ! {
+    let report = report_so_far(progress);
+    panic!("{why}; {report}{also}\n{}", progress.history.left_in_a_file())
 }
 
 /// The report on a run, even if it was cut off. The gravest violation is the first.
 pub fn report_of(progress: &Progress) -> Report {
     let mut report = match progress.expectations.get() {
         Some(expectations) => oracle::check(&progress.history.events(), expectations),
-        None => report_so_far(&progress.history),
+        None => report_so_far(progress),
     };
     report.suppressed.merge(&progress.suppressed.lock());
     report
 }
 
-/// Checks the history of a run that was cut off.
-fn report_so_far(history: &History) -> Report {
-    let mut report = oracle::check(&history.events(), &Expectations::default());
+/// Checks the history of a run that was cut off, or has left the fault model.
+fn report_so_far(progress: &Progress) -> Report {
+    let mut events = progress.history.events();
+    let mut report = oracle::check(&events, &Expectations::default());
+    if progress.is_beyond_model() {
+        events.retain(|timed| matches!(timed.event, Event::WrongOnDisk { .. }));
+        report.violations = oracle::check(&events, &Expectations::default()).violations;
+        report.suppressed = Suppressed::default();
+    }
     // Requests were cut off with the run, so missing responses are not a violation.
     report.violations.retain(|violation| violation.anomaly != Anomaly::AwaitingResponse);
     report

@@ -19,8 +19,8 @@ use crate::workloads::{REPLICAS, TOPICS_WITHOUT_COORDINATORS};
 
 /// The chance of [`Kind::Moves`] and [`Kind::Configs`], whatever the density. They matter together with all other kinds.
 const COMMON_PERCENT: u64 = 55;
-/// The chance that a seed whose faults destroy disks lets them destroy the last copy of a partition.
-const RECKLESS_PERCENT: u64 = 20;
+/// The chance that a seed with disk faults lets them exceed the fault model.
+const RECKLESS_PERCENT: u64 = 10;
 /// The chance of [`Kind::Bucket`] in a tiered run.
 const BUCKET_PERCENT: u64 = 70;
 /// The chance of [`Kind::Administration`] in a small run.
@@ -52,7 +52,7 @@ pub struct Swarm {
     /// The scenario that the seed adds to `kinds` if the run is tiered.
     #[serde(skip)]
     tier_scenario: Option<Kind>,
-    /// Faults may destroy the last copy of a partition. In other seeds such a fault is left out.
+    /// Faults may exceed the fault model, as a second bad replica does. In other seeds such a fault is left out.
     pub is_reckless: bool,
     /// The number of brokers that the cluster starts with.
     pub brokers: u32,
@@ -70,6 +70,8 @@ pub struct Swarm {
     pub creates_in_bulk: bool,
     /// Brokers verify all their records every second.
     pub scrubs: bool,
+    /// [`Kind::OldDisk`] copies the disks of running brokers. Otherwise it stops them for that.
+    pub copies_running_brokers: bool,
 }
 
 /// The values of the fields that a regression's file lacks. Give a new field the value with which runs stay as they were.
@@ -91,6 +93,7 @@ impl Default for Swarm {
             journal_bytes: 0,
             creates_in_bulk: false,
             scrubs: false,
+            copies_running_brokers: false,
         }
     }
 }
@@ -134,9 +137,8 @@ impl Swarm {
             mix: Mix::new(),
             lasting: has(Kind::Lasting).then(|| Rng::new(seed, "lasting fault").pick(NodeFault::value_variants())),
             tier_scenario: (*asked == Kind::swarm()).then(|| draw_tier_scenario(seed, &kinds)).flatten(),
-            // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
             is_reckless: has(Kind::DivergedFromTier)
-                || (kinds.iter().any(|kind| kind.destroys_disks()) && !has(Kind::Bits) && rng.chance(RECKLESS_PERCENT)),
+                || (kinds.iter().any(|kind| kind.damages_disks()) && rng.chance(RECKLESS_PERCENT)),
             brokers: if is_shaped { rng.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
             data_dirs: if has(Kind::LogMoves) || (is_shaped && rng.chance(15)) { 2 } else { 1 },
             internal_partitions: (*asked == Kind::swarm() || is_shaped || size == Size::Small)
@@ -146,6 +148,7 @@ impl Swarm {
             journal_bytes: rng.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             creates_in_bulk: Rng::new(seed, "bulk-creation").chance(50),
             scrubs: *asked == Kind::swarm() && Rng::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),
+            copies_running_brokers: Rng::new(seed, "snapshots").chance(65),
             kinds,
         }
     }
@@ -187,7 +190,7 @@ impl Swarm {
         let loses_disks = self.kinds.iter().any(|kind| kind.destroys_disks())
             || has_any(&[Kind::Scaling, Kind::BucketOutage, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
         // With one copy in one topic, most faults of disks would have to be left out.
-        let needs_copies = !self.is_reckless && (loses_disks || has_any(&[Kind::Bits, Kind::RemovedFiles]));
+        let needs_copies = !self.is_reckless && (loses_disks || self.kinds.iter().any(|kind| kind.damages_disks()));
         shape.replicas = rng.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
         let min_insync = rng.pick(if needs_copies { &["2", "2", "2", "3"] } else { &["1", "2", "2", "3"] });
         shape.segment_bytes = rng.pick(&[32_768, 32_768, 131_072, 4 << 20]);
@@ -240,10 +243,8 @@ fn draw_kinds(seed: u64, size: Size, rng: &Rng) -> BTreeSet<Kind> {
 fn draw_tier_scenario(seed: u64, kinds: &BTreeSet<Kind>) -> Option<Kind> {
     let rng = Rng::new(seed, "tier scenario");
     let scenario = rng.pick(&[Kind::BucketOutage, Kind::DeposedUploader, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
-    // This scenario destroys last copies, which no seed with flipped bits does.
-    let is_possible = scenario != Kind::DivergedFromTier || !kinds.contains(&Kind::Bits);
     let has_one_faulty_node = kinds.contains(&Kind::Lasting) || kinds.contains(&Kind::Moments);
-    (is_possible && !has_one_faulty_node && rng.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
+    (!has_one_faulty_node && rng.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
 }
 
 impl fmt::Display for Swarm {
@@ -252,6 +253,6 @@ impl fmt::Display for Swarm {
         write!(f, "size {}; faults {}; {} controller(s); ", self.size, kinds.join(","), self.voter_count())?;
         write!(f, "{} brokers with {} data dir(s)", self.brokers, self.data_dirs)?;
         self.lasting.map_or(Ok(()), |fault| write!(f, "; the lasting fault is {fault}"))?;
-        if self.is_reckless { f.write_str("; last copies may be destroyed") } else { Ok(()) }
+        if self.is_reckless { f.write_str("; the fault model may be exceeded") } else { Ok(()) }
     }
 }

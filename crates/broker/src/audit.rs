@@ -264,7 +264,6 @@ impl Description {
                 let (action, details) = describe_mirror_command(command, image);
                 (action, name.clone(), details)
             }
-            AdminCommand::EnableQueues => ("enable queues", "the cluster".to_owned(), String::new()),
         };
         Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
     }

@@ -27,7 +27,8 @@ pub enum Fatal {
     #[error("all data dirs of this broker are offline; the last one to fail: {0}")]
     Storage(String),
     #[error(
-        "the data dir {path} failed while the broker started: {why}. Repair its disk, or remove it from data_dirs",
+        "the data dir {path} failed while the broker started: {why}. If its disk is full, free some space. \
+         Otherwise repair the disk, or remove it from data_dirs",
         path = path.display()
     )]
     DataDirAtStart { path: std::path::PathBuf, why: String },

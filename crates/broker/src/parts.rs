@@ -250,7 +250,6 @@ impl BrokerParts {
         ));
         partitions.set_verifier(verifier.clone());
         let registered = link.clone();
-        let newest = link.clone();
         let reports = link.clone();
         let context = FollowerContext {
             partitions: partitions.clone(),
@@ -258,9 +257,6 @@ impl BrokerParts {
             entropy: env.entropy.clone(),
             broker_epoch: Box::new(move || registered.broker_epoch()),
             streams: self.config.settings.replica_fetchers,
-            feature_level: Box::new(move |id| {
-                newest.image().broker(id).map(|broker| broker.feature_level).unwrap_or_default()
-            }),
             set_unreachable: Box::new(move |leader, is_unreachable| reports.set_unreachable(leader, is_unreachable)),
         };
         start_following(tasks, context, events.following);

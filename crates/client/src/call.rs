@@ -48,6 +48,16 @@ fn attempt_deadline(deadline: Instant) -> Instant {
     deadline.min(Instant::now() + ATTEMPT_WAIT)
 }
 
+/// Returns a random position in [`callable_brokers`], if possible that of a broker which leads a partition. A broker
+/// that is slow or has a broken link stays unfenced, but loses its partitions. A call to it could wait for its timeout.
+fn first_choice(client: &ClientInner) -> usize {
+    let image = client.image();
+    let brokers = callable_brokers(client);
+    let random = client.env.entropy.next_u64() as usize % brokers.len().max(1);
+    let leaders = || image.topics().flat_map(|topic| &topic.partitions).filter_map(|partition| partition.leader);
+    (random..brokers.len()).chain(0..random).find(|at| leaders().any(|id| id == brokers[*at])).unwrap_or(random)
+}
+
 /// Does the same as [`call_any_broker`]. Each attempt lasts until the result of `attempt_deadline`.
 pub(crate) async fn call_any_broker_with<T, Fut: Future<Output = Result<Response<T>, Status>>>(
     client: &ClientInner,
@@ -58,7 +68,7 @@ pub(crate) async fn call_any_broker_with<T, Fut: Future<Output = Result<Response
     may_retry: impl Fn(&AdminError) -> bool,
 ) -> Result<T, AdminError> {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
-    let mut next_broker = client.env.entropy.next_u64() as usize;
+    let mut next_broker = first_choice(client);
     let mut last = AdminError::new(what, ErrorCode::Unavailable, "no broker is known");
     last.outcome = Outcome::NotApplied;
     let began = Instant::now();

@@ -50,7 +50,10 @@ pub struct Controller;
 impl Controller {
     /// Opens the store in the configured data dir. Blocks, and is meant for the start of a process.
     pub fn open_store(config: &ControllerConfig) -> Result<Arc<dyn MetaStore>, StartError> {
-        Ok(Arc::new(SledStore::open(&config.settings.data_dir.join("metadata"))?))
+        SledStore::explain_panics();
+        let directory = config.settings.data_dir.join("metadata");
+        crate::conversion::add_guard(config, &directory)?;
+        Ok(Arc::new(SledStore::open_with(&directory, config.settings.rebuild_from_survivors)?))
     }
 
     /// Binds the controller's port, for [`Controller::start_on`].

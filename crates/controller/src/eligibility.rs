@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use highwater_types::{ControllerId, FormatHeader, FormatVersion};
+use highwater_types::{ControllerId, FormatVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::config::ControllerConfig;
@@ -60,15 +60,11 @@ impl VoterEligibility {
     pub(crate) async fn open(config: &ControllerConfig, store: Arc<dyn MetaStore>) -> Result<Self, StartError> {
         let stored = store.load().await?.identity;
         let identity = match stored {
-            Some(bytes) => {
-                let format = decode::<FormatHeader>("the identity", &bytes)?.check(FormatVersion::FIRST);
-                format.map_err(|format| StartError::Format { path: config.settings.data_dir.clone(), format })?;
-                decode("the identity", &bytes)?
-            }
+            Some(bytes) => decode("the identity", &bytes)?,
             None => {
                 let controller = config.settings.id;
                 let identity = Identity {
-                    format_version: FormatVersion::FIRST,
+                    format_version: FormatVersion::CURRENT,
                     controller,
                     cluster_id: String::new(),
                     is_incomplete: true,

@@ -16,6 +16,7 @@ mod bootstrap;
 mod config;
 mod connections;
 mod controller;
+mod conversion;
 mod eligibility;
 mod error;
 mod listening;

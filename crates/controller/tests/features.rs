@@ -15,11 +15,14 @@ use highwater_proto::internal::raft_client::RaftClient;
 use highwater_proto::internal::raft_server::{Raft, RaftServer};
 use highwater_proto::internal::{RaftMessage, RegisterBroker};
 use highwater_proto::{error_from_status, v1};
-use highwater_types::FeatureLevel;
+use highwater_types::{FeatureLevel, FormatVersion};
 use serde_json::json;
 use tonic::{Request, Response, Status};
 
 type RpcResult = Result<Response<RaftMessage>, Status>;
+
+/// The identity in a store of 0.6.0 or older.
+const PREVIOUS_IDENTITY: &str = r#"{"format_version":1,"controller":1,"cluster_id":""}"#;
 
 /// A controller of an older build that waits to be added. It responds only to the query for which metadata it has.
 struct OlderController;
@@ -101,20 +104,42 @@ async fn nodes_below_the_level_of_the_cluster_are_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged() {
+async fn a_store_of_an_older_or_a_newer_format_is_rejected_and_left_unchanged() {
     let mut quorum = Quorum::start(1).await;
     quorum.kill(1).await;
     let config = quorum.config_with(1, |_| {});
-    for (identity, advice) in [
-        (r#"{"controller":1,"cluster_id":"c"}"#, "start with an empty data directory"),
-        (r#"{"format_version":2,"controller":"in a later format"}"#, "start this node with the newer release"),
+    let registration = json!({ "type": "broker_registered", "broker": { "feature_level": 4 } });
+    let entry = json!({ "payload": { "Normal": { "records": [registration] } } });
+    let entry = MetaOp::Put(MetaKey::Log(1), entry.to_string().into());
+    let image = json!({ "brokers": { "1": { "feature_level": 4 } } });
+    let snapshot = MetaOp::Put(MetaKey::Snapshot, format!("{{}}\n{image}").into());
+    for (identity, metadata, advice) in [
+        (r#"{"controller":1,"cluster_id":"c"}"#, None, "start with an empty data directory"),
+        (PREVIOUS_IDENTITY, Some(entry), "to 0.6.0 first"),
+        (PREVIOUS_IDENTITY, Some(snapshot), "to 0.6.0 first"),
+        (r#"{"format_version":99,"controller":"in a later format"}"#, None, "start this node with the newer release"),
     ] {
         let store = Arc::new(MemStore::default());
-        store.write(vec![MetaOp::Put(MetaKey::Identity, identity.into())]).await.unwrap();
+        let mut content = vec![MetaOp::Put(MetaKey::Identity, identity.into())];
+        content.extend(metadata);
+        store.write(content).await.unwrap();
         let before = store.load().await.unwrap();
         let error = Controller::start(config.clone(), Env::real(), store.clone()).await.err().unwrap();
         assert!(matches!(&error, StartError::Format { path, .. } if *path == config.settings.data_dir), "{error}");
         assert!(error.to_string().contains(advice), "{error}");
         assert_eq!(store.load().await.unwrap(), before);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_of_the_previous_release_gets_the_current_format_version() {
+    let mut quorum = Quorum::start(1).await;
+    quorum.kill(1).await;
+    let store = Arc::new(MemStore::default());
+    store.write(vec![MetaOp::Put(MetaKey::Identity, PREVIOUS_IDENTITY.into())]).await.unwrap();
+    let controller = Controller::start(quorum.config_with(1, |_| {}), Env::real(), store.clone()).await.unwrap();
+    let identity: serde_json::Value = serde_json::from_slice(&store.load().await.unwrap().identity.unwrap()).unwrap();
+    assert_eq!(identity["format_version"], json!(FormatVersion::CURRENT));
+    assert!(!controller.is_incomplete());
+    controller.shutdown().await;
 }

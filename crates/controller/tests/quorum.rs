@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::{DEADLINE, LiveBroker, Quorum, create_topic, eventually};
-use highwater_controller::{Controller, ControllerConfig, StartError, StoreError};
+use highwater_controller::{Controller, ControllerConfig, MetaOp, StartError, StoreError};
 use highwater_env::Env;
 use highwater_metadata::{AdminCommand, Command, CommandResponse};
 use highwater_proto::internal::DescribeQuorumRequest;
@@ -457,4 +457,45 @@ async fn controllers_that_all_moved_at_once_find_each_other_by_their_configurati
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_restarts_from_an_old_snapshot_does_not_resume_its_term() {
+    let mut quorum = Quorum::start(3).await;
+    let _broker = LiveBroker::start(&quorum, 1).await;
+    let leader = quorum.active().await;
+    let snapshot = quorum.running[&leader].raft_position();
+    quorum.execute_somewhere(&create_topic("kept", 1)).await;
+    quorum.settled().await;
+    for id in (1..=3).filter(|id| *id != leader).chain([leader]) {
+        quorum.kill(id).await;
+    }
+    let store = common::open(quorum.directories[&leader].path()).await;
+    store.write(vec![MetaOp::TruncateLog(snapshot.last_index + 1)]).await.unwrap();
+    drop(store);
+    for id in 1..=3 {
+        quorum.restart(id).await;
+    }
+    quorum.settled().await;
+    assert!(quorum.running[&leader].image().topic_by_name("kept").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_controller_that_may_have_lost_changes_starts_only_with_deletion_paused() {
+    let mut quorum = Quorum::start(1).await;
+    quorum.active().await;
+    let cluster_id = quorum.running[&1].image().cluster_id.clone();
+    quorum.kill(1).await;
+    // This waits until the killed controller has closed its store.
+    drop(common::open(quorum.directories[&1].path()).await);
+    std::fs::remove_file(quorum.directories[&1].path().join("metadata/last-write")).unwrap();
+    let error = Controller::open_store(&quorum.config(1)).err().expect("the store is rejected");
+    assert!(error.to_string().contains("controller.rebuild_from_survivors=true"), "{error}");
+
+    quorum.adjust = |config| config.settings.rebuild_from_survivors = true;
+    drop(Controller::open_store(&quorum.config(1)).unwrap());
+    quorum.restart(1).await;
+    quorum.active().await;
+    let image = quorum.running[&1].image();
+    assert!(image.cluster_id == cluster_id && image.cluster_configs.is_deletion_paused());
 }

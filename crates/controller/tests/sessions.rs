@@ -276,6 +276,7 @@ async fn isr_proposals_get_responses_one_by_one() {
         partition_epoch,
         new_isr: vec![IsrMember { broker_id: leader.get(), broker_epoch: -1 }],
         recovered: false,
+        inherited_epoch: None,
     };
     let unknown = TopicPartition::new(highwater_types::TopicId::from_u128(99), tp.partition);
     let current = state.partition_epoch.get();
@@ -330,6 +331,7 @@ async fn leadership_goes_back_to_the_preferred_leader() {
                 IsrMember { broker_id: 1, broker_epoch: epoch(1) },
             ],
             recovered: false,
+            inherited_epoch: None,
         }],
     };
     let response = client_at(port).alter_partitions(request).await.unwrap().into_inner().partitions;

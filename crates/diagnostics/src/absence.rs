@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_metadata::{BrokerStatus, MoveThrottle};
+use highwater_types::BrokerId;
 use highwater_types::units::{format_bytes, size_in_bytes};
-use highwater_types::{BrokerId, Durability};
 
 use crate::finding::SharedCause;
 use crate::scan::{PartitionOfTopic, Scan};
@@ -33,8 +33,8 @@ pub(crate) enum Absence {
     Lost,
     /// The copy may lack records since a crash.
     InDoubt,
-    /// The broker has restarted without a clean shutdown, and the topic's records need not have been on its disk.
-    Unsynced,
+    /// The broker has restarted without a clean shutdown, and its log has not been compared with another one yet.
+    Unverified,
     /// The metadata lists the broker as unfenced, but it does not respond.
     Unresponsive,
     /// The replica falls behind, and a throttle of its leader explains that.
@@ -80,10 +80,7 @@ impl Absence {
             Self::Unusable => ("can't use its replica", "can't use their replicas"),
             Self::Lost => ("has lost its replica", "have lost their replicas"),
             Self::InDoubt => ("may have lost records in a crash", "may have lost records in a crash"),
-            Self::Unsynced => (
-                "may have lost records in a reboot or a crash (`durability=replicated`)",
-                "may have lost records in a reboot or a crash (`durability=replicated`)",
-            ),
+            Self::Unverified => ("waits to compare logs after a crash", "wait to compare logs after a crash"),
             Self::Unresponsive => ("does not respond", "do not respond"),
             Self::Throttled(_) => {
                 ("can't catch up under a replication throttle", "can't catch up under a replication throttle")
@@ -166,13 +163,12 @@ impl Scan<'_> {
 fn why_not_elected(partition: &PartitionOfTopic<'_>, broker: BrokerId) -> Absence {
     let state = partition.state;
     let condition = state.condition(broker);
-    let may_be_unsynced = condition.unsynced || partition.topic.config().durability == Durability::Replicated;
     if condition.lost.is_some() {
         Absence::Lost
     } else if condition.doubtful {
         Absence::InDoubt
-    } else if may_be_unsynced && state.last_known_elr.contains(&broker) && state.log_search.is_none() {
-        Absence::Unsynced
+    } else if state.last_known_elr.contains(&broker) && state.log_search.is_none() {
+        Absence::Unverified
     } else {
         Absence::Leaderless
     }
@@ -237,7 +233,7 @@ impl Causes {
             Absence::Unusable
             | Absence::Lost
             | Absence::InDoubt
-            | Absence::Unsynced
+            | Absence::Unverified
             | Absence::Leaderless
             | Absence::Unknown => {
                 format!("Check the log of {who}.")

@@ -24,6 +24,8 @@ pub const CLIENTS: &str = "highwater client list";
 pub const TIER_STATUS: &str = "highwater tier status";
 /// Lets brokers delete objects again, once a clone of the cluster is gone.
 pub const RESUME_DELETION: &str = "highwater tier resume-deletion";
+/// Resumes retention and compaction after a restore of the metadata.
+pub const CONFIRM_CONFIGS: &str = "highwater cluster config unset log.deletion.paused";
 /// Lists all quotas.
 pub const QUOTAS: &str = "highwater quota list";
 /// Lists all users that have a password.

@@ -47,8 +47,9 @@ finding_kinds! {
         "Too few controllers respond. No leader can be elected, and no topic can be changed.",
         "Start controllers until a majority responds.";
     PARTITIONS_UNAVAILABLE = Outage, "partitions_unavailable",
-        "Partitions are offline. No broker that has all of their records can lead them.",
-        "Start a broker that has the records.";
+        "Partitions are offline. No broker that has all of their records can lead them, or they wait for a broker to \
+         compare their logs after a crash.",
+        "Start the brokers that the finding names.";
     REPLICAS_LOST = Outage, "replicas_lost",
         "Partitions are offline. Each replica that is left may lack records.",
         "Mount the disk that is missing. If there is none, run an unclean election, which loses records.";
@@ -120,6 +121,14 @@ finding_kinds! {
     REPLICAS_MISSING = Risk, "replicas_missing",
         "A broker is online, and its replicas of some partitions are out of sync for an unknown reason.",
         "Check the broker's log.";
+    SAFETY_CHECK_FAILED = Risk, "safety_check_failed",
+        "A replica is offline because a safety check has failed: its leader lacks committed records, or there is a \
+         bug. Its files may have the only copy of some records.",
+        "Copy the replica's directory to a safe place, and check the leader's disk. If that disk is the bad one, or if \
+         several replicas report this, let this replica lead: see \"A safety check has failed\" in the operations \
+         guide. Otherwise stop the broker, move the directory out of the data directory, and start the broker, which \
+         fetches the partition again. Print the records with `highwater log dump DIRECTORY --records`, and write the \
+         missing ones again.";
     BROKER_FLAPPING = Risk, "broker_flapping",
         "A broker repeatedly drops out of the ISR.",
         "Compare its disk, its network and its load with those of the other brokers.";
@@ -159,6 +168,9 @@ finding_kinds! {
         "The bucket has a catalog with this cluster's id that this cluster has not written. One of two clusters was started \
          from copies of the other's disks. This one deletes no objects.",
         "Stop the other cluster, or restart its brokers with `tier.read_only=true`. Then resume the deletion here.";
+    DELETION_PAUSED = Risk, "deletion_paused",
+        "Retention and compaction are paused, as after a restore or rollback of the metadata. The disks fill up.",
+        "Check the retention, cleanup policy and tiering of each topic, and repeat lost changes. Then resume deletion.";
     TIER_READ_ONLY = Risk, "tier_read_only",
         "A broker has `tier.read_only=true`. New records are not backed up, and tiered topics keep them on the disks.",
         "That is right for a rehearsal or a clone. Otherwise remove the setting, and restart the broker.";
@@ -275,8 +287,10 @@ finding_kinds! {
          shutdowns do not count.",
         "Check its machine and its log at the times that `highwater events` lists.";
     UNCLEAN_ELECTION = Notice, "unclean_election",
-        "A replica that lacked records became the leader in the last 24 hours. Acknowledged records may be lost.",
-        "Check which records are missing. Write those again, if their producers still have them.";
+        "A replica that may have lacked records became the leader in the last 24 hours, or a broker keeps a log that \
+         it has set aside after such an election. Acknowledged records may be lost.",
+        "Check whether records are missing. Write those again, from their producers or from the log that was set \
+         aside.";
     NO_SPARE_REPLICA = Notice, "no_spare_replica",
         "A topic has several replicas, and `min.insync.replicas` demands all of them. Writes with `acks=all` are rejected \
          whenever one of its brokers restarts. `highwater cluster health` prints a warning, and still exits with 0.",

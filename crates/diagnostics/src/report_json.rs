@@ -24,10 +24,9 @@ impl JsonReport for Vec<Inspection> {}
 impl JsonReport for Vec<Option<Inspected>> {}
 
 impl CoordinatedGroups {
-    /// Parses the two lists of another broker. `queues` has no bytes if that broker is of a release without queues.
+    /// Parses the two lists of another broker.
     pub fn from_json(groups: &[u8], queues: &[u8]) -> serde_json::Result<Self> {
-        let queues = if queues.is_empty() { Vec::new() } else { Vec::from_json(queues)? };
-        Ok(Self { groups: Vec::from_json(groups)?, queues })
+        Ok(Self { groups: Vec::from_json(groups)?, queues: Vec::from_json(queues)? })
     }
 }
 
@@ -180,18 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_an_earlier_release_lacks_have_defaults() {
-        let mut json = serde_json::to_value(broker_report()).unwrap();
-        let added =
-            ["clients", "produce_median", "links", "coordinated_transactions", "limits", "clock_offset_ms", "corrupt"];
-        added.iter().for_each(|field| drop(json.as_object_mut().unwrap().remove(*field).unwrap()));
-        let expected = BrokerReport { links: BTreeMap::new(), ..broker_report() };
-        assert_eq!(BrokerReport::from_json(json.to_string().as_bytes()).unwrap(), expected);
-    }
-
-    #[test]
-    fn queues_are_described_without_any_loss_and_an_earlier_release_has_none() {
-        assert_eq!(CoordinatedGroups::from_json(b"[]", b"").unwrap(), CoordinatedGroups::default());
+    fn queues_are_described_without_any_loss() {
         let counters = highwater_types::share::QueueCounters { delivered: 4, ..Default::default() };
         let queues = vec![QueueReport {
             group: GroupId::new("g").unwrap(),

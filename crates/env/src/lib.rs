@@ -15,6 +15,7 @@ mod forward_writes;
 mod log_limiter;
 mod net;
 mod newest_connections;
+mod pacer;
 mod queued_listener;
 mod skew;
 mod tls_rejection;
@@ -30,6 +31,7 @@ pub use net::{
     incoming, node_channel,
 };
 pub use newest_connections::serve_newest;
+pub use pacer::Pacer;
 pub use queued_listener::QueuedListener;
 pub use skew::{CLOCK_SKEW_MAX, Skew, SkewWatch};
 pub use tls_rejection::{RejectionWatch, TlsRejection};

@@ -172,7 +172,7 @@ fn parse_starts(request: &v1::ReadRequest) -> Result<StartPositions, v1::Error> 
     let mut starts = BTreeMap::new();
     for partition in &request.partitions {
         let at = if partition.start.is_some() { wire::parse_start(partition.start.as_ref())? } else { default };
-        // Records from brokers of 0.4.0 have no topic id, and their leader epoch reads as 0.
+        // Without a topic id, the leader epoch may be that of another topic with the same name.
         let at = match (at, partition.leader_epoch.filter(|_| !partition.topic_id.is_empty())) {
             (at, None) => at,
             (StartAt::Offset(offset), Some(epoch)) => Position { offset, leader_epoch: LeaderEpoch::new(epoch) }.into(),

@@ -119,7 +119,7 @@ fn check_data_dir(report: &DataDirReport, is_cordoned: bool) -> DataDirCheck {
         is_full: report.is_full,
         is_cordoned,
         error: report.error.clone(),
-        id: report.id,
+        id: Some(report.id),
     }
 }
 

@@ -178,7 +178,7 @@ fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
         topics: image.topics.values().filter(|topic| view.wants(topic)).map(|topic| view.describe(topic)).collect(),
         removed_topics: Vec::new(),
         cluster_id: image.cluster_id.clone(),
-        restorations: Some(image.restorations),
+        restorations: image.restorations,
         auto_create_topics: view.auto_creates_topics(image),
         term_ids: image.terms.iter().map(|term| term.id).collect(),
     }
@@ -190,7 +190,7 @@ fn changes(step: &ImageStep, view: &ClientView) -> Option<MetadataUpdate> {
     let mut update = MetadataUpdate {
         version: image.version.get(),
         cluster_id: image.cluster_id.clone(),
-        restorations: Some(image.restorations),
+        restorations: image.restorations,
         ..MetadataUpdate::default()
     };
     for id in &changes.brokers {

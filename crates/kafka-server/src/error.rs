@@ -101,7 +101,6 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::UnsupportedCompression => K::UnsupportedCompressionType,
         E::Unsupported => K::UnsupportedVersion,
         E::OutOfOrderSequence => K::OutOfOrderSequenceNumber,
-        E::DuplicateSequence => K::DuplicateSequenceNumber,
         E::UnknownProducerId => K::UnknownProducerId,
         E::InvalidProducerEpoch => K::InvalidProducerEpoch,
         E::ProducerFenced => K::ProducerFenced,

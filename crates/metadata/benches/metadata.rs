@@ -33,7 +33,6 @@ fn cluster() -> ClusterImage {
             feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: Some(format!("rack-{}", id % 3)),
             clean_shutdown: false,
-            kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::NONE,
             data_dir_lock: None,
             data_dirs: Default::default(),
@@ -70,6 +69,7 @@ fn shrink(image: &ClusterImage) -> NodeCommand {
         partition_epoch: state.partition_epoch,
         new_isr: state.isr[..2].iter().map(member).collect(),
         recovered: false,
+        inherited_epoch: None,
     };
     let broker_epoch = image.broker(leader).unwrap().broker_epoch;
     NodeCommand::AlterPartitions { broker: leader, broker_epoch, partitions: vec![proposal] }

@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_types::backup::RestoredPartition;
-use highwater_types::{
-    LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition, is_internal_topic,
-};
+use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
-use crate::image::{ClusterImage, TopicState};
+use crate::image::ClusterImage;
 use crate::tier::{TierObject, TierState};
 
 /// The state of backups and restores.
@@ -20,9 +18,6 @@ pub struct Backups {
     pub generation: Option<u32>,
     /// An entry for each topic that a restore has created.
     pub origins: BTreeMap<TopicId, Arc<TopicOrigin>>,
-    /// `None` unless the metadata was restored from an older copy, and a catalog may have newer configs of topics.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub old_configs: Option<Arc<OldConfigs>>,
     /// `None` until a broker has registered a catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_catalog: Option<CatalogRegistration>,
@@ -43,42 +38,6 @@ pub struct CatalogRegistration {
     pub foreign: Option<String>,
     /// The time up to which another cluster may have uploaded into this cluster's directories. `None`: none ever has.
     pub shared_until: Option<TimestampMs>,
-}
-
-/// The topics whose [retention configs](is_retention_config) are those of a restored copy of the metadata.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OldConfigs {
-    /// The copy's number of restorations and its version. Catalogs with a greater pair are newer.
-    pub copy: (u32, MetadataVersion),
-    /// The topics that were not compared with the catalogs yet; at least one. Each comes with the names of the configs that
-    /// were changed since the restore, which the catalogs must not undo.
-    pub topics: BTreeMap<TopicId, BTreeSet<String>>,
-}
-
-type Configs = BTreeMap<String, String>;
-
-/// Returns whether a topic config decides which records are kept, or where.
-pub fn is_retention_config(key: &str) -> bool {
-    ["retention.", "local.retention.", "remote.", "backup.", "cleanup."].iter().any(|prefix| key.starts_with(prefix))
-}
-
-/// Returns the entries of `configs` for which [`is_retention_config`] holds.
-pub(crate) fn retention_configs(configs: &Configs) -> Configs {
-    configs
-        .iter()
-        .filter(|(key, _)| is_retention_config(key))
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect()
-}
-
-/// The result of comparing [`OldConfigs`] with the catalogs. Topics that are not among them any more are skipped.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ConfigRecovery {
-    /// No catalog has other retention configs of these topics.
-    Unchanged(BTreeSet<TopicId>),
-    /// The topic had these retention configs last. They replace those that nobody has changed since the restore.
-    Changed { topic: TopicId, configs: BTreeMap<String, String> },
 }
 
 /// The source of a restored topic.
@@ -164,7 +123,7 @@ pub enum BackupChange {
     },
     /// The partition does not need the snapshot of its source any more.
     SnapshotReleased(TopicPartition),
-    /// These topics leave [`Backups::old_configs`].
+    /// Has no effect. Only a Raft log of the previous format can have this change.
     ConfigsConfirmed(BTreeSet<TopicId>),
 }
 
@@ -189,42 +148,9 @@ impl Backups {
         self.shared_until().filter(|_| self.foreign_catalog().is_none())
     }
 
-    /// Returns whether the topic may have had other configs after the copy from which the metadata was restored.
-    pub fn has_old_configs(&self, topic: TopicId) -> bool {
-        self.old_configs.as_ref().is_some_and(|old| old.topics.contains_key(&topic))
-    }
-
-    pub(crate) fn confirm_configs(&mut self, topic: TopicId) {
-        self.old_configs.take_if(|old| Arc::make_mut(old).topics.remove(&topic).is_some() && old.topics.is_empty());
-    }
-
-    /// Remembers in which configs `before` and `after` differ, if the topic has old configs.
-    pub(crate) fn note_changed_configs(&mut self, topic: TopicId, before: &Configs, after: &Configs) {
-        if let Some(changed) = self.old_configs.as_mut().and_then(|old| Arc::make_mut(old).topics.get_mut(&topic)) {
-            changed
-                .extend(before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)).cloned());
-        }
-    }
-
-    /// Returns the configs of `topic` with the retention configs in `newer`. `None` unless it has old configs.
-    pub(crate) fn recovered_configs(&self, topic: &TopicState, newer: &Configs) -> Option<Configs> {
-        // A change of one of these three configs keeps all three. A mix with `newer` could be a compacted, tiered topic.
-        const KIND: [&str; 3] = ["remote.storage.enable", "backup.enable", "cleanup.policy"];
-        let changed = self.old_configs.as_ref()?.topics.get(&topic.id)?;
-        let has_other_kind = KIND.iter().any(|key| changed.contains(*key));
-        let stays =
-            |key: &str| !is_retention_config(key) || changed.contains(key) || (has_other_kind && KIND.contains(&key));
-        let kept = topic.configs.iter().filter(|(key, _)| stays(key));
-        let configs = kept.chain(newer.iter().filter(|(key, _)| !stays(key)));
-        Some(configs.map(|(key, value)| (key.clone(), value.clone())).collect())
-    }
-
-    /// Returns the topics whose origins differ from those in `before`, and those that have got or lost old configs.
+    /// Returns the topics whose origins differ from those in `before`.
     pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicId> + 'a {
-        let origins = self.origins.iter().filter(|(id, origin)| before.origins.get(id) != Some(origin));
-        let old = self.old_configs.iter().chain(&before.old_configs).flat_map(|old| old.topics.keys());
-        let old = old.filter(|id| self.has_old_configs(**id) != before.has_old_configs(**id));
-        origins.map(|(id, _)| id).chain(old).copied()
+        self.origins.iter().filter(|(id, origin)| before.origins.get(id) != Some(origin)).map(|(id, _)| *id)
     }
 }
 
@@ -248,15 +174,10 @@ impl ClusterImage {
         of_tiers.or(loading.map(|origin| &origin.inherited)).map_or(&[], Vec::as_slice)
     }
 
-    /// Notes that the metadata went back to the version `at`. Without a generation, the cluster knows of no catalogs.
-    pub(crate) fn distrust_configs(&mut self, at: MetadataVersion) {
-        let topics = self.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str()));
-        let topics: BTreeMap<_, _> = topics.map(|topic| (topic.id, BTreeSet::new())).collect();
-        if self.backups.generation.is_some() && !topics.is_empty() {
-            let copy = (self.restorations, at);
-            let copy = self.backups.old_configs.as_ref().map_or(copy, |old| old.copy.min(copy));
-            self.backups.old_configs = Some(Arc::new(OldConfigs { copy, topics }));
-        }
+    /// Returns whether the bucket may have tiers of topics that are not tiered in this image. That is so from a restore
+    /// of the metadata until an operator has confirmed the configs.
+    pub fn may_have_lost_tiers(&self) -> bool {
+        self.restorations > 0 && self.backups.generation.is_some() && self.cluster_configs.is_deletion_paused()
     }
 
     pub(crate) fn replay_backup_change(&mut self, change: &BackupChange, catalog: Option<&CatalogRegistration>) {
@@ -280,9 +201,7 @@ impl ClusterImage {
                     Arc::make_mut(origin).inherited = directories;
                 }
             }
-            BackupChange::ConfigsConfirmed(topics) => {
-                topics.into_iter().for_each(|id| self.backups.confirm_configs(id))
-            }
+            BackupChange::ConfigsConfirmed(_) => {}
             BackupChange::SnapshotReleased(tp) => {
                 if let Some(origin) = origins.get_mut(&tp.topic) {
                     Arc::make_mut(origin).snapshots.remove(&tp.partition);

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_security::{Acl, ScramCredential, ScramMechanism};
 use highwater_types::backup::{BackedUpRecords, BackedUpTopic};
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{
-    GroupId, Offset, ProducerId, TimestampMs, TopicId, TopicName, TopicPartition, is_internal_topic,
-};
+use highwater_types::{GroupId, Offset, TimestampMs, TopicId, TopicName, TopicPartition, is_internal_topic};
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{Ancestor, CatalogRegistration, ConfigRecovery, retention_configs};
+use crate::backup::{Ancestor, CatalogRegistration};
 use crate::command::{CredentialChange, QuotaChange};
 use crate::group_configs::GroupConfigs;
 use crate::image::{ClusterImage, JsonError, TopicState};
@@ -23,10 +21,7 @@ pub struct Catalog {
     pub cluster_id: String,
     /// The cluster's `tier.catalog_interval_ms`, from which follows whether it still runs.
     pub interval_ms: u64,
-    /// Only version 0.4.0 reads this field, and requires it.
-    pub next_producer_id: ProducerId,
-    /// `None`: the catalog's writer or its controller had version 0.4.0.
-    #[serde(default)]
+    /// The catalog's writer adds this to the result of [`Catalog::new`].
     pub registration: Option<CatalogRegistration>,
     /// The topics by name, without the internal ones. Deleted topics stay until their purge starts.
     pub topics: Vec<CatalogTopic>,
@@ -91,7 +86,6 @@ impl Catalog {
         Self {
             cluster_id: image.cluster_id.clone(),
             interval_ms,
-            next_producer_id: image.next_producer_id.0,
             registration: None,
             topics,
             acls: image.access.acls.clone(),
@@ -167,27 +161,6 @@ impl Catalog {
             offsets: offsets.iter().filter_map(translate).collect(),
         });
         groups.filter(|group| !group.offsets.is_empty()).collect()
-    }
-
-    /// Compares the topics of `image` that have [old configs](crate::OldConfigs) with `catalogs`, the newest first. Each
-    /// topic gets the retention configs of the first catalog that has it.
-    pub fn recover_configs(catalogs: &[Self], image: &ClusterImage) -> Vec<ConfigRecovery> {
-        let Some(old) = &image.backups.old_configs else { return Vec::new() };
-        let mut newest = BTreeMap::new();
-        for topic in catalogs.iter().flat_map(|catalog| &catalog.topics) {
-            newest.entry(topic.id).or_insert(&topic.configs);
-        }
-        let mut recoveries = Vec::new();
-        let mut unchanged = old.topics.keys().copied().collect::<BTreeSet<_>>();
-        for topic in old.topics.keys().filter_map(|id| image.topic(*id)) {
-            let configs = newest.get(&topic.id).map(|configs| retention_configs(configs));
-            if let Some(configs) = configs.filter(|configs| *configs != retention_configs(&topic.configs)) {
-                unchanged.remove(&topic.id);
-                recoveries.push(ConfigRecovery::Changed { topic: topic.id, configs });
-            }
-        }
-        recoveries.extend((!unchanged.is_empty()).then_some(ConfigRecovery::Unchanged(unchanged)));
-        recoveries
     }
 
     /// Returns the quotas that are not set in `image`.

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, LOG_LEVEL_KEY};
+use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY};
 use highwater_types::{TOPIC_CONFIG_KEYS, TimestampMs, TopicName, is_internal_topic};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +47,19 @@ impl ClusterConfigs {
     /// Returns whether topics are created on their first use, at a broker whose own setting is `of_broker`.
     pub fn auto_creates_topics(&self, of_broker: bool) -> bool {
         self.values.get(AUTO_CREATE_KEY).map_or(of_broker, |value| value == "true")
+    }
+
+    /// See [`DELETION_PAUSED_KEY`].
+    pub fn is_deletion_paused(&self) -> bool {
+        self.values.get(DELETION_PAUSED_KEY).is_some_and(|value| value == "true")
+    }
+
+    /// Returns these configs with [`DELETION_PAUSED_KEY`] set.
+    #[must_use]
+    pub fn with_deletion_paused(&self) -> Self {
+        let mut configs = self.clone();
+        configs.values.insert(DELETION_PAUSED_KEY.to_owned(), "true".to_owned());
+        configs
     }
 
     /// Returns the log level and the time at which it reverts, unless that has passed.

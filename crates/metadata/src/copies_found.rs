@@ -47,8 +47,6 @@ pub struct DataDirFound {
     /// The last run in which the data dir was in use, up to [`DataDirsFound::served_max`]. [`BrokerEpoch::NONE`] for a
     /// new data dir.
     pub last_run: BrokerEpoch,
-    /// The broker had no other data dir in that run.
-    pub was_only_one: bool,
 }
 
 impl BrokerState {
@@ -95,11 +93,8 @@ impl DataDirsFound {
         } else if found.iter().any(|dir| dir.last_run > broker_served) {
             // Restored metadata has forgotten the last run, and which data dirs it had.
             false
-        } else if broker.served_data_dirs.is_empty() {
-            // The broker or a controller ran version 0.4.0 or older.
-            found.iter().any(|dir| dir.last_run == broker_served && dir.was_only_one)
         } else {
-            broker.missing_data_dirs(found).is_empty()
+            !broker.served_data_dirs.is_empty() && broker.missing_data_dirs(found).is_empty()
         };
         Self { broker_served, served_max: last_possibly_served(broker_served, broker.broker_epoch), are_complete }
     }
@@ -113,8 +108,6 @@ impl DataDirsFound {
         let counts = [&state.isr, &state.elr, &state.last_known_elr].iter().any(|copies| copies.contains(&broker));
         let is_lost = match copy {
             CopyFound::Nothing => counts,
-            CopyFound::Log { .. } if !counts && mutation::is_on(Mutation::OldDiskContinuesItsLog) => false,
-            // An older disk matters outside the ISR too: compaction has relied on what the replica once had.
             CopyFound::Log { data_dir_served, .. } => {
                 data_dir_served < self.broker_served && !mutation::is_on(Mutation::OldDiskIsNewest)
             }

@@ -106,6 +106,8 @@ pub enum CommandError {
     InvalidAssignment { message: String },
     #[error("{message}")]
     InvalidRequest { message: String },
+    #[error("the command was rejected because of a bug, and has changed nothing: in {partition}, {why}")]
+    BrokenInvariant { partition: TopicPartition, why: String },
 
     #[error("there is no controller {controller}")]
     UnknownController { controller: ControllerId },
@@ -151,6 +153,7 @@ impl CommandError {
             }
             Self::UnknownBroker { .. } => ErrorCode::UnknownBroker,
             Self::StaleBrokerEpoch { .. } | Self::BrokerRemoved { .. } => ErrorCode::StaleBrokerEpoch,
+            Self::BrokenInvariant { .. } => ErrorCode::Internal,
             Self::NoProducerIds => ErrorCode::Unsupported,
             Self::ShuttingDown { .. } => ErrorCode::BrokerShuttingDown,
             Self::UnknownTopic { .. } => ErrorCode::UnknownTopic,

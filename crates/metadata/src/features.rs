@@ -1,12 +1,11 @@
 //! The feature level of the cluster (KIP-584): when it is raised, and which nodes it keeps out.
 //!
-//! No operator raises the level. The first decision that needs a higher level raises it, or is rejected. For share
-//! groups, which are not in the metadata, a coordinator asks for that decision ([`crate::AdminCommand::EnableQueues`]).
+//! No operator raises the level. The first decision that needs a higher level raises it, or is rejected.
 //!
-//! **Example.** Group configs need level 2. Brokers 1 and 2 support it, and broker 3 supports level 1.
-//! 1. An operator sets a group config. The command is rejected, and the error names broker 3.
-//! 2. Broker 3 is upgraded, and registers with level 2.
-//! 3. The operator repeats the command. Its records are `FeatureRaised` and `GroupConfigured`.
+//! **Example.** A new kind of record needs level 7. Brokers 1 and 2 support it, and broker 3 supports level 6.
+//! 1. An operator's command needs that record. It is rejected, and the error names broker 3.
+//! 2. Broker 3 is upgraded, and registers with level 7.
+//! 3. The operator repeats the command. Its records are `FeatureRaised` and the new one.
 //! 4. Somebody starts broker 3 with the older release again. Its registration is rejected, and its process ends.
 //!
 //! A controller that the active one has never heard from does not hold up the level, so that a cluster works while a

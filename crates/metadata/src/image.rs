@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::Access;
 use crate::backup::Backups;
 use crate::cluster_configs::ClusterConfigs;
+use crate::comparison::Comparison;
 use crate::copies_found::DataDirPaths;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
@@ -64,8 +65,7 @@ pub struct BrokerState {
     /// The last broker epoch in which the broker was unfenced; [`BrokerEpoch::NONE`] if it never was. By this number a
     /// starting broker tells whether its disks are those of its last unfenced run (see [`crate::DataDirsFound`]).
     pub served_epoch: BrokerEpoch,
-    /// The data dirs with which the process has registered (KIP-858). Empty if they are not known, because the broker
-    /// or a controller ran version 0.4.0 or older.
+    /// The data dirs with which the process has registered (KIP-858).
     #[serde(default, skip_serializing_if = "DataDirPaths::is_empty")]
     pub data_dirs: DataDirPaths,
     /// The data dirs of the run `served_epoch`, which have all copies that the controllers count on. Empty if they are
@@ -153,7 +153,7 @@ pub struct TopicState {
     /// The keys in `configs` whose values are [defaults of the cluster](crate::ClusterConfigs).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub defaulted: BTreeSet<String>,
-    /// The topic's `cleanup.policy` has changed from one that compacts to `delete`. Up to version 0.4.0, that was not noted.
+    /// The topic's `cleanup.policy` has changed from one that compacts to `delete`.
     #[serde(default, skip_serializing_if = "crate::replica_condition::is_default")]
     pub was_compacted: bool,
     /// `None`: the topic has never been mirrored.
@@ -383,20 +383,33 @@ impl ClusterImage {
             })
     }
 
-    /// Returns whether an unclean election of the partition waits for this broker to report where its log ends.
+    /// Returns whether the election of the partition waits for this broker to report where its log ends.
     pub fn awaits_log_end(&self, tp: TopicPartition, broker: BrokerId) -> bool {
         let Some(topic) = self.topics.get(&tp.topic) else { return false };
-        let Some(state) = topic.partition(tp.partition) else { return false };
-        let is_awaited_replica = || {
-            let policy = topic.config().unclean_election;
-            state.replicas.contains(&broker)
-                && !state.log_ends.iter().any(|end| end.broker == broker)
-                && crate::election::allows_unclean_election(state, policy, &|b| self.is_active(b))
-        };
-        self.is_active(broker) && (state.unheard_brokers().contains(&broker) || is_awaited_replica())
+        let Some(state) = topic.partition(tp.partition).filter(|state| state.is_offline()) else { return false };
+        let is_awaited_replica = state.replicas.contains(&broker)
+            && !state.log_ends.iter().any(|end| end.broker == broker)
+            && Comparison { state, config: &topic.config(), active: &|b| self.is_active(b) }.needs_log_ends();
+        self.is_active(broker) && (state.unheard_brokers().contains(&broker) || is_awaited_replica)
     }
 
-    /// Returns every partition whose unclean election waits for this broker.
+    /// Returns the partitions that have a replica which could lead, and wait for another log to compare it with. Each
+    /// comes with its leader epoch. [`crate::NodeCommand::TimeOutElections`] ends the wait.
+    pub fn elections_awaiting_timeout(&self) -> Vec<(TopicPartition, LeaderEpoch)> {
+        let mut waiting = Vec::new();
+        for topic in self.topics.values() {
+            let mut config = None;
+            for (partition, state) in topic.iter().filter(|(_, state)| !state.log_ends.is_empty()) {
+                let config = config.get_or_insert_with(|| topic.config());
+                if (Comparison { state, config, active: &|b| self.is_active(b) }).awaits_timeout() {
+                    waiting.push((partition, state.leader_epoch));
+                }
+            }
+        }
+        waiting
+    }
+
+    /// Returns every partition whose election waits for this broker.
     pub fn awaited_log_ends(&self, broker: BrokerId) -> Vec<TopicPartition> {
         let offline = self.partitions().filter(|(_, state)| state.is_offline());
         offline.map(|(tp, _)| tp).filter(|tp| self.awaits_log_end(*tp, broker)).collect()

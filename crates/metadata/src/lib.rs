@@ -15,11 +15,9 @@
 //! - ISR and ELR have no common member. The ELR is empty while the ISR has at least `min.insync.replicas` members.
 //! - The last copy of a partition is never forgotten: a replica that leaves both ISR and ELR is still named in
 //!   `last_known_elr`.
-//! - An unclean election needs one of three reasons. The topic's policy allows it; or an operator has asked for it
-//!   since the partition lost its leader; or no better replica can return, because all that had the committed records
-//!   are in doubt or have lost their storage.
-//! - A replica in doubt (recovery had to truncate its log, T43) leads only after an unclean election, or after it has
-//!   joined the ISR again.
+//! - An unclean election needs a reason: the topic's policy, an operator's request, the timeout of a comparison, or
+//!   that all replicas which had the committed records are back, and each may have lost some.
+//! - A replica in `last_known_elr` leads only after a comparison of the logs, or after it has joined the ISR again.
 //! - Replicas that a move replaces leave only once all new ones are in sync (KIP-455, T23).
 //! - A topic is deleted only by a record. If a topic is missing from an image that does not name it as deleted, nothing
 //!   is known of it.
@@ -34,6 +32,7 @@ mod catalog;
 mod changes;
 mod cluster_configs;
 mod command;
+mod comparison;
 mod copies_found;
 mod decide;
 mod disks;
@@ -45,13 +44,13 @@ mod group_configs;
 mod history;
 mod image;
 mod local_log;
-mod log_rank;
 mod mirror;
 mod move_end;
 mod partition_state;
 mod placement;
 mod quotas;
 mod record;
+mod refetch;
 mod replica_condition;
 mod shared_objects;
 mod snapshot;
@@ -61,10 +60,7 @@ mod traffic;
 
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
-pub use backup::{
-    Ancestor, BackupChange, Backups, CatalogRegistration, ConfigRecovery, OldConfigs, RestoredHistory, TopicOrigin,
-    TopicRestore, is_retention_config,
-};
+pub use backup::{Ancestor, BackupChange, Backups, CatalogRegistration, RestoredHistory, TopicOrigin, TopicRestore};
 pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use catalog::{Catalog, CatalogGroup, CatalogTopic, CoordinatorGroups};

@@ -1,9 +1,8 @@
 //! Decides when a broker may continue a log that it has, and when it may delete one.
 //!
 //! **Invariants**
-//! - A replica never continues an *outdated* log: one that was out of the partition's sight for a while. Compaction
-//!   removes tombstones and abort markers once all replicas have them. An outdated log may have the records and lack
-//!   the tombstones, and no leader can send these any more.
+//! - A replica does not continue an *outdated* log: one from an earlier time as a replica, or one that is better than
+//!   the log which an election has chosen without it.
 //! - No log is deleted while its partition has no leader, not even an outdated one. It may be the last.
 //! - The metadata may name a leader that has just died with its disk. So a log with records is deleted only after the
 //!   leader has confirmed that all in-sync replicas have fsynced them, and only while none of these is unusable.
@@ -14,13 +13,9 @@
 //!   Neither is one whose records the read-back finds replaced by empty batches.
 //!
 //! [`RetiredLog::fate`] decides this for every log that a broker no longer uses.
-//!
-//! **Example**: a backup of broker 3 has the key `a`. Later `a` is deleted, and all replicas remove the tombstone. Then
-//! the backup is put back. If broker 1 leads, broker 3 deletes its log and fetches the partition again. If nobody
-//! leads, broker 3 keeps the log, and an unclean election may choose it.
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
 use crate::image::ClusterImage;
 use crate::partition_state::{PartitionState, UncleanReport};
@@ -69,6 +64,9 @@ pub enum Retirement {
     MovedAway,
     /// The broker is a replica, and has begun a new log.
     Outdated,
+    /// The same in a compacted topic, where corruption may be the cause. The log's intact records may then be corrupt
+    /// on all other replicas, so the leader's copy is always read back.
+    Refetched,
     /// The metadata does not name the broker as a replica, but may be older than the log.
     Unassigned,
 }
@@ -105,13 +103,15 @@ impl RetiredLog {
         }
     }
 
-    /// Takes note of a leader that is unusable in `image`, and of a lost object that may have records of this log.
-    /// Call it with each image.
+    /// Takes note of a leader that is unusable, or has been since this log's latest leader epoch, and of a lost object
+    /// that may have records of this log. Call it with each image.
     pub fn observe_leader(&mut self, image: &ClusterImage) {
-        let is_unusable = image.partition(self.partition).is_some_and(PartitionState::has_unusable_leader);
+        let state = image.partition(self.partition);
+        let is_unusable = state.is_some_and(PartitionState::has_unusable_leader);
+        let was_unusable = state.and_then(|state| state.unusable_leader_epoch) >= Some(self.extent.latest_epoch);
         let lost = image.tier(self.partition).and_then(|tier| tier.scrub.as_ref()?.lost.as_ref());
         let is_suspect = match self.leader_copy {
-            LeaderCopy::Unread => is_unusable || lost.is_some_and(|lost| self.start < lost.end),
+            LeaderCopy::Unread => is_unusable || was_unusable || lost.is_some_and(|lost| self.start < lost.end),
             // A loss stays in the metadata for long, and must not undo each read-back.
             LeaderCopy::Intact(_) => is_unusable,
             LeaderCopy::Suspect | LeaderCopy::Incomplete => false,
@@ -133,7 +133,7 @@ impl RetiredLog {
     pub fn needs_read_back(&self, state: &PartitionState) -> bool {
         let is_only_copy = state.isr.len() < 2;
         match self.leader_copy {
-            LeaderCopy::Unread => is_only_copy,
+            LeaderCopy::Unread => is_only_copy || self.cause == Retirement::Refetched,
             LeaderCopy::Suspect => true,
             LeaderCopy::Intact(epoch) => is_only_copy && epoch != state.leader_epoch,
             LeaderCopy::Incomplete => false,
@@ -144,7 +144,7 @@ impl RetiredLog {
         let is_metadata_newer = match self.cause {
             // Each replica that leaves begins a new leader epoch.
             Retirement::MovedAway => self.extent.latest_epoch < state.leader_epoch,
-            Retirement::Outdated => true,
+            Retirement::Outdated | Retirement::Refetched => true,
             Retirement::Unassigned => false,
         };
         let skips = |bug| mutation::is_on(bug) && is_metadata_newer && self.cause == Retirement::MovedAway;
@@ -183,13 +183,22 @@ impl PartitionState {
         self.condition(broker).new_since.is_some_and(|added_in| created_in < added_in)
     }
 
-    /// Returns whether a log of `broker` is from before the broker lost its copy, and so from an older disk.
-    /// `created_in` is the broker epoch in which the log was created, or [`BrokerEpoch::NONE`] if that is not known.
+    /// Returns whether a log of `broker` may be better than the one that the last unclean election chose, and nobody
+    /// has accepted the loss of its records. It must be set aside, because a follower would truncate it.
     ///
-    /// Returns false if the replica counts as a full copy again, as after it has won an unclean election.
-    pub fn predates_loss(&self, broker: BrokerId, created_in: BrokerEpoch) -> bool {
+    /// Either the election timed out, or the replica has been in sync since and the log is from an older disk.
+    pub fn outranks_elected_log(&self, broker: BrokerId, created_in: LeaderEpoch, log: LogExtent) -> bool {
+        let Some(UncleanReport { leader_epoch, chosen, not_heard, timed_out, .. }) = &self.unclean else {
+            return false;
+        };
+        let is_loss_accepted = self.condition(broker).may_diverge && !timed_out;
         let is_copy = self.isr.contains(&broker) || self.elr.contains(&broker);
-        !is_copy && self.lost_storage(broker).is_some_and(|lost| created_in < lost.found_in)
+        // The chosen log may have its later epoch from an earlier election that has timed out too.
+        let was_awaited = *timed_out && not_heard.contains(&broker);
+        let is_better = (log.last_record_epoch, log.end) > (chosen.last_epoch, Some(chosen.log_end_offset))
+            || (was_awaited && self.may_have_given_up(log));
+        let has_records = log.last_record_epoch != LeaderEpoch::NONE;
+        has_records && is_better && created_in.max(log.latest_epoch) < *leader_epoch && !is_copy && !is_loss_accepted
     }
 
     /// Returns whether an unclean election may have given up records of `log`.
@@ -223,7 +232,7 @@ mod tests {
         let epoch = LeaderEpoch::new;
         let offset = Offset::new;
         let broker = BrokerId::new(2);
-        let causes = [Retirement::MovedAway, Retirement::Outdated, Retirement::Unassigned];
+        let causes = [Retirement::MovedAway, Retirement::Outdated, Retirement::Refetched, Retirement::Unassigned];
         let earlier = LeaderCopy::Intact(epoch(3));
         let copies =
             [LeaderCopy::Unread, LeaderCopy::Suspect, LeaderCopy::Incomplete, earlier, LeaderCopy::Intact(epoch(5))];
@@ -256,8 +265,20 @@ mod tests {
             state.leader_epoch = epoch(if is_newer { 5 } else { 4 });
             let availability = if is_intact { Availability::Online } else { Availability::Unusable };
             state.update_condition(broker, |condition| condition.availability = availability);
-            let chosen = ReplicaLogEnd { broker, last_epoch: epoch(4), log_end_offset: offset(99), emptied_in: None };
-            let report = UncleanReport { leader_epoch: epoch(5), chosen, others: Vec::new(), not_heard: Vec::new() };
+            let chosen = ReplicaLogEnd {
+                broker,
+                last_epoch: epoch(4),
+                log_end_offset: offset(99),
+                log_start_offset: Offset::ZERO,
+                high_watermark: Offset::ZERO,
+            };
+            let report = UncleanReport {
+                leader_epoch: epoch(5),
+                chosen,
+                others: Vec::new(),
+                not_heard: Vec::new(),
+                timed_out: false,
+            };
             state.unclean = gave_up.then_some(report);
             let confirmation = has_responded.then_some(LeaderConfirmation {
                 leader_epoch: if is_current { state.leader_epoch } else { epoch(3) },
@@ -265,10 +286,12 @@ mod tests {
                 durable: offset(if has_fsynced { 100 } else { 99 }),
             });
 
-            let is_succeeded =
-                has_leader && (cause == Retirement::Outdated || (cause == Retirement::MovedAway && is_newer));
+            let is_replica = matches!(cause, Retirement::Outdated | Retirement::Refetched);
+            let is_succeeded = has_leader && (is_replica || (cause == Retirement::MovedAway && is_newer));
             let is_verified = leader_copy == LeaderCopy::Intact(state.leader_epoch)
-                || (!is_alone && leader_copy != LeaderCopy::Suspect);
+                || (!is_alone
+                    && leader_copy != LeaderCopy::Suspect
+                    && (cause, leader_copy) != (Retirement::Refetched, LeaderCopy::Unread));
             let has_copies = has_responded && is_current && has_fsynced && is_intact && is_verified;
             let is_lost = (gave_up && !is_empty) || leader_copy == LeaderCopy::Incomplete;
             let fate = log.fate_in(&state, confirmation);
@@ -315,9 +338,16 @@ mod tests {
                 broker,
                 last_epoch: epoch(last_epoch),
                 log_end_offset: Offset::new(end),
-                emptied_in: None,
+                log_start_offset: Offset::ZERO,
+                high_watermark: Offset::ZERO,
             };
-            let report = UncleanReport { leader_epoch: epoch(9), chosen, others: Vec::new(), not_heard: Vec::new() };
+            let report = UncleanReport {
+                leader_epoch: epoch(9),
+                chosen,
+                others: Vec::new(),
+                not_heard: Vec::new(),
+                timed_out: false,
+            };
             PartitionState { unclean: Some(report), ..PartitionState::new(vec![broker], vec![broker]) }
                 .may_have_given_up(log)
         };

@@ -1,7 +1,7 @@
 //! Decides which replicas a move has to wait for (KIP-455, KAFKA-19975).
 //!
-//! A move always waits for its new replicas, also for those that begin with an empty log after a restore of the
-//! metadata. It waits for another replica that stays only in two cases:
+//! A move always waits for its new replicas, also for those that fetch a corrupt log again.
+//! It waits for another replica that stays only in two cases:
 //!
 //! - The move lowers the replication factor. Otherwise each replica that leaves is replaced by one that is in sync, so
 //!   the ISR is not smaller than without the move.

@@ -1,7 +1,9 @@
 //! The state of one partition: its replicas, their leader, and what is known of their logs.
 
-use highwater_types::invariant;
-use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
+use std::ops::Range;
+
+use highwater_types::invariant::Violation;
+use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs, verify};
 use serde::{Deserialize, Serialize};
 
 use crate::replica_condition::{Availability, LostStorage, ReplicaCondition, ReplicaConditions, is_default};
@@ -27,17 +29,23 @@ pub struct PartitionState {
     /// ISR is below `min.insync.replicas`, because the high watermark is stalled then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elr: Vec<BrokerId>,
-    /// Replicas that were in the ISR or ELR since the ISR fell below `min.insync.replicas`, and may have lost records
-    /// since: by an unclean restart, lost storage or doubt. They may still have committed records that nobody else has.
+    /// Unverified replicas. They were in the ISR or ELR since the ISR fell below `min.insync.replicas`, and their disks
+    /// may have lost records since: they have restarted uncleanly, or have reported lost storage or doubt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_known_elr: Vec<BrokerId>,
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
     /// No record of the partition has a lower leader epoch. Lower ones belong to a deleted topic with the same name.
-    /// Controllers up to 0.4.0 drop the field, which makes it [`LeaderEpoch::FIRST`].
     #[serde(default = "lowest_epoch", skip_serializing_if = "is_lowest_epoch")]
     pub first_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
+    /// Leader epochs whose records can never be committed, because a later leader has committed older records in their
+    /// place. A log that ends in one of them must not win a comparison by its epoch (Raft, section 5.4.2).
+    ///
+    /// Example: broker 1 appends a record in epoch 4, and broker 2 another one at the same offset in epoch 5. Broker 1
+    /// leads again in epoch 6, and commits its record without writing a new one. It has `5..6` stored here first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned_epochs: Option<Range<LeaderEpoch>>,
     /// The leader was chosen by an unclean election, and has not reported yet that it has recovered.
     #[serde(default, skip_serializing_if = "is_default")]
     pub recovering: bool,
@@ -48,15 +56,23 @@ pub struct PartitionState {
     /// leader.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unclean_asked: bool,
-    /// The log ends that were reported for an unclean election; empty while the partition has a leader.
+    /// The log ends that were reported for an election; empty while the partition has a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_ends: Vec<ReplicaLogEnd>,
+    /// The log start offset of another replica, if the leader has won a clean comparison with a lower one. The leader
+    /// deletes the records before it, because a bad disk may have undone their deletion. This ends with that leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compared_start: Option<Offset>,
     /// Set from a restore of the metadata until the partition has a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_search: Option<LogSearch>,
     /// The report of the last unclean election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean: Option<UncleanReport>,
+    /// The last leader epoch in which an earlier state had an unusable leader. Only such a leader gives up corrupt
+    /// records, so a former replica that was down meanwhile learns from it that its log may be the last copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unusable_leader_epoch: Option<LeaderEpoch>,
     /// When the leader or the ISR last changed, by the clock of the active controller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_at: Option<TimestampMs>,
@@ -93,34 +109,36 @@ impl PartitionState {
             leader_epoch: LeaderEpoch::FIRST,
             first_epoch: LeaderEpoch::FIRST,
             partition_epoch: PartitionEpoch::FIRST,
+            abandoned_epochs: None,
             recovering: false,
             conditions: ReplicaConditions::default(),
             unclean_asked: false,
             log_ends: Vec::new(),
+            compared_start: None,
             log_search: None,
             unclean: None,
+            unusable_leader_epoch: None,
             changed_at: None,
             moved_at: None,
         }
     }
 
-    /// Asserts in debug builds that this state, which is about to be written, may follow the state `before` it.
-    pub(crate) fn check_change(&self, before: &Self) {
+    /// Checks that this state, which is about to be written, may follow the state `before` it.
+    pub(crate) fn check_change(&self, before: &Self) -> Result<(), Violation> {
         let Self { replicas, adding, removing, isr, elr, last_known_elr, leader, leader_epoch, .. } = self;
         let is_set_of_replicas = |list: &Vec<BrokerId>| {
             list.iter().enumerate().all(|(index, broker)| replicas.contains(broker) && !list[..index].contains(broker))
         };
-        invariant!(
-            [replicas, adding, removing, isr, elr, last_known_elr].into_iter().all(is_set_of_replicas),
-            "{self:?}"
-        );
-        invariant!(leader.map_or(isr.is_empty(), |leader| isr.contains(&leader)), "{self:?}");
-        invariant!(elr.iter().all(|broker| !isr.contains(broker) && !last_known_elr.contains(broker)), "{self:?}");
+        verify!([replicas, adding, removing, isr, elr, last_known_elr].into_iter().all(is_set_of_replicas), "{self:?}");
+        verify!(leader.map_or(isr.is_empty(), |leader| isr.contains(&leader)), "{self:?}");
+        verify!(elr.iter().all(|broker| !isr.contains(broker) && !last_known_elr.contains(broker)), "{self:?}");
         let keeps_epoch = || *leader == before.leader && before.replicas.iter().all(|broker| replicas.contains(broker));
-        invariant!(
+        verify!(
             *leader_epoch > before.leader_epoch || (*leader_epoch == before.leader_epoch && keeps_epoch()),
             "{before:?} becomes {self:?}"
         );
+        verify!(self.partition_epoch > before.partition_epoch, "{before:?} becomes {self:?}");
+        Ok(())
     }
 
     /// Returns whether replicas are being moved to other brokers.
@@ -182,13 +200,13 @@ impl PartitionState {
         }
     }
 
-    /// Returns whether the replica is [`Availability::Unusable`] or [`Availability::Unopened`].
+    /// Returns whether the replica is not [`Availability::Online`].
     pub fn is_unusable(&self, broker: BrokerId) -> bool {
         self.condition(broker).availability != Availability::Online
     }
 
     pub fn is_unopened(&self, broker: BrokerId) -> bool {
-        self.condition(broker).availability == Availability::Unopened
+        matches!(self.condition(broker).availability, Availability::Unopened | Availability::Unreadable)
     }
 
     /// Returns the replicas for which [`Self::is_unusable`] holds.
@@ -276,11 +294,12 @@ pub struct ReplicaLogEnd {
     pub broker: BrokerId,
     /// The leader epoch of the last record; [`LeaderEpoch::NONE`] for an empty log.
     pub last_epoch: LeaderEpoch,
+    #[serde(default)]
+    pub log_start_offset: Offset,
+    /// The last high watermark that the replica has stored. Later records may be committed too.
+    #[serde(default)]
+    pub high_watermark: Offset,
     pub log_end_offset: Offset,
-    /// The latest leader epoch of a log whose records were all deleted. `None` for other logs, if the log has begun to
-    /// follow a new leader since, or if a node runs version 0.4.0 or older.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub emptied_in: Option<LeaderEpoch>,
 }
 
 /// The result of an unclean election: the chosen replica, and what was given up (T19).
@@ -295,6 +314,9 @@ pub struct UncleanReport {
     /// is given up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_heard: Vec<BrokerId>,
+    /// A timeout has ended the wait for another log. Neither the topic's policy nor an operator has accepted a loss.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub timed_out: bool,
 }
 
 impl UncleanReport {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use highwater_security::Acl;
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, MetadataVersion, ProducerId, TimestampMs, TopicConfig,
-    TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, MetadataVersion, ProducerId, TimestampMs, TopicId,
+    TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -163,8 +163,7 @@ pub enum Record {
     },
     BackupChanged {
         change: BackupChange,
-        /// The new [`crate::Backups::last_catalog`]. Version 0.4.0 ignores this field, whereas a new kind of change would
-        /// need a feature level, and so would prevent a rollback.
+        /// The new [`crate::Backups::last_catalog`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         catalog: Option<crate::CatalogRegistration>,
     },
@@ -205,14 +204,6 @@ impl Record {
     /// level, because older releases can't parse it.
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
-            Self::TopicCreated { topic: TopicState { mirror: Some(_), .. } }
-            | Self::MirrorChanged { .. }
-            | Self::TopicMirrorChanged { .. } => FeatureLevel::MIRRORS,
-            Self::TopicCreated { topic: TopicState { configs, .. } } | Self::TopicConfigured { configs, .. }
-                if TopicConfig::from_overrides(configs).is_ok_and(|config| config.tier.uses_bucket()) =>
-            {
-                FeatureLevel::TIERS
-            }
             Self::ClusterCreated { .. }
             | Self::BrokerRegistered { .. }
             | Self::BrokerChanged { .. }
@@ -235,14 +226,16 @@ impl Record {
             | Self::LoginSecretChosen { .. }
             | Self::QuotaChanged(_)
             | Self::MoveThrottleChanged(_)
-            | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
-            Self::GroupConfigured { .. } => FeatureLevel::QUEUES,
-            Self::ClusterConfigured { .. } => FeatureLevel::CLUSTER_CONFIGS,
-            Self::TieringEnabled { .. }
+            | Self::GroupConfigured { .. }
+            | Self::ClusterConfigured { .. }
+            | Self::TieringEnabled { .. }
             | Self::TieringDisabled { .. }
             | Self::TierChanged { .. }
             | Self::BackupChanged { .. }
-            | Self::PurgeChanged { .. } => FeatureLevel::TIERS,
+            | Self::PurgeChanged { .. }
+            | Self::MirrorChanged { .. }
+            | Self::TopicMirrorChanged { .. }
+            | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
         }
     }
 
@@ -304,9 +297,8 @@ impl ClusterImage {
                 let state = self.topic_mut(*topic)?;
                 let compacted = state.config().cleanup_policy.compacts();
                 state.defaulted.clone_from(defaulted);
-                let before = std::mem::replace(&mut state.configs, configs.clone());
+                state.configs.clone_from(configs);
                 state.was_compacted |= compacted && !state.config().cleanup_policy.compacts();
-                self.backups.note_changed_configs(*topic, &before, configs);
             }
             Record::PartitionsAdded { topic, partitions } => {
                 self.topic_mut(*topic)?.partitions.extend_from_slice(partitions);
@@ -330,7 +322,6 @@ impl ClusterImage {
                 self.restored_at.insert(*at);
                 // The lost history may have cancelled a purge, and may use its objects.
                 self.tiers.purges.clear();
-                self.distrust_configs(*at);
                 self.stop_mirrored_topics();
                 self.restorations = self.restorations.max(*restorations);
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
@@ -372,7 +363,7 @@ impl ClusterImage {
             }
             Record::FeatureRaised { level } => {
                 UnsupportedLevel::check(*level)?;
-                self.feature_level = *level;
+                self.feature_level = self.feature_level.max(*level);
             }
         }
         self.note_events(events);
@@ -391,7 +382,6 @@ impl ClusterImage {
         self.names.remove(&removed.name);
         self.tiers.topics.remove(&topic);
         self.backups.origins.remove(&topic);
-        self.backups.confirm_configs(topic);
         let deleted = Arc::make_mut(&mut self.deleted_topics);
         deleted.insert(version, topic);
         if deleted.len() > DELETED_TOPICS_MAX {

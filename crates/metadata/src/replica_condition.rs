@@ -14,6 +14,13 @@ pub enum Availability {
     Unusable,
     /// The replica is unusable, and its log can't even be opened. It serves no records, and its log end is unknown.
     Unopened,
+    /// The replica is unusable, and asks to fetch its whole log again: the log is compacted, and a peer's batches can't
+    /// repair or continue it; or it has lost its leader epochs or producer states. This becomes [`Self::Unusable`] once
+    /// the controllers have granted that.
+    Unrepairable,
+    /// The log can't be opened because the disk can't read it, and the replica asks to fetch the whole log again. This
+    /// becomes [`Self::Unopened`] once the controllers have granted that.
+    Unreadable,
 }
 
 /// The condition of one replica, apart from its membership in ISR and ELR. The default is a healthy replica.
@@ -22,7 +29,7 @@ pub enum Availability {
 ///
 /// **Example**: recovery truncates the log of broker 1, so the replica is `doubtful`. Then the broker restarts without
 /// that disk, so the replica is also `lost`. When the disk is back, only the loss ends. The replica is still doubtful,
-/// and must not return to the ELR.
+/// and is not elected without the other candidates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaCondition {
@@ -30,12 +37,12 @@ pub struct ReplicaCondition {
     #[serde(skip_serializing_if = "is_default")]
     pub availability: Availability,
     /// The replica may have records only in its page cache, because `durability` was `replicated` before it was `sync`.
-    /// After an unclean restart it is not eligible any more. This ends when it rejoins the ISR, or shuts down cleanly.
+    /// A power loss can take them. This ends when it rejoins the ISR, or shuts down cleanly.
     #[serde(skip_serializing_if = "is_default")]
     pub unsynced: bool,
     /// The replica may lack committed records: recovery had to truncate its log where synced records may have been
-    /// (T43), or the metadata was restored. This ends when it rejoins the ISR. If only such replicas are left, the one
-    /// whose log goes furthest leads.
+    /// (T43), it ends before another replica's high watermark, or the metadata was restored. This ends when it rejoins
+    /// the ISR.
     #[serde(skip_serializing_if = "is_default")]
     pub doubtful: bool,
     /// An unclean election has chosen another replica's log, so this log may have another history. This ends when the
@@ -53,12 +60,8 @@ pub struct ReplicaCondition {
     /// The partition's leader epoch in which a move added the replica. This ends when it joins the ISR.
     ///
     /// A new replica starts with an empty log, even if its broker still has one from an earlier time as a replica. Each
-    /// replica that leaves begins a new leader epoch, so such a log was created in an earlier one. After a restore of
-    /// the metadata, a replica that may have been moved away in the lost history is new too.
-    ///
-    /// Example: broker 3 is down while a partition moves from it to broker 4, and back to it. In between a key is
-    /// deleted, and compaction removes the key's tombstone from the other logs. If broker 3 continued its old log, the
-    /// deleted value would be back once it leads.
+    /// replica that leaves begins a new leader epoch, so such a log was created in an earlier one. A replica that was
+    /// [unrepairable](Availability::Unrepairable) or [unreadable](Availability::Unreadable) is new too.
     #[serde(skip_serializing_if = "is_default")]
     pub new_since: Option<LeaderEpoch>,
 }
@@ -72,8 +75,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub struct LostStorage {
     #[serde(rename = "served_epoch")]
     pub kind: LossKind,
-    /// The broker epoch in which the loss was found. A log that was created in an earlier one does not replace the
-    /// copy: it is from an older disk.
+    /// The broker epoch in which the loss was found.
     pub found_in: BrokerEpoch,
 }
 
@@ -84,8 +86,7 @@ impl LostStorage {
     }
 }
 
-/// Says whether a lost copy can come back. It is stored as a broker epoch, with -1 for [`LossKind::Gone`], because that
-/// is what all released versions read.
+/// Says whether a lost copy can come back. It is stored as a broker epoch, with -1 for [`LossKind::Gone`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BrokerEpoch", into = "BrokerEpoch")]
 pub enum LossKind {
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_keeps_the_json_of_released_versions() {
+    fn a_loss_is_stored_as_two_broker_epochs() {
         let missing = LossKind::Missing { served_epoch: BrokerEpoch::new(5) };
         for (kind, json) in
             [(missing, r#"{"served_epoch":5,"found_in":6}"#), (LossKind::Gone, r#"{"served_epoch":-1,"found_in":6}"#)]

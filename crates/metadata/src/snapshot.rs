@@ -35,6 +35,8 @@ impl ClusterImage {
         let header: SnapshotHeader = serde_json::from_slice(bytes).map_err(malformed)?;
         UnsupportedLevel::check(header.feature_level)?;
         let mut image: Self = serde_json::from_slice(bytes).map_err(malformed)?;
+        // A node that replays the log from its start begins at the initial level, and must get the same image.
+        image.feature_level = image.feature_level.max(FeatureLevel::INITIAL);
         image.names = image.topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
         Ok(image)
     }

@@ -45,7 +45,7 @@ pub struct TierState {
     pub leader_epoch: LeaderEpoch,
     #[serde(default)]
     pub deleted: DeletedObjects,
-    /// `None`: no pass has begun since the tier got its first object, or a controller of an older version has dropped it.
+    /// `None`: no pass has begun since the tier got its first object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<TierScrub>,
 }
@@ -132,13 +132,11 @@ pub struct TierCommit {
     pub bytes: Option<u64>,
     pub newest: NewestObject,
     /// The new [`TierState::deleted`]. `None`: unchanged.
-    #[serde(default)]
     pub deleted: Option<DeletedObjects>,
     /// The new [`TierState::scrub`]. `None`: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<TierScrub>,
     /// Followers whose logs have records of a lost object that the leader lacks. The first one that can lead is elected.
-    /// Controllers up to 0.4.0 ignore them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<BrokerId>,
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_record::{Batch, split};
-use highwater_replica::partition::{FetchFrom, Partition, PartitionError, ReadBounds};
+use highwater_replica::partition::{FetchFrom, MirrorHandle, PartitionError, ReadBounds};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, ProducerId};
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ pub(crate) struct LocalBatches {
 
 /// Reads from the batch that has `offset` on. With `read_uncommitted`, also reads above the high watermark.
 pub(crate) async fn read(
-    partition: &Partition,
+    partition: &MirrorHandle,
     offset: Offset,
     max_bytes: usize,
     isolation: IsolationLevel,
@@ -41,13 +41,13 @@ pub(crate) async fn read(
         to_log_end: isolation == IsolationLevel::ReadUncommitted,
     };
     let deadline = Instant::now() + DOWNLOAD_TIMEOUT;
-    let mut read = partition.fetch(&from, bounds, None)?;
+    let mut read = partition.fetch(&from, bounds)?;
     while read.awaits_download() {
         if Instant::now() >= deadline {
             return Err(PartitionError::TierTimeout);
         }
         sleep(DOWNLOAD_CHECK_INTERVAL).await;
-        read = partition.fetch(&from, bounds, None)?;
+        read = partition.fetch(&from, bounds)?;
     }
     let mut batches = Vec::new();
     for piece in read.records.read().await? {

@@ -35,8 +35,8 @@ pub(crate) async fn abort_transactions(broker: Arc<Broker>) {
         done.retain(|term| led.contains(term));
         let image = &image;
         let abort = |(tp, epoch): (TopicPartition, LeaderEpoch)| async move {
-            let aborted =
-                partitions.find(tp).ok()?.abort_mirrored_transactions(|id| image.is_own_producer_id(id)).await;
+            let partition = partitions.find(tp).ok()?.for_mirror();
+            let aborted = partition.abort_mirrored_transactions(|id| image.is_own_producer_id(id)).await;
             aborted.ok().map(|()| (tp, epoch))
         };
         let pending: Vec<_> = led.difference(&done).copied().collect();

@@ -14,7 +14,7 @@ use highwater_kafka_client::Metadata;
 use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
 use highwater_replica::Tasks;
 use highwater_types::{
-    ErrorCode, FeatureLevel, GroupId, MetadataVersion, RequestError, TimestampMs, TopicPartition, is_internal_topic,
+    ErrorCode, GroupId, MetadataVersion, RequestError, TimestampMs, TopicPartition, is_internal_topic,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -123,9 +123,6 @@ impl MirrorService {
         let service = Arc::clone(&this);
         tasks.spawn(async move {
             let mut images = service.broker.api.partitions.images();
-            if images.wait_for(|image| image.feature_level >= FeatureLevel::MIRRORS).await.is_err() {
-                return;
-            }
             service.tasks.spawn(promoted::abort_transactions(Arc::clone(&service.broker)));
             loop {
                 service.running_mirrors();
@@ -265,7 +262,7 @@ impl RunningMirror {
         let now = self.broker.now();
         let progress = self.progress.lock().clone();
         let describe = |tp: TopicPartition| -> Option<MirroredPartition> {
-            let partition = self.broker.api.partitions.find(tp).ok()?;
+            let partition = self.broker.api.partitions.find(tp).ok()?.for_mirror();
             let high_watermark = partition.leader_positions().ok()?.high_watermark;
             let copied_to = partition.cut_offset().unwrap_or(high_watermark);
             Some(

@@ -24,7 +24,8 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
             for (tp, led) in topic.iter().filter(|(_, led)| led.leader == Some(partitions.me())) {
                 let shared = Arc::clone(mirror.progress.lock().entry(tp).or_insert_with(|| Progress::shared(now)));
                 let is_promoted = state.writer(led.leader_epoch) == Writer::Clients;
-                let cut = partitions.find(tp).ok().filter(|_| is_promoted).and_then(|partition| partition.cut_offset());
+                let promoted = partitions.find(tp).ok().filter(|_| is_promoted);
+                let cut = promoted.and_then(|partition| partition.for_mirror().cut_offset());
                 let mut progress = shared.lock();
                 progress.cut = progress.cut.min(cut.unwrap_or(Offset::MAX));
                 if is_promoted || !progress.is_recent(now) {

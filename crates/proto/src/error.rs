@@ -157,7 +157,7 @@ fn grpc_code(code: ErrorCode) -> Code {
             Code::PermissionDenied
         }
         E::AuthenticationFailed => Code::Unauthenticated,
-        E::TopicAlreadyExists | E::DuplicateSequence => Code::AlreadyExists,
+        E::TopicAlreadyExists => Code::AlreadyExists,
         E::OffsetOutOfRange | E::LogTruncated => Code::OutOfRange,
         E::RecordTooLarge
         | E::BatchTooLarge

@@ -204,6 +204,11 @@ impl BatchHeader {
         self.record_count == 0 && self.producer_id == ProducerId::NONE && !self.attributes.is_control()
     }
 
+    /// Returns whether some offsets of the batch have no record, as after compaction.
+    pub fn lacks_records(&self) -> bool {
+        self.record_count <= self.last_offset_delta
+    }
+
     /// Returns the time from which the batch's tombstones can be removed, or the batch itself if it is a
     /// transaction marker (KIP-534). The first compaction pass over the batch sets it to the time of the pass
     /// plus `delete.retention.ms`.

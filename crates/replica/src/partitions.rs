@@ -7,6 +7,7 @@
 //!   not wait for a disk. For the same reason, a newer image interrupts the creation of many logs (`assigned.rs`).
 //! - A directory is deleted only if the metadata names its topic as deleted, or another broker leads the partition and
 //!   has its records (`moved.rs`). All other directories stay (`stray.rs`; T43, T52).
+//! - A partition that has failed a safety check stays, with its directory, until the broker restarts.
 
 mod assigned;
 mod assignment;
@@ -21,7 +22,6 @@ mod last_run;
 mod local_replica;
 mod log_moves;
 mod moved;
-mod never_created;
 mod open;
 mod read_backs;
 mod recovery_report;
@@ -75,6 +75,9 @@ const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
 
 /// Number of partitions that a task works on before it lets other tasks run.
 const PARTITIONS_PER_TURN: usize = 32;
+
+/// Number of log ends that are reported at a time. Each becomes a metadata record.
+const REPORTED_LOG_ENDS_MAX: usize = 4096;
 
 type PartitionMap = BTreeMap<TopicPartition, Arc<Partition>>;
 
@@ -179,11 +182,6 @@ impl Partitions {
             read_backs: ReadBacks::new(settings.scrub_bytes_per_second_max),
         };
         let found = this.open_found(found, second_directories).await;
-        if found.may_have_lost_writes {
-            last_run.kept_page_cache = None;
-        } else if last_run.kept_page_cache.is_some() {
-            this.note_unchecked_logs();
-        }
         this.local.lock().found_at_start = Some(found);
         for dir in this.data_dirs() {
             let target = Arc::clone(dir);
@@ -326,6 +324,9 @@ impl Partitions {
         let mut topics = changes.topics;
         topics.extend(image.tiers.changed_since(&before.tiers).chain(image.backups.changed_since(&before.backups)));
         topics.extend(self.local.lock().needing(Work::Create).map(|(tp, _)| tp.topic));
+        if image.may_have_lost_tiers() != before.may_have_lost_tiers() {
+            topics.extend(map.keys().map(|tp| tp.topic));
+        }
         if is_first || brokers_changed {
             // The set of brokers that may join an ISR has changed, which concerns every partition.
             topics.extend(map.keys().map(|tp| tp.topic));
@@ -344,12 +345,8 @@ impl Partitions {
                     turn.count_partition().await;
                     let assignment = assignment(image, topic, (tp, state), Arc::clone(&config), Arc::clone(&alive));
                     match map.get(&tp) {
-                        Some(partition) if self.must_begin_empty(tp, image) => {
+                        Some(partition) if self.must_begin_empty(partition, image) => {
                             outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, image)));
-                            to_open.push((tp, assignment));
-                        }
-                        Some(partition) if self.must_revert(partition, state) => {
-                            outdated.push((Arc::clone(partition), Disposal::Revert));
                             to_open.push((tp, assignment));
                         }
                         Some(partition) => partition.assign(&assignment),
@@ -361,7 +358,13 @@ impl Partitions {
                 let state = topic.and_then(|topic| topic.partition(tp.partition));
                 !state.is_some_and(|state| state.replicas.contains(&self.context.me))
             };
-            to_drop.extend(map.range(partitions_of_topic(id)).map(|(tp, _)| *tp).filter(gone));
+            for (tp, partition) in map.range(partitions_of_topic(id)).filter(|(tp, _)| gone(tp)) {
+                if partition.violation().is_some() {
+                    partition.retire(false);
+                } else {
+                    to_drop.push(*tp);
+                }
+            }
         }
         drop(map);
         self.remove_logs(outdated);
@@ -419,13 +422,16 @@ impl Partitions {
         }
     }
 
-    /// Returns the log ends that the controllers need for unclean elections, as far as they can't move any more.
+    /// Returns the first log ends that elections wait for, as far as they can't move any more. Call it again with the
+    /// image that shows them.
     pub fn awaited_log_ends(&self) -> Vec<PartitionLogEnd> {
         let image = self.image();
         let map = self.all();
-        let awaited = image.awaited_log_ends(self.context.me);
+        let offline = image.partitions().filter(|(_, state)| state.is_offline());
+        let awaited = offline.filter(|(tp, _)| image.awaits_log_end(*tp, self.context.me));
         let end_of = |tp| map.get(&tp).map_or_else(|| self.kept_log_end(tp), |partition| partition.log_end_to_report());
-        awaited.into_iter().filter_map(|tp| Some(end_of(tp)?.read_in(image.partition(tp)?.leader_epoch))).collect()
+        let ends = awaited.filter_map(|(tp, state)| Some(end_of(tp)?.read_in(state.leader_epoch)));
+        ends.take(REPORTED_LOG_ENDS_MAX).collect()
     }
 
     /// Resolves when no producer waits any more to hear if its records are committed.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use highwater_record::EpochHistory;
-use highwater_replication_core::{FollowerFetch, Leader, LeaderConfig, LogOffsets, PartitionView};
+use highwater_replication_core::{FollowerFetch, InheritedLog, Leader, LeaderConfig, LogOffsets, PartitionView};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, PartitionEpoch};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(3);
@@ -39,11 +39,17 @@ impl Bench {
             missing: Vec::new(),
             possibly_diverged: Vec::new(),
             recovering: false,
+            unclean_epoch: None,
+            has_abandoned_epochs: false,
         };
         let alive: BTreeMap<_, _> = ids.iter().map(|id| (*id, BrokerEpoch::new(1))).collect();
         let config = LeaderConfig::new(2, Durability::Replicated, Duration::from_secs(10));
-        let (leader, _) =
-            Leader::new(ids[0], &view, config, LogOffsets::default(), Offset::ZERO, &Arc::new(alive), Duration::ZERO);
+        let log = InheritedLog {
+            offsets: LogOffsets::default(),
+            high_watermark: Offset::ZERO,
+            last_epoch: LeaderEpoch::NONE,
+        };
+        let (leader, _) = Leader::new(ids[0], &view, config, log, &Arc::new(alive), Duration::ZERO);
         let epochs = EpochHistory::from_entries([(EPOCH, Offset::ZERO)]).unwrap();
         Self { leader, epochs, replicas, end: 0 }
     }

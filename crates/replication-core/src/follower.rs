@@ -1,9 +1,10 @@
 //! The follower of one partition in one leader epoch: what it fetches, and what it does with the leader's responses.
 
 use highwater_record::EpochHistory;
-use highwater_types::invariant;
+use highwater_types::invariant::Violation;
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
+use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, invariant};
 
 use crate::fetch::{EpochEnd, FollowerFetch, last_epoch};
 use crate::view::{LogOffsets, PartitionView};
@@ -85,8 +86,10 @@ pub struct Follower {
     high_watermark: Offset,
     /// The leader's high watermark in its last response. The log of this follower may end before it.
     leader_high_watermark: Offset,
-    /// The log has not been seen empty in this leader epoch, so its first records may be from another leader.
-    has_earlier_records: bool,
+    /// The log has been neither empty nor eligible in this leader epoch; see [`Self::on_compacted_response`].
+    may_be_outdated: bool,
+    needs_new_log: bool,
+    violation: Option<Violation>,
 }
 
 impl Follower {
@@ -97,8 +100,28 @@ impl Follower {
     /// would reject them.
     pub fn new(me: BrokerId, view: &PartitionView, log: LogOffsets, high_watermark: Offset) -> Self {
         let high_watermark = high_watermark.clamp(log.start, log.end);
-        let has_earlier_records = !log.is_empty();
-        Self { me, view: view.clone(), high_watermark, leader_high_watermark: high_watermark, has_earlier_records }
+        let may_be_outdated = !log.is_empty();
+        Self {
+            me,
+            view: view.clone(),
+            high_watermark,
+            leader_high_watermark: high_watermark,
+            may_be_outdated,
+            needs_new_log: false,
+            violation: None,
+        }
+    }
+
+    /// Returns the safety invariant that a response would have broken. That response has had no effects, and the caller
+    /// must stop fetching.
+    pub const fn violation(&self) -> Option<&Violation> {
+        self.violation.as_ref()
+    }
+
+    /// Returns whether the log can be neither continued nor truncated. The caller reports it as unrepairable, so that
+    /// it is kept until the leader's copy has been read back.
+    pub const fn needs_new_log(&self) -> bool {
+        self.needs_new_log
     }
 
     pub const fn view(&self) -> &PartitionView {
@@ -167,22 +190,21 @@ impl Follower {
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
-        self.checked(|follower| follower.apply_response(response, response.high_watermark, log, epochs))
+        self.checked(|follower| follower.apply_response(response, log, epochs))
     }
 
     /// Does the same as [`Follower::on_response`], for a compacted topic. `lacks_records`: some offsets of the response's
     /// batches have no record.
     ///
     /// Tombstones and markers are removed only while all replicas have them. That does not protect a log which was
-    /// empty since, so such a log must not combine what two leaders have kept.
+    /// emptied or restored from a snapshot since, and a replica can't know the latter. So if the leader has compacted
+    /// what a returning replica has yet to fetch, that replica copies the whole log again.
     ///
-    /// **Example**: offset 1 has `k=secret`, and offset 50 its tombstone. Broker 1 has both, and broker 2 has removed
-    /// both. A new replica copies offsets 0 to 9 from broker 1. Then broker 2 leads, and sends a filler for offset 50.
-    /// The replica would keep `k=secret` forever, so it truncates its log and copies all of it from broker 2.
+    /// **Example**: offset 1 has `k=secret`, and offset 50 its tombstone. The leader has removed both. A follower
+    /// restarts from a snapshot that ends at offset 10, and gets a filler for offset 50. It would keep `k=secret`.
     ///
-    /// Such a replica adopts no high watermark until it has reached the leader's. So its checkpoint tells after a
-    /// restart that the copy is unfinished. It truncates only if it lacks committed records, and so can't be eligible.
-    /// It keeps its records while the leader is unusable, because they may be the only intact ones.
+    /// A replica truncates only if it lacks committed records, and so can't be eligible. With fewer than two usable
+    /// in-sync replicas its records may be the only intact ones, so it [asks for a new log](Self::needs_new_log).
     pub fn on_compacted_response(
         &mut self,
         response: &LeaderResponse,
@@ -191,36 +213,30 @@ impl Follower {
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
         self.checked(|follower| {
-            follower.has_earlier_records &= !log.is_empty();
-            let PartitionView { isr, elr, unusable, leader, leader_epoch, .. } = &follower.view;
-            let is_unfinished_copy = follower.high_watermark <= log.start
+            let PartitionView { isr, elr, unusable, leader_epoch, .. } = &follower.view;
+            follower.may_be_outdated &= !log.is_empty() && !isr.contains(&follower.me) && !elr.contains(&follower.me);
+            let may_skip_tombstone = follower.may_be_outdated
+                && lacks_records
                 && log.end < response.high_watermark
-                && !isr.contains(&follower.me)
-                && !elr.contains(&follower.me);
-            if !is_unfinished_copy || response.position.leader_epoch != *leader_epoch || response.diverging.is_some() {
-                return follower.apply_response(response, response.high_watermark, log, epochs);
+                && response.position.leader_epoch == *leader_epoch
+                && follower.end_after_append(response, log, epochs).is_some()
+                && !mutation::is_on(Mutation::OldDiskContinuesItsLog);
+            if !may_skip_tombstone {
+                return follower.apply_response(response, log, epochs);
             }
-            let end = follower.end_after_append(response, log, epochs);
-            let is_leader_usable = leader.is_some_and(|leader| !unusable.contains(&leader));
-            if end.is_some() && lacks_records && follower.has_earlier_records && is_leader_usable {
-                follower.leader_high_watermark = response.high_watermark;
-                return vec![FollowerEffect::TruncateTo(log.start)];
+            follower.needs_new_log |= isr.iter().filter(|member| !unusable.contains(member)).count() < 2;
+            if follower.needs_new_log {
+                return Vec::new();
             }
-            let is_finished = end.is_some_and(|end| end >= response.high_watermark);
-            follower.apply_response(
-                response,
-                if is_finished { response.high_watermark } else { log.start },
-                log,
-                epochs,
-            )
+            follower.leader_high_watermark = response.high_watermark;
+            follower.high_watermark = log.start;
+            vec![FollowerEffect::TruncateTo(log.start)]
         })
     }
 
-    /// Returns the changes that a response asks for, with a high watermark of at most `committed`, or the log's start.
     fn apply_response(
         &mut self,
         response: &LeaderResponse,
-        committed: Offset,
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
@@ -234,7 +250,9 @@ impl Follower {
                 return Vec::new();
             }
             let effect = self.choose_truncation(diverging, response.log_start_offset, log, epochs);
-            self.move_high_watermark_with_log(effect, log);
+            if !self.admit_truncation(effect, log, epochs) {
+                return Vec::new();
+            }
             // T4: the follower adopts nothing else of this response, above all not its high watermark. After this
             // truncation the log may still diverge (T2), also below the leader's high watermark.
             return vec![effect];
@@ -250,7 +268,7 @@ impl Follower {
             effects.push(FollowerEffect::AdvanceStart(start));
             log.start = start;
         }
-        let high_watermark = committed.min(log.end).max(log.start);
+        let high_watermark = response.high_watermark.min(log.end).max(log.start);
         if high_watermark > self.high_watermark {
             self.high_watermark = high_watermark;
             effects.push(FollowerEffect::AdoptHighWatermark(high_watermark));
@@ -285,8 +303,8 @@ impl Follower {
                 ErrorCode::OffsetOutOfRange => match error.valid_offsets {
                     Some((start, _)) if follower.log_still_ends_at(&error.position, log, epochs) => {
                         reach::mark(Mark::FollowerOutOfRange);
-                        follower.move_high_watermark_with_log(FollowerEffect::RestartAt(start), log);
-                        FollowerReaction::RestartAt(start)
+                        let is_admitted = follower.admit_truncation(FollowerEffect::RestartAt(start), log, epochs);
+                        if is_admitted { FollowerReaction::RestartAt(start) } else { FollowerReaction::RetryLater }
                     }
                     _ => FollowerReaction::RetryLater,
                 },
@@ -364,14 +382,28 @@ impl Follower {
         }
     }
 
-    /// Keeps the high watermark within the log that `effect` leaves.
-    fn move_high_watermark_with_log(&mut self, effect: FollowerEffect, log: LogOffsets) {
-        match effect {
-            FollowerEffect::TruncateTo(offset) => {
-                self.high_watermark = self.high_watermark.min(offset.min(log.end));
+    /// Moves the high watermark into the log that `effect` leaves. Returns false, and notes a violation, if the effect
+    /// would remove committed records that no unclean election has given up.
+    fn admit_truncation(&mut self, effect: FollowerEffect, log: LogOffsets, epochs: &EpochHistory) -> bool {
+        let committed = self.high_watermark;
+        let remaining = match effect {
+            FollowerEffect::TruncateTo(offset) => committed.min(offset),
+            FollowerEffect::RestartAt(offset) => offset,
+            FollowerEffect::Append | FollowerEffect::AdvanceStart(_) | FollowerEffect::AdoptHighWatermark(_) => {
+                committed
             }
-            FollowerEffect::RestartAt(offset) => self.high_watermark = offset,
-            _ => {}
+        };
+        let predates_unclean_election = Some(last_epoch(epochs, log)) < self.view.unclean_epoch;
+        if remaining < committed && !predates_unclean_election && !mutation::is_any_on() {
+            self.violation = Some(Violation(format!(
+                "the leader of epoch {} does not have the committed offsets {remaining} to {} of this replica",
+                self.view.leader_epoch,
+                committed.plus(-1)
+            )));
+            reach::mark(Mark::TruncationRejected);
+            return false;
         }
+        self.high_watermark = remaining;
+        true
     }
 }

@@ -30,7 +30,7 @@ pub use error::FetchError;
 pub use fetch::{EpochEnd, FetchOutcome, FollowerFetch, last_epoch};
 pub use follower::{FetchPosition, Follower, FollowerEffect, FollowerReaction, LeaderError, LeaderResponse};
 pub use leader::{
-    AliveBrokers, Effects, IsrMember, Leader, LeaderConfig, Proposal, ProposalOutcome, ReplicaProgress,
+    AliveBrokers, Effects, InheritedLog, IsrMember, Leader, LeaderConfig, Proposal, ProposalOutcome, ReplicaProgress,
     isr_error_outcome,
 };
 pub use view::{LogOffsets, PartitionView};

@@ -27,6 +27,10 @@ pub struct PartitionView {
     pub partition_epoch: PartitionEpoch,
     /// The leader was chosen by an unclean election, and has not reported yet that others can join its ISR.
     pub recovering: bool,
+    /// The leader epoch that the last unclean election began. Committed records of earlier epochs may be lost.
+    pub unclean_epoch: Option<LeaderEpoch>,
+    /// The controller has accepted a [`crate::Proposal::inherited_epoch`] in this leader epoch.
+    pub has_abandoned_epochs: bool,
 }
 
 impl PartitionView {

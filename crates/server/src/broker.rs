@@ -319,7 +319,6 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
         rack: config.settings.rack.clone(),
         cluster_id: last_run.cluster_id,
         clean_shutdown: last_run.clean_shutdown,
-        kept_page_cache: last_run.kept_page_cache,
         cluster_time: Arc::clone(parts.replicas.clock.cluster_time()),
         data_dir_lock: last_run.data_dir_lock,
         data_dirs: parts.replicas.partitions.data_dir_paths(),

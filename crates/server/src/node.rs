@@ -14,7 +14,7 @@ use highwater_env::Env;
 use highwater_metadata::ClusterImage;
 use highwater_mirror::SourceDirectory;
 use highwater_settings::{BrokerSettings, Config, ControllerSettings, Limits};
-use highwater_storage::{Disk, RealDisk};
+use highwater_storage::{DataDirError, Disk, RealDisk, check_format};
 use highwater_tier::Bucket;
 use highwater_types::HostPort;
 use tokio::runtime::Handle;
@@ -98,8 +98,23 @@ impl NodeSetup {
 }
 
 impl BrokerSetup {
+    fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.clone().unwrap_or_else(|| Arc::new(RealDisk::default()))
+    }
+
+    /// Fails if a data dir has an unsupported format. The start of the broker reports all other errors. Blocks.
+    fn check_formats(&self) -> Result<(), ServerError> {
+        let disk = self.disk();
+        for dir in &self.config.settings.data_dirs {
+            if let Err(error @ DataDirError::Format { .. }) = check_format(&*disk, dir) {
+                return Err(self.failure(highwater_broker::StartError::DataDirs(error.into())));
+            }
+        }
+        Ok(())
+    }
+
     async fn start(&self, env: &Env) -> Result<BrokerHandle, ServerError> {
-        let disk = self.disk.clone().unwrap_or_else(|| Arc::new(RealDisk::default()));
+        let disk = self.disk();
         let files = || Arc::new(SourceFiles::new(self.config.mirror.sources_dir.clone())) as Arc<dyn SourceDirectory>;
         let sources = self.sources.clone().unwrap_or_else(files);
         let started = Broker::start(self.config.clone(), env.clone(), disk, self.tokens.clone(), sources).await;
@@ -147,6 +162,10 @@ impl Node {
         }
         let mut node = Self { env, controller: None, broker_setup: broker, broker: None };
         if let Some((setup, listener)) = controller.zip(listener) {
+            // If the broker is rejected, the previous release must still be able to open the controller's store.
+            if let Some(broker) = &node.broker_setup {
+                broker.check_formats()?;
+            }
             let store = setup.store.clone().map_or_else(|| Controller::open_store(&setup.config), Ok);
             let store = store.map_err(|error| setup.failure(error))?;
             let start = Controller::start_on(listener, setup.config.clone(), node.env.clone(), store);

@@ -83,8 +83,9 @@ settings! {
         join: bool = false;
 
         /// Disaster recovery, for when so many controllers have lost their disks that the rest can't elect a leader.
-        /// Set it to true, for one start, on the controllers without metadata: they then vote for the controller with
-        /// the newest surviving metadata. Changes that were only on the lost disks are lost.
+        /// Set it to true on all controllers, for one start. Those without metadata then vote for the one with the
+        /// newest surviving metadata, and a store that corruption has rolled back is accepted. The newest changes can
+        /// be lost, so the active controller sets the cluster config log.deletion.paused.
         rebuild_from_survivors: bool = false;
 
         /// The directory for the controller's vote, log and metadata. It must be persistent, and should have its own
@@ -113,6 +114,10 @@ settings! {
 
         /// Grace period in which a broker can reconnect after its connection closes, before it is fenced.
         fence_grace_ms: u32 = 100;
+
+        /// After a crash of all replicas, how long a partition waits for another replica to compare logs with. Then the
+        /// best available log is elected uncleanly, which loses records if that log is incomplete.
+        replica_wait_ms: u64 = 60_000;
 
         /// Default number of partitions of a new topic.
         default_partitions: u32 = 1, allowed 1..;

@@ -21,7 +21,7 @@ use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 use highwater_types::{BrokerEpoch, LeaderEpoch, Offset};
 
 use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors, replace_file, write_file};
@@ -30,9 +30,7 @@ use crate::log_directory::LogOrigin;
 
 pub(crate) const FILE_NAME: &str = "checkpoint";
 const MAGIC: u32 = 0x4857_4350;
-const SLOT_LEN: usize = 80;
-/// The length of a slot's first part, which ends with a CRC. Versions up to 0.4.0 read and write only this part.
-const POSITIONS_LEN: usize = 64;
+pub(crate) const SLOT_LEN: usize = 77;
 /// The slots lie in separate sectors, so that one torn sector can't hit both.
 const SLOT_POSITIONS: [u64; 2] = [0, 4096];
 
@@ -50,9 +48,10 @@ pub struct Checkpoint {
     pub doubt: Option<Offset>,
     /// The journal that may have records which the segments lack.
     pub journal: Option<JournalId>,
-    /// The origin in the log's entries in that journal. The file `topic-id` has it too, but without a CRC. Versions up to
-    /// 0.4.0 do not store it.
+    /// The origin in the log's entries in that journal. With it, they are found even if `topic-id` is corrupt.
     pub entry_origin: Option<LogOrigin>,
+    /// The log has [lost leader epochs or producer states](crate::Log::has_lost_state).
+    pub has_lost_state: bool,
 }
 
 impl Checkpoint {
@@ -63,60 +62,47 @@ impl Checkpoint {
 
     fn encode(&self, sequence: u64) -> [u8; SLOT_LEN] {
         let mut slot = [0; SLOT_LEN];
-        let mut at = 0;
-        let mut put = |bytes: &[u8]| {
-            slot[at..at + bytes.len()].copy_from_slice(bytes);
-            at += bytes.len();
-        };
-        put(&MAGIC.to_be_bytes());
-        put(&sequence.to_be_bytes());
+        let (body, crc) = slot.split_at_mut(SLOT_LEN - 4);
+        let mut fields: &mut [u8] = &mut *body;
+        fields.put_u32(MAGIC);
+        fields.put_u64(sequence);
         for offset in [self.start_offset, self.recovery_point, self.high_watermark] {
-            put(&offset.get().to_be_bytes());
+            fields.put_i64(offset.get());
         }
-        put(&self.closed_at.map_or(-1, Offset::get).to_be_bytes());
-        put(&self.doubt.map_or(-1, Offset::get).to_be_bytes());
-        put(&self.journal.map_or(0, |id| id.0.get()).to_be_bytes());
-        let crc = crc32c::crc32c(&slot[..POSITIONS_LEN - 4]);
-        slot[POSITIONS_LEN - 4..POSITIONS_LEN].copy_from_slice(&crc.to_be_bytes());
-        if let Some(origin) = self.entry_origin {
-            let (epochs, origin_crc) = slot[POSITIONS_LEN..].split_at_mut(SLOT_LEN - POSITIONS_LEN - 4);
-            epochs[..8].copy_from_slice(&origin.run.get().to_be_bytes());
-            epochs[8..].copy_from_slice(&origin.leader_epoch.get().to_be_bytes());
-            origin_crc.copy_from_slice(&crc32c::crc32c_append(crc, epochs).to_be_bytes());
-        }
+        fields.put_i64(self.closed_at.map_or(-1, Offset::get));
+        fields.put_i64(self.doubt.map_or(-1, Offset::get));
+        fields.put_u64(self.journal.map_or(0, |id| id.0.get()));
+        let origin = self.entry_origin.unwrap_or(LogOrigin::OLDEST);
+        fields.put_i64(origin.run.get());
+        fields.put_i32(origin.leader_epoch.get());
+        fields.put_u8(self.has_lost_state.into());
+        crc.copy_from_slice(&crc32c::crc32c(body).to_be_bytes());
         slot
     }
 
-    /// Decodes the second part of a slot. Its CRC continues `positions_crc`, that of the first part. So it does not count
-    /// if an older version has overwritten only the first part.
-    fn decode_origin(bytes: &[u8], positions_crc: u32) -> Option<LogOrigin> {
-        let (mut epochs, crc) = bytes.split_last_chunk()?;
-        if *crc != crc32c::crc32c_append(positions_crc, epochs).to_be_bytes() {
-            return None;
-        }
-        let run = BrokerEpoch::new(epochs.try_get_i64().ok()?);
-        Some(LogOrigin { run, leader_epoch: LeaderEpoch::new(epochs.try_get_i32().ok()?) })
-    }
-
     fn decode(slot: &[u8]) -> Option<(u64, Self)> {
-        let (positions, origin) = slot.split_at_checked(POSITIONS_LEN)?;
-        let (body, crc) = positions.split_last_chunk()?;
-        let crc = u32::from_be_bytes(*crc);
-        if crc != crc32c::crc32c(body) || body[..4] != MAGIC.to_be_bytes() {
+        let (body, crc) = slot.get(..SLOT_LEN)?.split_last_chunk::<4>()?;
+        if *crc != crc32c::crc32c(body).to_be_bytes() {
             return None;
         }
-        let number = |index: usize| body[4 + 8 * index..12 + 8 * index].try_into().map(i64::from_be_bytes).ok();
-        let offset = |index| number(index).filter(|offset| *offset >= 0).map(Offset::new);
+        let offset = |number: i64| (number >= 0).then(|| Offset::new(number));
+        let mut fields = body.strip_prefix(&MAGIC.to_be_bytes())?;
+        let sequence = fields.get_u64();
         let checkpoint = Self {
-            start_offset: offset(1)?,
-            recovery_point: offset(2)?,
-            high_watermark: offset(3)?,
-            closed_at: offset(4),
-            doubt: offset(5),
-            journal: NonZeroU64::new(number(6)? as u64).map(JournalId),
-            entry_origin: Self::decode_origin(origin, crc),
+            start_offset: offset(fields.get_i64())?,
+            recovery_point: offset(fields.get_i64())?,
+            high_watermark: offset(fields.get_i64())?,
+            closed_at: offset(fields.get_i64()),
+            doubt: offset(fields.get_i64()),
+            journal: NonZeroU64::new(fields.get_u64()).map(JournalId),
+            entry_origin: {
+                let run = BrokerEpoch::new(fields.get_i64());
+                let origin = LogOrigin { run, leader_epoch: LeaderEpoch::new(fields.get_i32()) };
+                (origin != LogOrigin::OLDEST).then_some(origin)
+            },
+            has_lost_state: fields.get_u8() != 0,
         };
-        Some((number(0)? as u64, checkpoint))
+        Some((sequence, checkpoint))
     }
 }
 
@@ -355,13 +341,16 @@ mod tests {
     }
 
     #[test]
-    fn the_origin_counts_only_with_the_positions_that_it_was_written_with() {
-        let with_origin = Checkpoint { entry_origin: Some(LogOrigin::OLDEST), ..state(1) };
-        let mut slot = with_origin.encode(1);
-        assert_eq!(Checkpoint::decode(&slot), Some((1, with_origin)));
-        assert_eq!(Checkpoint::decode(&slot[..POSITIONS_LEN]), Some((1, state(1))));
-        slot[..POSITIONS_LEN].copy_from_slice(&state(2).encode(3)[..POSITIONS_LEN]);
-        assert_eq!(Checkpoint::decode(&slot), Some((3, state(2))));
+    fn the_checksum_covers_the_whole_slot() {
+        let origin = LogOrigin { run: BrokerEpoch::new(5), leader_epoch: LeaderEpoch::new(3) };
+        let checkpoint = Checkpoint { entry_origin: Some(origin), has_lost_state: true, ..state(1) };
+        let slot = checkpoint.encode(7);
+        assert_eq!(Checkpoint::decode(&slot), Some((7, checkpoint)));
+        for bit in 0..SLOT_LEN * 8 {
+            let mut flipped = slot;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Checkpoint::decode(&flipped), None, "bit {bit}");
+        }
     }
 
     #[test]

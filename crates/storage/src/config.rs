@@ -5,7 +5,6 @@ use std::sync::Arc;
 use highwater_types::{Durability, TopicConfig};
 
 use crate::cache::CacheBudget;
-use crate::created_logs::CreatedLogsFile;
 use crate::journal::Journal;
 use crate::status::DirStatus;
 
@@ -33,8 +32,6 @@ pub struct LogConfig {
     pub status: Arc<DirStatus>,
     /// The journal of the data dir, which is set in the same way.
     pub journal: Arc<Journal>,
-    /// The data dir's list of created logs, which is set in the same way.
-    pub created_logs: Arc<CreatedLogsFile>,
 }
 
 /// The settings of a compacted topic.
@@ -92,7 +89,6 @@ impl Default for LogConfig {
             cache_budget: Arc::new(CacheBudget::new(128 << 20)),
             status: Arc::default(),
             journal: Arc::default(),
-            created_logs: Arc::default(),
         };
         base.with_topic(&TopicConfig::default())
     }

@@ -3,8 +3,7 @@
 //! **Invariants**
 //! - One process uses it at a time (a lock file).
 //! - It belongs to one broker of one cluster, and has an id and a known format version (`meta.json`, see [`meta`]).
-//! - It says in which runs of that broker it was unfenced (`runs`, see [`ServiceRun`]).
-//! - It lists the logs that were created in it (`created-logs`, see [`CreatedLogs`]).
+//! - It says in which runs of that broker it was unfenced (`runs`, see [`service`]).
 //! - It has a [`Journal`] only until its logs are closed.
 //! - Its clean-shutdown marker is removed durably before any log changes, but not by a start that is rejected ([`locked`]).
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
@@ -13,13 +12,13 @@
 //!   [`LogOrigin`] of the run that created it.
 //! - Directories that are not known are never touched (T43).
 
+mod conversion;
 mod copies;
 mod directories;
 mod journal;
 mod locked;
 mod meta;
 mod new_logs;
-mod page_cache;
 mod removal;
 mod retired;
 mod scrub;
@@ -35,7 +34,6 @@ use highwater_types::{BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, TimestampMs
 use serde::{Deserialize, Serialize};
 
 use crate::config::LogConfig;
-use crate::created_logs::{CreatedLogs, CreatedLogsFile};
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
 use crate::journal::Journal;
@@ -50,13 +48,13 @@ use meta::DataDirMeta;
 use removal::set_directory_aside;
 use service::Runs;
 
+pub use conversion::check_format;
 pub use copies::finish_interrupted_copies;
 pub(crate) use copies::{AdoptError, remove_directory};
 pub use locked::LockedDataDir;
 pub use meta::give_clones_new_ids;
 pub use new_logs::NewLog;
 pub use scrub::ScrubProgress;
-pub use service::ServiceRun;
 
 const LOCK_FILE: &str = "lock";
 const META_FILE: &str = "meta.json";
@@ -100,8 +98,6 @@ pub struct OpenedDataDir {
     /// The broker epoch of the run that closed the data dir cleanly. `None` after an unclean stop, and for a new data
     /// dir.
     pub was_clean: Option<BrokerEpoch>,
-    /// The broker epoch of the last run, if nothing that it wrote can have been lost since, even without an fsync.
-    pub kept_page_cache: Option<BrokerEpoch>,
     /// The partitions that have a log in the data dir.
     pub partitions: Vec<TopicPartition>,
     /// Partitions with a complete copy from another data dir, which may still have the original. They become a part of
@@ -133,9 +129,6 @@ pub struct DataDir {
     origins_at_start: BTreeMap<TopicPartition, LogOrigin>,
     /// The placeholders that were found or created. An open log removes its own from the disk, but not from here.
     placeholders: Mutex<BTreeMap<TopicPartition, Placeholder>>,
-    created_logs: Arc<CreatedLogsFile>,
-    /// The list that an earlier run has left, until it is taken.
-    created_logs_at_start: Mutex<Option<CreatedLogs>>,
     scrub: Mutex<Option<ScrubProgress>>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
@@ -153,7 +146,7 @@ impl DataDir {
         Self::open_locked(LockedDataDir::lock(disk, path, broker)?, new_id, reserve_bytes)
     }
 
-    /// Opens or creates the data dir, and removes its clean-shutdown marker. If it has no id yet, it gets `new_id`, which
+    /// Opens, converts or creates the data dir, and removes its clean-shutdown marker. A new one gets `new_id`, which
     /// must be random. Appends are rejected while less than `reserve_bytes` are free. Blocks, so call it at start-up.
     pub fn open_locked(
         locked: LockedDataDir,
@@ -165,7 +158,8 @@ impl DataDir {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
         let file_id = disk.file_id(path).map_err(io)?;
         let created = meta.is_none();
-        let meta = meta.map_or_else(|| DataDirMeta::create(&*disk, path, broker, new_id), Ok)?;
+        let mut meta = meta.map_or_else(|| DataDirMeta::create(&*disk, path, broker, new_id), Ok)?;
+        conversion::convert(&*disk, path, &mut meta)?;
         let marker_path = path.join(CLEAN_FILE);
         if disk.exists(&marker_path) {
             disk.remove_file(&marker_path).map_err(io)?;
@@ -177,10 +171,7 @@ impl DataDir {
         let previous_journal = journal::read_previous(&*disk, path).map_err(io)?;
         // A log that has moved here is used before its new name is durable.
         let journal = Journal::new(Arc::clone(&status), previous_journal, partitions.iter().chain(&copied).copied());
-        let kept_page_cache = page_cache::run_with_same_page_cache(&*disk, path);
         let this = Self {
-            created_logs: Arc::default(),
-            created_logs_at_start: Mutex::new(CreatedLogs::load(&*disk, path)),
             scrub: Mutex::new(scrub::load_progress(&*disk, path)),
             disk,
             path: path.to_owned(),
@@ -198,13 +189,10 @@ impl DataDir {
             placeholders: Mutex::new(placeholders),
             lock: Mutex::new(Some(lock)),
         };
-        if this.id().is_nil() {
-            this.set_id(new_id)?;
-        }
         this.refresh_space().map_err(io)?;
         // From the start, so that the replicas here do not lead before anybody has looked at the disk again.
         this.status.set_short_of_space(this.status.is_full());
-        Ok((Arc::new(this), OpenedDataDir { was_clean, kept_page_cache, partitions, copied, created }))
+        Ok((Arc::new(this), OpenedDataDir { was_clean, partitions, copied, created }))
     }
 
     pub fn path(&self) -> &Path {
@@ -220,7 +208,7 @@ impl DataDir {
 
     /// Returns the last run in which this data dir was in use. `served` is the last run in which the broker itself
     /// was unfenced.
-    pub fn last_in_use(&self, served: BrokerEpoch) -> ServiceRun {
+    pub fn last_in_use(&self, served: BrokerEpoch) -> BrokerEpoch {
         self.runs.lock().1.last_in_use(served)
     }
 
@@ -229,18 +217,17 @@ impl DataDir {
         self.runs.lock().1.latest()
     }
 
-    /// Notes durably that the broker is about to be unfenced with this data dir. `served` is the last run in which the
-    /// broker was unfenced before. Call this once, before the controllers hear that the broker is ready. It needs no
+    /// Notes durably that the broker is about to be unfenced with this data dir, in `run`. `served` is the last run in
+    /// which it was unfenced before. Call this once, before the controllers hear that the broker is ready. It needs no
     /// disk space. Blocks.
-    pub fn begin_run(&self, run: ServiceRun, served: BrokerEpoch) -> Result<(), DataDirError> {
-        let _ = self.current_run.set(run.broker_epoch);
+    pub fn begin_run(&self, run: BrokerEpoch, served: BrokerEpoch) -> Result<(), DataDirError> {
+        let _ = self.current_run.set(run);
         let mut runs = self.runs.lock();
         let next = runs.1.with_next_run(run, served);
         let io = |source| DataDirError::Io { path: self.path.join(RUNS_FILE), source };
         let bytes = serde_json::to_vec(&next).map_err(|error| io(error.into()))?;
         runs.0.replace(&bytes).map_err(io)?;
         runs.1 = next;
-        self.note_page_cache(run.broker_epoch);
         Ok(())
     }
 
@@ -365,12 +352,7 @@ impl DataDir {
     }
 
     fn complete_config(&self, config: LogConfig) -> LogConfig {
-        LogConfig {
-            status: self.status.clone(),
-            journal: self.journal.clone(),
-            created_logs: self.created_logs.clone(),
-            ..config
-        }
+        LogConfig { status: self.status.clone(), journal: self.journal.clone(), ..config }
     }
 
     /// Returns when a partition's directory was created; `None`: not known.

@@ -7,8 +7,9 @@
 //! Nothing is written when the log start offset moves past an epoch, because the checkpoint has the start offset.
 //!
 //! **Invariants**
-//! - Replaying the records gives the history of leader epochs, at least up to the recovery point. Above it, recovery
-//!   takes the epochs from the batches.
+//! - Replaying the records gives the history of leader epochs, at least up to the recovery point. Above it, the
+//!   journal has each durable batch whose epoch the file lacks.
+//! - An epoch is written before its first batch. So the file lacks it only after a power loss.
 //! - A corrupt file stays as it is until [`EpochFile::rewrite`] has replaced it by a whole one. So a crash in between
 //!   never leaves a part of the history that passes for all of it.
 //!
@@ -26,6 +27,7 @@ use highwater_record::EpochHistory;
 use highwater_types::{LeaderEpoch, Offset};
 
 use crate::disk::{self, Disk, OpenMode};
+use crate::log::copy_range;
 
 pub(crate) const FILE_NAME: &str = "leader-epochs";
 const RECORD_LEN: usize = 24;
@@ -121,7 +123,7 @@ pub(crate) struct EpochFile {
     path: PathBuf,
     len: u64,
     /// Records that could not be written for want of disk space or of a file descriptor. So a log can be truncated on a
-    /// full disk (T46). Nothing becomes durable before they are written.
+    /// full disk (T46). Nothing is appended or becomes durable before they are written.
     waiting: Vec<EpochRecord>,
 }
 
@@ -192,27 +194,31 @@ impl EpochFile {
     /// Appends a record, to the page cache. Without disk space or a free file descriptor the record waits.
     pub(crate) fn append(&mut self, disk: &dyn Disk, record: EpochRecord) -> io::Result<()> {
         self.waiting.push(record);
-        self.write_waiting(disk).map(drop)
+        match self.write_waiting(disk) {
+            Err(error) if disk::is_shortage(&error) => Ok(()),
+            written => written,
+        }
     }
 
-    /// Writes the records that have waited. Returns whether nothing waits any more.
-    pub(crate) fn write_waiting(&mut self, disk: &dyn Disk) -> io::Result<bool> {
+    /// Writes the records that have waited. After an error the rest of them still waits.
+    pub(crate) fn write_waiting(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.waiting.is_empty() {
-            return Ok(true);
+            return Ok(());
         }
-        let file = match disk.open(&self.path, OpenMode::ReadWrite) {
-            Err(error) if disk::is_out_of_descriptors(&error) => return Ok(false),
-            file => file?,
-        };
+        let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         while let Some(record) = self.waiting.first() {
-            match file.write_at(self.len, &[IoSlice::new(&record.encode())]) {
-                Err(error) if disk::is_disk_full(&error) => return Ok(false),
-                written => written?,
-            }
+            file.write_at(self.len, &[IoSlice::new(&record.encode())])?;
             self.waiting.remove(0);
             self.len += RECORD_LEN as u64;
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Fsyncs the file. Its records are written once more, because an earlier fsync may have failed (T44). Blocks.
+    pub(crate) fn flush(&self, disk: &dyn Disk) -> io::Result<()> {
+        let file = disk.open(&self.path, OpenMode::ReadWrite)?;
+        copy_range(&*file, 0, self.len, &*file, 0)?;
+        file.sync_blocking()
     }
 
     /// Returns whether records wait to be written.
@@ -308,7 +314,7 @@ mod tests {
             assert_eq!(EpochFile::load(&*disk, dir).unwrap().corrupt, is_corrupt, "nothing is written yet");
             for room in 1..=5 {
                 hardware.set_capacity(file.len + RECORD_LEN as u64);
-                let is_whole = file.write_waiting(&*disk).unwrap();
+                let is_whole = file.write_waiting(&*disk).is_ok();
                 let replayed = EpochFile::load(&*disk, dir).unwrap();
                 assert_eq!((is_whole, replayed.corrupt), (room == 5, room < 5), "{is_corrupt} {room}");
             }

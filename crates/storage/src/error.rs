@@ -45,12 +45,14 @@ pub enum OpenError {
         "the directory {path} belongs to partition {found}, not to {expected}: it was moved or renamed",
         path = path.display()
     )]
-    WrongPartition { path: PathBuf, expected: TopicPartition, found: String },
-    #[error(
-        "the file {path} is corrupt ({what}); remove the partition's directory to fetch it again from its leader",
-        path = path.display()
-    )]
-    Corrupt { path: PathBuf, what: String },
+    WrongPartition { path: PathBuf, expected: TopicPartition, found: TopicPartition },
+}
+
+impl OpenError {
+    /// Returns whether the device could not read a block of the log. Another attempt would most likely fail too.
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if crate::disk::is_failed_read(source))
+    }
 }
 
 /// Why an append failed. None of its records is in the log.
@@ -60,7 +62,7 @@ pub enum AppendError {
     Empty,
     #[error("no space left on the data dir: free some, or add retention; reads continue")]
     DiskFull,
-    #[error("the broker has no free file descriptor for the files of this new log: raise its limit (ulimit -n)")]
+    #[error("the broker has no free file descriptor for the files of this log: raise its limit (ulimit -n)")]
     OutOfDescriptors,
     #[error("the data dir is offline: {0}")]
     Offline(Arc<str>),
@@ -151,6 +153,8 @@ pub enum LogError {
     NotCorrupt(CorruptRange),
     #[error("the log can't be truncated until the unreadable segment with {0} is repaired")]
     Unreadable(CorruptRange),
+    #[error("the log can't be truncated inside the corrupt records that begin at offset {0}")]
+    TruncatesIntoCorruption(Offset),
 }
 
 impl LogError {
@@ -160,7 +164,7 @@ impl LogError {
             Self::Offline(_) | Self::Io(_) => ErrorCode::StorageOffline,
             Self::Closed => ErrorCode::BrokerShuttingDown,
             Self::DiskFull => ErrorCode::DiskFull,
-            Self::Unreadable(_) => ErrorCode::CorruptData,
+            Self::Unreadable(_) | Self::TruncatesIntoCorruption(_) => ErrorCode::CorruptData,
             Self::NotCorrupt(_) => ErrorCode::Internal,
         }
     }
@@ -182,19 +186,9 @@ pub enum HealError {
         "can't heal with the batch at offset {offset}: its leader epoch is {found}, but this log knows epoch {known}"
     )]
     OtherEpoch { offset: Offset, found: LeaderEpoch, known: LeaderEpoch },
-    /// Other records before the range are corrupt. Note them, and heal them first.
-    #[error("can't heal {range} before {earlier}, which are corrupt too")]
-    EarlierCorruption { range: CorruptRange, earlier: CorruptRange },
-    #[error("can't compare the compacted logs: {0} are corrupt on the peer")]
-    PeerCorrupt(CorruptRange),
-    #[error("can't compare the compacted logs: {0}")]
-    Peer(String),
-    #[error("can't compare the compacted logs: {0}")]
-    Batch(#[from] highwater_record::BatchError),
-    #[error("can't heal {0}: records of either log were truncated or deleted meanwhile")]
-    Changed(CorruptRange),
-    #[error(transparent)]
-    Log(#[from] LogError),
+    /// The whole log has to be fetched again, unless another peer has the lost batches.
+    #[error("can't heal {0}: the log is compacted, and the fetched batches may differ from the lost ones")]
+    NotIdentical(CorruptRange),
     #[error("can't heal the segment {path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
 }

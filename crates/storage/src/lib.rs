@@ -31,7 +31,6 @@ mod cache;
 mod checkpoint;
 mod compaction;
 mod config;
-mod created_logs;
 mod data_dir;
 mod disk;
 pub mod dump;
@@ -54,13 +53,12 @@ mod time_index;
 
 pub use cache::CacheBudget;
 pub use compaction::{
-    Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Pruned, Rewritten, Settlement,
+    Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, Rewritten, Settlement,
 };
 pub use config::{CompactionConfig, LogConfig};
-pub use created_logs::{CreatedLogs, CreatedLogsFile};
 pub use data_dir::{
-    DataDir, DataDirError, LockedDataDir, NewLog, OpenedDataDir, ScrubProgress, ServiceRun, finish_interrupted_copies,
-    give_clones_new_ids,
+    DataDir, DataDirError, LockedDataDir, NewLog, OpenedDataDir, ScrubProgress, check_format,
+    finish_interrupted_copies, give_clones_new_ids,
 };
 pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileCalls, FileId, OpenMode, RealDisk, is_disk_full,
@@ -71,8 +69,8 @@ pub use flusher::{FlushHandle, Flushable, Flusher};
 pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, GiveUpJob, HealJob, Healed,
-    Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, PeerLog, PeerRead, ReadPlan, Replacement,
-    RestoredFiles, SalvageJob, Salvaged, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
+    Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, Replacement, RestoredFiles,
+    SalvageJob, Salvaged, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

@@ -14,6 +14,8 @@ use crate::{index, segment, time_index};
 
 /// The file that says which partition the directory belongs to (T21).
 pub(crate) const TOPIC_ID_FILE: &str = "topic-id";
+/// The length of the last line of that file: eight hexadecimal digits and a line break.
+const CHECKSUM_LINE_LEN: usize = 9;
 
 /// When a log was created. The broker tells by it whether the log is outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,11 +39,36 @@ pub(crate) struct DirectoryOwner {
 }
 
 impl DirectoryOwner {
-    /// Returns one line with the partition. If the origin is known, one line each follows with its two epochs.
-    fn encode(self) -> String {
+    /// Returns one line with the partition, one for each epoch of a known origin, and one with their checksum.
+    pub(crate) fn encode(self) -> String {
         let origin = self.origin.map(|origin| format!("{}\n{}\n", origin.run, origin.leader_epoch));
-        format!("{}\n{}", self.partition, origin.unwrap_or_default())
+        let lines = format!("{}\n{}", self.partition, origin.unwrap_or_default());
+        format!("{lines}{}", checksum_line(lines.as_bytes()))
     }
+
+    /// Returns `None` if the file is torn or corrupt.
+    fn decode(file: &[u8]) -> Option<Self> {
+        let (lines, checksum) = file.split_at(file.len().checked_sub(CHECKSUM_LINE_LEN)?);
+        if checksum == checksum_line(lines).as_bytes() { Self::parse_lines(lines) } else { None }
+    }
+
+    /// Parses the lines before the checksum. A log without epochs counts as older than any other.
+    pub(crate) fn parse_lines(lines: &[u8]) -> Option<Self> {
+        let lines: Vec<&str> = str::from_utf8(lines).ok()?.strip_suffix('\n')?.split('\n').collect();
+        let (partition, origin) = match lines[..] {
+            [partition] => (partition, LogOrigin::OLDEST),
+            [partition, run, leader_epoch] => {
+                let run = BrokerEpoch::new(run.parse().ok()?);
+                (partition, LogOrigin { run, leader_epoch: LeaderEpoch::new(leader_epoch.parse().ok()?) })
+            }
+            _ => return None,
+        };
+        Some(Self { partition: parse_partition(partition)?, origin: Some(origin) })
+    }
+}
+
+fn checksum_line(lines: &[u8]) -> String {
+    format!("{:08x}\n", crc32c::crc32c(lines))
 }
 
 /// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.
@@ -54,24 +81,14 @@ pub(crate) fn parse_partition(name: &str) -> Option<TopicPartition> {
 /// Returns when the directory was created, if the directory belongs to `partition` and still says it.
 pub(crate) fn origin(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Result<Option<LogOrigin>> {
     let Some(found) = disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096)? else { return Ok(None) };
-    Ok(found.strip_prefix(format!("{partition}\n").as_bytes()).and_then(parse_origin))
-}
-
-/// Parses what follows the line with the partition. A missing epoch counts as older than any that was written down.
-fn parse_origin(lines: &[u8]) -> Option<LogOrigin> {
-    if lines.is_empty() {
-        return Some(LogOrigin::OLDEST);
-    }
-    let (run, rest) = str::from_utf8(lines).ok()?.split_once('\n')?;
-    let leader_epoch = rest.strip_suffix('\n').and_then(|epoch| epoch.parse().ok());
-    Some(LogOrigin {
-        run: BrokerEpoch::new(run.parse().ok()?),
-        leader_epoch: leader_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch::new),
-    })
+    Ok(DirectoryOwner::decode(&found).filter(|owner| owner.partition == partition).and_then(|owner| owner.origin))
 }
 
 /// Marks a new directory as `owner`'s. Fails if the directory belongs to another partition. Returns when it was
 /// created.
+///
+/// A torn or corrupt file is written again, because the directory's name has the partition too. An existing log then
+/// has no origin: that of `owner` could make an outdated log look new.
 pub(crate) fn claim_directory(
     disk: &dyn Disk,
     dir: &Path,
@@ -79,22 +96,20 @@ pub(crate) fn claim_directory(
 ) -> Result<Option<LogOrigin>, OpenError> {
     let path = dir.join(TOPIC_ID_FILE);
     let io = |source| OpenError::Io { path: path.clone(), source };
-    let expected = format!("{}\n", owner.partition);
-    let found = disk::read_small_file(disk, &path, 4096).map_err(io)?.unwrap_or_default();
-    if let Some(origin) = found.strip_prefix(expected.as_bytes()) {
-        return Ok(parse_origin(origin));
-    }
-    // A crash right after the file was created can leave a part of its content, with zeroes in between. Then it is
-    // written again.
-    let is_part = |(found, expected): (&u8, u8)| *found == 0 || *found == expected;
-    if found.iter().zip(expected.bytes()).all(is_part)
-        && found.iter().skip(expected.len()).all(|byte| is_origin_byte(*byte))
-    {
-        write_owner(disk, dir, owner).map_err(io)?;
-        return Ok(owner.origin);
-    }
-    let found = String::from_utf8_lossy(&found).trim().to_owned();
-    Err(OpenError::WrongPartition { path: dir.to_owned(), expected: owner.partition, found })
+    let file = disk::read_small_file(disk, &path, 4096).map_err(io)?.unwrap_or_default();
+    let origin = match DirectoryOwner::decode(&file) {
+        Some(found) if found.partition == owner.partition => return Ok(found.origin),
+        Some(DirectoryOwner { partition: found, .. }) => {
+            return Err(OpenError::WrongPartition { path: dir.to_owned(), expected: owner.partition, found });
+        }
+        None if !file.is_empty() && content(disk, dir).map_err(io)? == DirectoryContent::Log => {
+            tracing::warn!(path = %path.display(), "a log's topic-id file is corrupt or torn, and is written again");
+            None
+        }
+        None => owner.origin,
+    };
+    write_owner(disk, dir, DirectoryOwner { origin, ..owner }).map_err(io)?;
+    Ok(origin)
 }
 
 /// Marks a directory as `owner`'s, whatever it has said before. Returns the file, which is not synced.
@@ -132,10 +147,6 @@ pub(crate) fn content(disk: &dyn Disk, dir: &Path) -> io::Result<DirectoryConten
     } else {
         DirectoryContent::NoRecords
     })
-}
-
-fn is_origin_byte(byte: u8) -> bool {
-    byte == 0 || byte == b'\n' || byte == b'-' || byte.is_ascii_digit()
 }
 
 /// Returns the base offset that is the name of a segment's file, if the file has this extension.

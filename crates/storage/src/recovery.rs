@@ -51,6 +51,7 @@ use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_b
 use crate::scan::{Fault, Scanned, Scanner};
 use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
 use crate::time_index;
+use epochs::StoredEpochs;
 use missing_checkpoint::open_checkpoint;
 pub use report::RecoveryReport;
 
@@ -63,6 +64,7 @@ struct Recovery<'a> {
     /// The broker was shut down cleanly.
     was_clean: bool,
     epochs: EpochHistory,
+    stored_epochs: StoredEpochs,
     report: RecoveryReport,
     /// The leader epoch of the last batch that was scanned. If a batch above the recovery point has an older one, it
     /// had been truncated before the crash, and the disk has brought it back.
@@ -71,6 +73,8 @@ struct Recovery<'a> {
     unsynced_indexes: Vec<PathBuf>,
     /// The log's batches in the journal, until the scan arrives at their segment.
     journaled: Vec<JournaledRun>,
+    /// The journal of the previous run has batches of this log.
+    has_journaled_batches: bool,
 }
 
 /// A segment as recovery has scanned it.
@@ -101,7 +105,8 @@ pub(crate) fn recover(
     let bases = segment_base_offsets(disk, dir).map_err(at(dir))?;
     let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
     // This creates the last files of a new log, and makes the names of all of them durable.
-    let (checkpoint_file, checkpoint, has_checkpoint) = open_checkpoint(disk, dir, &bases).map_err(at(dir))?;
+    let (checkpoint_file, checkpoint, has_checkpoint) =
+        open_checkpoint(disk, dir, &bases, options.clean).map_err(at(dir))?;
     let mut recovery = Recovery {
         disk,
         dir,
@@ -109,11 +114,13 @@ pub(crate) fn recover(
         checkpoint,
         checkpoint_file,
         was_clean: options.clean,
+        stored_epochs: StoredEpochs::of(&replayed, checkpoint.recovery_point),
         epochs: replayed.history,
         report: RecoveryReport::default(),
         latest_epoch: LeaderEpoch::NONE,
         unsynced_indexes: Vec::new(),
         journaled: Vec::new(),
+        has_journaled_batches: false,
     };
     recovery.report.created = !has_checkpoint && bases.is_empty();
     recovery.report.origin = origin;
@@ -129,20 +136,23 @@ pub(crate) fn recover(
             let segments = recovery.scan_with_journal(&bases, partition, has_checkpoint).map_err(at(dir))?;
             reach::mark_if(options.clean && !recovery.report.created, Mark::CleanShutdownContradicted);
             if must_rebuild_epochs {
-                recovery.epochs = recovery.epochs_from_batches(&segments).map_err(at(dir))?;
+                recovery.rebuild_epochs(&segments).map_err(at(dir))?;
             }
             recovery.finish_segments(segments).map_err(at(dir))?
         }
     };
     let start = recovery.checkpoint.start_offset;
     let before = recovery.epochs.clone();
-    // A log whose records were all deleted keeps its latest epoch, by which an unclean election tells its age.
+    // A log whose records were all deleted keeps its latest epoch, which tells whether the metadata is older.
     let is_emptied = start == active.end && start > Offset::ZERO;
     recovery.epochs.truncate_from(if is_emptied { start.next() } else { active.end });
     recovery.epochs.truncate_before(start);
     let epochs_changed = recovery.epochs != before || recovery.epochs != epochs_on_disk(disk, dir).map_err(at(dir))?;
     if epochs_changed || must_rebuild_epochs {
         epoch_file = epoch_file.rewrite(disk, &recovery.epochs).map_err(at(dir))?;
+    }
+    if !recovery.report.clean {
+        recovery.leave_previous_journal(&mut epoch_file).map_err(at(dir))?;
     }
     let end = active.end;
     let recovered = RecoveredLog {
@@ -182,7 +192,7 @@ impl Recovery<'_> {
                 continue;
             }
             let len = self.disk.open(&segment.log_path(), OpenMode::Read)?.len()?;
-            let newest = time_index::TimeIndex::load_verified(self.disk, &segment, len)?.last();
+            let newest = time_index::TimeIndex::load(self.disk, &segment.path(time_index::EXTENSION))?.last();
             let Some(newest) = newest.filter(|entry| u64::from(entry.relative) == end.distance_from(*base)) else {
                 return Ok(None);
             };
@@ -223,8 +233,7 @@ impl Recovery<'_> {
         has_checkpoint: bool,
     ) -> io::Result<Vec<ScannedSegment>> {
         let named = self.checkpoint.journal;
-        let needs_previous =
-            if has_checkpoint { named.is_some() && named != self.config.journal.id() } else { !bases.is_empty() };
+        let needs_previous = if has_checkpoint { self.names_previous_journal() } else { !bases.is_empty() };
         if !needs_previous {
             return self.scan(bases);
         }
@@ -235,6 +244,7 @@ impl Recovery<'_> {
         let last = leftover.runs.last().filter(|run| run.header.origin == origin || origin == LogOrigin::OLDEST);
         let journaled_to = last.map(JournaledRun::end);
         self.journaled = leftover.runs.into_iter().filter(|run| run.header.origin == origin).collect();
+        self.has_journaled_batches = !self.journaled.is_empty();
         let segments = self.scan(bases)?;
         let end = segments.last().map_or(Offset::ZERO, |scanned| scanned.end);
         if leftover.may_be_incomplete || journaled_to > Some(end) {
@@ -246,11 +256,29 @@ impl Recovery<'_> {
             );
             self.write_doubt(end)?;
         }
-        if self.checkpoint.journal.take().is_some() {
-            self.checkpoint.entry_origin = None;
+        Ok(segments)
+    }
+
+    fn names_previous_journal(&self) -> bool {
+        self.checkpoint.journal.is_some() && self.checkpoint.journal != self.config.journal.id()
+    }
+
+    /// Makes the leader epochs of the journaled batches durable, and then removes the journal from the checkpoint. Like
+    /// the replay of those batches, this fails if it has something to add and the disk is full.
+    fn leave_previous_journal(&mut self, epoch_file: &mut EpochFile) -> io::Result<()> {
+        if self.stored_epochs == StoredEpochs::BehindJournal {
+            epoch_file.write_waiting(self.disk)?;
+        }
+        if self.has_journaled_batches {
+            epoch_file.flush(self.disk)?;
+            // An earlier recovery may have died between the rename of that file and the fsync after it.
+            self.disk.sync_dir_blocking(self.dir)?;
+        }
+        if self.names_previous_journal() {
+            self.checkpoint = Checkpoint { journal: None, entry_origin: None, ..self.checkpoint };
             self.checkpoint_file.write_durably(self.disk, self.checkpoint)?;
         }
-        Ok(segments)
+        Ok(())
     }
 
     /// Scans all segments in order. Truncates the log at the first fault above the recovery point, and notes the

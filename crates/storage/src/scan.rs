@@ -30,6 +30,8 @@ pub enum Fault {
     Epoch { latest: LeaderEpoch, found: LeaderEpoch },
     #[error("the batch has another leader epoch than those from the journal before it")]
     Foreign,
+    #[error("the batch has leader epoch {0}, which neither the file of the epochs nor the journal confirms")]
+    UnconfirmedEpoch(LeaderEpoch),
     #[error("the batch's CRC-32C is wrong")]
     Crc,
 }

@@ -175,7 +175,7 @@ impl Indexer {
     /// Loads the indexes from their files. Entries of the offset index that go beyond the time index are dropped.
     pub(crate) fn load(disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<Self> {
         let mut offsets = OffsetIndex::load(disk, &segment.path(index::EXTENSION), len)?;
-        let times = TimeIndex::load_verified(disk, segment, len)?;
+        let times = TimeIndex::load(disk, &segment.path(time_index::EXTENSION))?;
         offsets.truncate_after(times.last().map_or(0, |entry| entry.relative));
         let max_timestamp = times.last().map(|entry| entry.max_timestamp);
         Ok(Self { offsets, times, max_timestamp, bytes_since_entry: 0 })

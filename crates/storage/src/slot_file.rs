@@ -11,7 +11,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, is_failed_read, write_file};
 
 const MAGIC: u32 = 0x4857_534c;
 const SLOT_POSITIONS: [u64; 2] = [0, 4096];
@@ -29,25 +29,33 @@ pub struct SlotFile {
 }
 
 impl SlotFile {
-    /// Opens the file. If there is none, creates it durably and without content. Returns the newest content that is
-    /// whole.
+    /// Opens the file, and returns the newest content that is whole and readable. If there is no file, or neither slot
+    /// can be read, creates one durably and without content.
     pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<(Self, Option<Vec<u8>>)> {
-        let is_new = !disk.exists(path);
-        let file = disk.open(path, OpenMode::Create)?;
-        if is_new {
-            for position in SLOT_POSITIONS {
-                file.write_at(position, &[IoSlice::new(&[0; SLOT_BYTES])])?;
-            }
-            file.sync_blocking()?;
-            path.parent().map_or(Ok(()), |directory| disk.sync_dir_blocking(directory))?;
+        if !disk.exists(path) {
+            return Ok((Self::create(disk, path)?, None));
         }
-        let mut newest: Option<(u64, Vec<u8>)> = None;
-        for position in SLOT_POSITIONS {
-            let found = decode(&file.read_at(position, SLOT_BYTES)?);
-            newest = newest.into_iter().chain(found).max_by_key(|(sequence, _)| *sequence);
-        }
+        let file = disk.open(path, OpenMode::ReadWrite)?;
+        let slots = match SLOT_POSITIONS.map(|position| file.read_at(position, SLOT_BYTES)) {
+            [Err(error), Err(_)] if is_failed_read(&error) => return Ok((Self::create(disk, path)?, None)),
+            [Err(error), Err(_)] => return Err(error),
+            slots => slots.into_iter().flatten(),
+        };
+        let newest = slots.filter_map(|slot| decode(&slot)).max_by_key(|(sequence, _)| *sequence);
         let sequence = newest.as_ref().map_or(0, |(sequence, _)| *sequence);
         Ok((Self { file, sequence }, newest.map(|(_, content)| content)))
+    }
+
+    /// Keeps an existing file if the new one can't be read either. The device has then failed as a whole, and may
+    /// return.
+    fn create(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        let temporary = path.with_extension("tmp");
+        let file = write_file(disk, &temporary, &[0; 2 * SLOT_BYTES])?;
+        file.sync_blocking()?;
+        file.read_at(0, SLOT_BYTES)?;
+        disk.rename(&temporary, path)?;
+        path.parent().map_or(Ok(()), |directory| disk.sync_dir_blocking(directory))?;
+        Ok(Self { file, sequence: 0 })
     }
 
     /// Replaces the content by another one of at most 4,000 bytes. It is durable when this returns. Blocks on a sync.
@@ -107,6 +115,24 @@ mod tests {
             let found = found.map_or(0, |content| content[0]);
             assert!(found == replaced || found == replaced + 1, "seed {seed}: {found} after {replaced}");
         }
+    }
+
+    #[test]
+    fn a_file_without_a_readable_slot_is_replaced_unless_the_whole_device_fails() {
+        let hardware = SimDisk::new(1);
+        let path = Path::new("/slots");
+        let open = || SlotFile::open(&*hardware.mount(), path);
+        open().unwrap().0.replace(b"a").unwrap();
+        hardware.fail_reads(Some("/"));
+        assert!(open().is_err());
+        hardware.fail_reads(None);
+        assert_eq!(open().unwrap().1, Some(b"a".to_vec()));
+
+        SLOT_POSITIONS.into_iter().for_each(|position| hardware.make_unreadable(path, position).unwrap());
+        let (mut file, content) = open().unwrap();
+        assert_eq!(content, None);
+        file.replace(b"b").unwrap();
+        assert_eq!(open().unwrap().1, Some(b"b".to_vec()));
     }
 
     #[test]

@@ -2,11 +2,7 @@
 //! index. A sealed segment has one more at its end, for all of its records. The index can be rebuilt.
 //!
 //! Retention deletes records by this index, and searches skip records by it. So its file ends with a CRC, and counts as
-//! missing if that is wrong. Versions up to 0.4.0 ignore the CRC, because it is shorter than an entry, and remove it when
-//! they write to the file.
-//!
-//! One corrupt entry in a file without a CRC does no harm either. Its last entry is [checked against the
-//! batches](TimeIndex::load_verified), and a [search](TimeIndex::search_start) relies on no single entry.
+//! missing if that is wrong.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -14,13 +10,9 @@ use std::path::Path;
 use highwater_types::{Offset, TimestampMs};
 
 use crate::disk::{Disk, OpenMode};
-use crate::index::{self, OffsetIndex};
-use crate::scan::{Scanned, Scanner};
-use crate::segment::{Segment, locate_batch};
 
 pub(crate) const EXTENSION: &str = "timeindex";
 const ENTRY_LEN: usize = 12;
-const CRC_LEN: usize = 4;
 
 /// Each record of the segment that lies before its base offset plus `relative` has the timestamp `max_timestamp` or an
 /// earlier one.
@@ -50,26 +42,13 @@ pub(crate) struct TimeIndex {
 impl TimeIndex {
     /// Reads the entries up to the first one that can't be right. The index is empty if the file's CRC is wrong.
     pub(crate) fn load(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        Self::read(disk, path).map(|(index, _)| index)
-    }
-
-    /// Loads the index of a segment of `len` bytes, so that its last entry can be trusted. If the file has no CRC, this
-    /// reads the batches between the last two entries, and returns an empty index if they contradict the last one.
-    pub(crate) fn load_verified(disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<Self> {
-        let (index, has_crc) = Self::read(disk, &segment.path(EXTENSION))?;
-        Ok(if has_crc || !index.is_contradicted(disk, segment, len)? { index } else { Self::default() })
-    }
-
-    /// The result also says whether the file has a CRC.
-    fn read(disk: &dyn Disk, path: &Path) -> io::Result<(Self, bool)> {
         let bytes = crate::disk::read_index(disk, path)?;
         let mut index = Self::default();
         let (entries, rest) = bytes.as_chunks::<ENTRY_LEN>();
-        let has_crc = rest.len() == CRC_LEN;
         let crc = crc32c::crc32c(entries.as_flattened());
-        if has_crc && rest != crc.to_be_bytes() {
+        if !bytes.is_empty() && rest != crc.to_be_bytes() {
             tracing::warn!(path = %path.display(), "a time index is corrupt or torn; it is ignored, and a start rebuilds it");
-            return Ok((index, has_crc));
+            return Ok(index);
         }
         for bytes in entries {
             let [a, b, c, d, e, f, g, h, i, j, k, l] = *bytes;
@@ -85,31 +64,7 @@ impl TimeIndex {
             index.entries.push(entry);
         }
         index.crc = if index.len() == entries.len() { crc } else { crc32c::crc32c(&index.encode_from(0)) };
-        Ok((index, has_crc))
-    }
-
-    /// Returns whether the last entry does not follow from the one before it and the batches in between. Corrupt batches
-    /// contradict nothing.
-    fn is_contradicted(&self, disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<bool> {
-        let Some((last, earlier)) = self.entries.split_last() else { return Ok(false) };
-        let base = segment.base;
-        let from = earlier.last().map_or(base, |entry| base.plus(entry.relative.into()));
-        let to = base.plus(last.relative.into());
-        let candidate = OffsetIndex::load(disk, &segment.path(index::EXTENSION), len)?.floor(base, from);
-        let file = disk.open(&segment.log_path(), OpenMode::Read)?;
-        let start = locate_batch(&*file, (base, Offset::MAX), len, &[candidate], from)?.unwrap_or_else(|stop| stop);
-        let mut scanner = Scanner::new(&*file, start.1, start.0, len).headers_only();
-        let mut newest = earlier.last().map(|entry| entry.max_timestamp);
-        while scanner.expected_offset() < to {
-            match scanner.next()? {
-                Scanned::Batch { header, position } if scanner.has_valid_crc(position, &header)? => {
-                    newest = newest.max(Some(header.max_timestamp));
-                }
-                Scanned::Batch { .. } | Scanned::Bad(_) => return Ok(false),
-                Scanned::End => break,
-            }
-        }
-        Ok((scanner.expected_offset(), newest) != (to, Some(last.max_timestamp)))
+        Ok(index)
     }
 
     fn encode_from(&self, from: usize) -> Vec<u8> {
@@ -142,11 +97,9 @@ impl TimeIndex {
     }
 
     /// Returns an offset before which every record is older than `timestamp`. A search for that time can begin there.
-    ///
-    /// This is the offset of the last but one entry that is older. So it holds even if one entry is corrupt.
     pub(crate) fn search_start(&self, base: Offset, timestamp: TimestampMs) -> Offset {
         let after = self.entries.partition_point(|entry| entry.max_timestamp < timestamp);
-        after.checked_sub(2).map_or(base, |index| base.plus(self.entries[index].relative.into()))
+        after.checked_sub(1).map_or(base, |index| base.plus(self.entries[index].relative.into()))
     }
 
     /// Removes the entries that cover records at the segment's base offset plus `relative`, or later. The others also

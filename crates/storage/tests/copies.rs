@@ -12,7 +12,7 @@ use highwater_record::{Batch, BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_storage::{
     CompactionConfig, CompactionLimits, CopyEnd, CorruptRange, DataDir, DataDirError, Log, LogConfig, LogCopy,
-    OpenedDataDir, ReadPlan, ServiceRun, finish_interrupted_copies,
+    OpenedDataDir, ReadPlan, finish_interrupted_copies,
 };
 use highwater_types::{
     BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence,
@@ -67,8 +67,7 @@ fn start(hardware: &SimDisk, run: i64) -> (Vec<Arc<DataDir>>, Option<usize>) {
         let names = dir.disk().read_dir(dir.path()).unwrap().into_iter().filter(|entry| entry.is_dir);
         let leftovers: Vec<_> = names.filter(|entry| entry.name != partition().to_string()).collect();
         assert_eq!(leftovers, [], "in {}", dir.path().display());
-        let service = ServiceRun { broker_epoch: BrokerEpoch::new(run), data_dirs: 2 };
-        dir.begin_run(service, BrokerEpoch::new(run - 1)).unwrap();
+        dir.begin_run(BrokerEpoch::new(run), BrokerEpoch::new(run - 1)).unwrap();
     }
     (opened.into_iter().map(|(dir, _)| dir).collect(), with_partition.first().copied())
 }
@@ -301,8 +300,7 @@ fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
     let (dir, _) =
         DataDir::open(world.hardware.mount(), Path::new("/a"), BrokerId::new(1), DataDirId::from_u128(1), 1000)
             .unwrap();
-    let service = ServiceRun { broker_epoch: BrokerEpoch::new(2), data_dirs: 1 };
-    dir.begin_run(service, BrokerEpoch::new(1)).unwrap();
+    dir.begin_run(BrokerEpoch::new(2), BrokerEpoch::new(1)).unwrap();
     world.hardware.crash(Crash::Process);
 
     let open = |path: &str| {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use highwater_record::{Batch, BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk};
-use highwater_storage::{DataDir, Log, LogConfig, NewLog, ServiceRun, SyncJob};
+use highwater_storage::{DataDir, Log, LogConfig, NewLog, SyncJob};
 use highwater_types::{
     BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId,
     TopicPartition,
@@ -115,7 +115,7 @@ fn open(hardware: &SimDisk, is_full: bool) -> Step<(Arc<DataDir>, Vec<Replica>)>
     hardware.set_capacity(if is_full { RESERVE_BYTES } else { u64::MAX });
     let (dir, _) =
         DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), DataDirId::from_u128(1), RESERVE_BYTES)?;
-    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(1), data_dirs: 1 }, BrokerEpoch::NONE)?;
+    dir.begin_run(BrokerEpoch::new(1), BrokerEpoch::NONE)?;
     let open_log = |index| Ok(Replica { log: block_on(dir.open_log(partition(index), config(), NOW))?.0, job: None });
     let replicas = (0..LOGS).map(open_log).collect::<Step<_>>()?;
     hardware.set_capacity(u64::MAX);

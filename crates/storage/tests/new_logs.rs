@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use highwater_record::{BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk, View};
-use highwater_storage::{AppendError, CreatedLogs, DataDir, Log, LogConfig, NewLog, OpenedDataDir, ServiceRun};
+use highwater_storage::{AppendError, DataDir, Log, LogConfig, NewLog, OpenedDataDir};
 use highwater_types::{
     BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId,
     TopicPartition,
@@ -29,7 +29,7 @@ fn open(disk: &SimDisk) -> (Arc<DataDir>, OpenedDataDir) {
 fn start(disk: &SimDisk) -> Arc<DataDir> {
     let (dir, _) = open(disk);
     dir.maintain_journal(1 << 20);
-    dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    dir.begin_run(BrokerEpoch::new(5), BrokerEpoch::NONE).unwrap();
     dir
 }
 
@@ -69,7 +69,7 @@ fn recover(disk: &SimDisk, crash: Crash) -> Vec<(i64, Option<Offset>)> {
 }
 
 #[test]
-fn a_hundred_logs_and_their_first_records_share_two_fsyncs_of_files() {
+fn a_hundred_logs_and_their_first_records_share_one_fsync_of_a_file() {
     let disk = SimDisk::new(1);
     let dir = start(&disk);
     let before = (disk.sync_count(), disk.open_files());
@@ -77,7 +77,7 @@ fn a_hundred_logs_and_their_first_records_share_two_fsyncs_of_files() {
     logs.iter_mut().for_each(|log| append(log, 10).unwrap());
     let jobs: Vec<_> = logs.iter_mut().map(|log| log.begin_sync().unwrap()).collect();
     jobs.iter().for_each(|job| block_on(job.run()).unwrap());
-    assert_eq!((disk.sync_count(), disk.open_files()), (before.0 + 2, before.1), "the format version and the journal");
+    assert_eq!((disk.sync_count(), disk.open_files()), (before.0 + 1, before.1), "the journal");
     assert_eq!(recover(&disk, Crash::PowerLosingAll), vec![(1, None); 100]);
 }
 
@@ -177,18 +177,12 @@ fn a_new_log_is_readable_after_a_restart_on_a_completely_full_disk_and_gets_its_
 }
 
 #[test]
-fn a_clean_shutdown_leaves_directories_that_older_versions_can_open() {
+fn a_clean_shutdown_leaves_no_placeholder() {
     let disk = SimDisk::new(1);
     let (dir, mut log) = one_new_log(&disk);
-    let format_version = || {
-        let meta = highwater_storage::read_small_file(&**dir.disk(), Path::new("/data/meta.json"), 4096).unwrap();
-        serde_json::from_slice::<serde_json::Value>(&meta.unwrap()).unwrap()["format_version"].as_u64()
-    };
-    assert_eq!(format_version(), Some(3));
     assert!(dir.remove_journal().is_err(), "the log needs it");
     log.flush_and_close(Offset::new(1)).unwrap();
     dir.remove_journal().unwrap();
-    assert_eq!(format_version(), Some(1));
     assert!(!disk.files().iter().any(|file| file.to_string_lossy().contains(".new-")));
     assert_eq!(recover(&disk, Crash::PowerLosingAll), [(1, None)]);
 }
@@ -202,20 +196,6 @@ fn closing_a_small_flushed_log_takes_one_fsync() {
     let before = disk.sync_count();
     log.flush_and_close(Offset::new(1)).unwrap();
     assert_eq!(disk.sync_count() - before, 1);
-}
-
-/// Returns a data dir that lists the logs that are created in it.
-fn start_listing(disk: &SimDisk) -> Arc<DataDir> {
-    let dir = start(disk);
-    dir.begin_created_logs(&CreatedLogs { run: BrokerEpoch::new(5), logs: [].into() }).unwrap();
-    dir
-}
-
-/// Returns whether a start after `crash` finds the first log listed, and whether it finds the log itself.
-fn is_listed_and_found(disk: &SimDisk, crash: Crash) -> (bool, bool) {
-    disk.crash(crash);
-    let (dir, found) = open(disk);
-    (dir.take_created_logs().unwrap().logs.contains_key(&partition(0)), found.partitions == [partition(0)])
 }
 
 /// The ways in which a new log gets its first durable record.
@@ -251,44 +231,23 @@ fn write_first_record(dir: &Arc<DataDir>, way: FirstRecord) -> Option<()> {
 }
 
 #[test]
-fn after_a_power_loss_at_any_call_a_log_with_durable_records_is_listed_and_a_listed_log_exists() {
+fn after_a_power_loss_at_any_call_a_new_log_has_its_durable_record_and_is_not_in_doubt() {
     use FirstRecord::*;
     for way in [InBulk, WithFirstSync, InJournal, InSegment, AtClose] {
         for seed in 0..24 {
             let is_durable_after = |calls| {
                 let disk = SimDisk::new(seed);
-                let dir = start_listing(&disk);
+                let dir = start(&disk);
                 disk.end_run_after(calls);
                 let is_durable = write_first_record(&dir, way).is_some();
-                let (is_listed, is_found) = is_listed_and_found(&disk, Crash::Power);
-                assert!(is_durable <= is_listed && is_listed <= is_found, "{way:?}, seed {seed}, call {calls}");
-                let logs = recover(&disk, Crash::Process);
+                let logs = recover(&disk, Crash::Power);
+                assert!(!is_durable || logs == [(1, None)], "{way:?}, seed {seed}, call {calls}");
                 assert!(logs.iter().all(|(_, doubt)| doubt.is_none()), "{way:?}, seed {seed}, call {calls}");
                 is_durable
             };
             assert!((0..1000).any(is_durable_after), "{way:?}, seed {seed}");
         }
     }
-}
-
-#[test]
-fn logs_that_are_created_one_by_one_share_one_fsync_of_the_list_when_they_get_records() {
-    let fsyncs_after = |start: fn(&SimDisk) -> Arc<DataDir>| {
-        let disk = SimDisk::new(1);
-        let dir = start(&disk);
-        let before = disk.sync_count();
-        let open = |index| block_on(dir.open_log(partition(index), LogConfig::default(), NOW)).unwrap().0;
-        let mut logs: Vec<Log> = (0..12).map(open).collect();
-        logs.iter_mut().for_each(sync);
-        let created = disk.sync_count() - before;
-        for log in &mut logs {
-            append(log, 10).unwrap();
-            sync(log);
-        }
-        (created, disk.sync_count() - before)
-    };
-    let (created, written) = fsyncs_after(start);
-    assert_eq!(fsyncs_after(start_listing), (created, written + 1));
 }
 
 #[test]
@@ -303,32 +262,4 @@ fn the_directory_of_a_new_log_needs_no_second_fsync() {
     assert_eq!(disk.names_in(&path, View::Durable), disk.names_in(&path, View::Cached));
     disk.fail_dir_syncs(None);
     assert_eq!(recover(&disk, Crash::PowerLosingAll), [(1, None)]);
-}
-
-#[test]
-fn a_log_that_is_emptied_after_its_first_sync_is_listed_durably() {
-    let disk = SimDisk::new(1);
-    let dir = start_listing(&disk);
-    let (mut log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
-    sync(&mut log);
-    log.restart_at(Offset::new(100), &[]).unwrap();
-    assert_eq!(is_listed_and_found(&disk, Crash::PowerLosingAll), (true, true));
-}
-
-#[test]
-fn a_log_that_can_acknowledge_before_its_first_sync_is_listed_before_that() {
-    let replicated = |config: LogConfig| LogConfig { fsyncs_appends: false, ..config };
-    for case in ["created as replicated", "changed to replicated", "emptied"] {
-        let disk = SimDisk::new(1);
-        let dir = start_listing(&disk);
-        let config =
-            if case == "created as replicated" { replicated(LogConfig::default()) } else { LogConfig::default() };
-        let (mut log, _) = block_on(dir.open_log(partition(0), config, NOW)).unwrap();
-        match case {
-            "changed to replicated" => log.update_config(replicated(log.config().clone())),
-            "emptied" => log.restart_at(Offset::new(100), &[]).unwrap(),
-            _ => {}
-        }
-        assert_eq!(is_listed_and_found(&disk, Crash::Process), (true, true), "{case}");
-    }
 }

@@ -32,7 +32,8 @@ pub enum Durability {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UncleanElection {
-    /// No unclean election. The partition stays offline until an eligible replica returns.
+    /// The partition stays offline until a replica returns that has had every committed record. The election is still
+    /// unclean if no comparison of the logs proves that one of them is complete.
     #[default]
     None,
     /// An unclean election takes place once every last-known eligible replica has had the chance to return. The
@@ -83,7 +84,7 @@ pub struct TierConfig {
     pub local_retention_ms: Option<u64>,
     /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes` counts.
     pub local_retention_bytes: Option<u64>,
-    /// Tiering or snapshots may be disabled although that deletes the records in the bucket.
+    /// Snapshots may be disabled although that deletes them from the bucket.
     pub deletes_on_disable: bool,
     /// The topic is not tiered, and is uploaded as a whole at intervals.
     pub is_backed_up: bool,
@@ -227,8 +228,8 @@ topic_config_keys! {
     "message.timestamp.after.max.ms", "3600000", "-1 (no limit) or a whole number of milliseconds",
         "timestamps further in the future are rejected; ignored with LogAppendTime";
     "unclean.leader.election", "none", "none, balanced or proactive",
-        "whether a replica that may lack committed records can lead if no other can: never (none), once the others had \
-         time to return (balanced), immediately (proactive)";
+        "whether a replica that was out of sync can lead if no other can: only if all in-sync logs are corrupt \
+         (none), once the others had time to return (balanced), immediately (proactive)";
     "errors.deadletterqueue.group.enable", "false", "true or false",
         "whether queues may write their dead letters to this topic; its name must also begin with \"dlq.\"";
     "remote.storage.enable", "false", "true or false",
@@ -241,7 +242,7 @@ topic_config_keys! {
     "remote.log.copy.disable", "false", "true or false",
         "with remote.storage.enable: pauses uploads and local retention; records in the bucket stay until they expire";
     "remote.log.delete.on.disable", "false", "true or false",
-        "whether remote.storage.enable or backup.enable may be set to false, which deletes the records in the bucket";
+        "whether backup.enable may be set to false, which deletes the snapshots in the bucket";
     "backup.enable", "false", "true or false",
         "whether snapshots of the whole topic are uploaded to the bucket; for compacted topics";
 }

@@ -134,9 +134,6 @@ error_codes! {
     /// The batch's sequence number does not follow the producer's last one in this partition. A batch between
     /// them is missing, or the batch is older than those that the partition remembers.
     OutOfOrderSequence = 44, false, NotApplied;
-    /// Brokers up to 0.4.0 send this for a batch that is older than those that they remember. It does not prove that
-    /// the batch is stored.
-    DuplicateSequence = 45, false, NotApplied;
     /// The partition has forgotten this producer, and the batch does not start at sequence number 0.
     UnknownProducerId = 46, false, NotApplied;
     /// A newer epoch of the same producer has already written to this partition.

@@ -19,18 +19,10 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(u32);
 
 impl FeatureLevel {
-    /// The level of version 0.1.0, and of every new cluster.
-    pub const INITIAL: Self = Self(1);
-    /// Group configs in the metadata, and share groups in `__consumer_offsets`.
-    pub const QUEUES: Self = Self(2);
-    /// Tiers in the metadata. An older broker would apply retention to records that are not uploaded.
-    pub const TIERS: Self = Self(3);
-    /// Cluster configs in the metadata.
-    pub const CLUSTER_CONFIGS: Self = Self(4);
-    /// Mirrors in the metadata. An older broker would accept writes to their topics.
-    pub const MIRRORS: Self = Self(5);
+    /// The lowest level that a cluster can have. Builds that state a lower one are rejected.
+    pub const INITIAL: Self = Self(6);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::MIRRORS;
+    pub const SUPPORTED: Self = Self::INITIAL;
 
     pub const fn new(level: u32) -> Self {
         Self(level)

@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 /// The version of the files in the data directory of a broker or a controller. A node checks it before it reads or
 /// changes any of its data.
 ///
-/// A release raises the version of a directory only when it first writes something that the previous release would
-/// misread. Until then, the node can be rolled back. A JSON field that may be ignored needs no new version.
+/// Only the modules named `conversion` in `highwater-storage` and `highwater-controller` know earlier versions. A JSON
+/// field that may be ignored needs no new version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FormatVersion(u32);
 
 impl FormatVersion {
-    /// The version of 0.1.0. Controllers have it, and brokers' data directories without a journal.
-    pub const FIRST: Self = Self(1);
-    /// The data directory of a broker has a journal, without which its logs may lack records.
-    pub const JOURNAL: Self = Self(2);
-    /// The data directory of a broker may also have logs of which only a placeholder and the journal know.
-    pub const PLACEHOLDERS: Self = Self(3);
+    /// The version that this build reads and writes.
+    pub const CURRENT: Self = Self(5);
+
+    pub const fn new(version: u32) -> Self {
+        Self(version)
+    }
 }
 
 impl fmt::Display for FormatVersion {
@@ -35,12 +35,12 @@ pub struct FormatHeader {
 }
 
 impl FormatHeader {
-    /// Fails unless this build can use the directory. `newest` is the newest version that it knows for that kind.
-    pub fn check(&self, newest: FormatVersion) -> Result<(), UnsupportedFormat> {
+    /// Returns the version of the directory. Fails if it has none, or a newer one than this build.
+    pub fn version(&self) -> Result<FormatVersion, UnsupportedFormat> {
         match self.format_version {
-            Some(found) if found > newest => Err(UnsupportedFormat::Newer { found, newest }),
-            Some(found) if found >= FormatVersion::FIRST => Ok(()),
-            Some(_) | None => Err(UnsupportedFormat::Unreleased),
+            Some(found) if found > FormatVersion::CURRENT => Err(UnsupportedFormat::Newer { found }),
+            Some(found) => Ok(found),
+            None => Err(UnsupportedFormat::Older),
         }
     }
 }
@@ -49,13 +49,20 @@ impl FormatHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsupportedFormat {
     #[error(
-        "was written by a development build from before version 0.1.0, whose format is not supported; start with an \
-         empty data directory, or read the records with the build that wrote them"
+        "was written by a version before 0.6.0, which this build can't convert; its data is unchanged. Upgrade the \
+         cluster to 0.6.0 first, or start with an empty data directory"
     )]
-    Unreleased,
+    Older,
     #[error(
-        "has format version {found}, and this build supports only versions up to {newest}; keep the directory, and start \
-         this node with the newer release that wrote it"
+        "was not shut down cleanly, so this build can't convert it; its data is unchanged. Start this broker and the \
+         controllers with 0.6.0, wait until the broker is online, and stop it with SIGTERM. If the controllers are \
+         already converted, see docs/guides/upgrades.md"
     )]
-    Newer { found: FormatVersion, newest: FormatVersion },
+    Unclean,
+    #[error(
+        "has format version {found}, and this build supports only version {current}; keep the directory, and start \
+         this node with the newer release that wrote it",
+        current = FormatVersion::CURRENT
+    )]
+    Newer { found: FormatVersion },
 }

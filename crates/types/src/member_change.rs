@@ -41,9 +41,8 @@ pub struct MemberChange {
     pub host: String,
     /// The number of the group's other members at that time.
     pub other_members: u32,
-    /// See [`MemberStatus::rebalance_timeout`]. `None` if the coordinator runs version 0.4.0 or older.
-    #[serde(default)]
-    pub rebalance_timeout: Option<Duration>,
+    /// See [`MemberStatus::rebalance_timeout`].
+    pub rebalance_timeout: Duration,
 }
 
 /// The ways in which a member joins or leaves.

@@ -64,6 +64,8 @@ mutations! {
         "compaction removes a tombstone that a replica may not have received yet";
     OldDiskIsNewest = "old-disk-is-newest", "T53", "P1 P2",
         "an older copy of a data dir counts as the one that was last in use";
+    CrashedReplicaStaysEligible = "crashed-replica-stays-eligible", "T17", "P1 P2",
+        "a replica that has crashed may lead before its log is compared with another one";
     RemovedFilesUnnoticed = "removed-files-unnoticed", "T52", "P1 P2 liveness",
         "a broker does not notice that somebody removes the files of its partitions";
     SilentControllersAreEmpty = "silent-controllers-are-empty", "T52", "P1 P2 liveness",

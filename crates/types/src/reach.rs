@@ -97,13 +97,13 @@ marks! {
     }
     "election" {
         ElectedFromElr = "a replica from the ELR is elected";
+        CorruptLogRefetched = "a replica has to replace its corrupt compacted log by a copy of the leader's";
         UnusableLeaderStays = "a leader with corrupt or offline data stays, because no other replica can lead";
         OnlyUnusableCopies = "all replicas with every committed record are unusable";
         UncleanElectionGivesUpRecords = "an unclean election gives up records that another replica has";
         UncleanElectionWithoutAll = "an unclean election does not wait for a replica";
-        UncleanElectionWaits = "an unclean election waits for a broker that may have more records";
+        UncleanElectionWaits = "an election waits for another log to compare";
         EveryLogGone = "a partition begins empty, because no replica can get its log back";
-        OutdatedAfterRestore = "a replica has to begin with an empty log after a restore of the metadata";
         RestoredTwice = "the same backup of the metadata was restored twice";
         MetadataRestored = "a broker proves that the metadata was restored from a backup";
         LogFoundOutsideReplicas = "after a restore, a broker that the metadata does not name has a log";
@@ -111,8 +111,7 @@ marks! {
         ProposedMemberRestarted = "a proposed member of the ISR has restarted since its fetch";
         StaleIsrProposal = "an ISR proposal is based on an older partition epoch";
         ProposalEndsLeaderEpoch = "an accepted ISR proposal begins a new leader epoch";
-        DoubtfulCopyLeavesElr = "a replica leaves the ELR, because recovery has truncated its log";
-        ReturnedCopyIsEligible = "a replica whose disk is back may lead again";
+        DoubtfulCopyLeavesElr = "a candidate for an election reports that recovery has truncated its log";
         IsolatedBrokerLeft = "leadership leaves a broker that has lost its link to another broker";
         ClientsSentAway = "an isolated broker sends its clients to other brokers";
         DeletionUnconfirmed = "retention or compaction waits, because no controller confirms the metadata";
@@ -130,6 +129,7 @@ marks! {
         FollowerEpochDeleted = "the leader has deleted all records of a follower's last leader epoch";
         LateTruncationIgnored = "a response asks for a truncation of a log that has changed since the fetch";
         CommittedRecordsDiverge = "a follower gives up records below its high watermark";
+        TruncationRejected = "a safety check stops a follower that would truncate committed records";
         DivergedBeforeStart = "two logs diverge before the start of one of them";
         FollowerOutOfRange = "a follower empties its log, because the leader can't continue it";
         FollowerChangeFailed = "a follower can't append or truncate";
@@ -161,7 +161,6 @@ marks! {
         MovedAwayTwice = "a partition leaves a broker again before its first log is gone";
         OutdatedLogReplaced = "an outdated log is renamed until the leader has responded";
         LogSetAside = "a log is renamed and kept, because it may have records that the leader lacks";
-        SetAsideLogPutBack = "a log that was set aside is put back, because the leader is gone";
         MovedBackBeforeDeletion = "a partition moves back to a broker that has kept its old log";
         KeptLogUsedAgain = "a log that was kept becomes that of a replica again";
         MoveNotConfirmed = "a log that has moved away stays, because the leader's report does not prove enough";
@@ -236,7 +235,12 @@ pub fn mark_if(condition: bool, mark: Mark) {
     }
 }
 
+/// Returns whether this process has reached the branch. Returns false in a release build.
+pub fn is_reached(mark: Mark) -> bool {
+    REACHED[mark as usize].load(Ordering::Relaxed)
+}
+
 /// Returns the marks that this process has reached, in the order of the table. Returns none in a release build.
 pub fn reached() -> impl Iterator<Item = Mark> {
-    Mark::ALL.iter().copied().filter(|mark| REACHED[*mark as usize].load(Ordering::Relaxed))
+    Mark::ALL.iter().copied().filter(|mark| is_reached(*mark))
 }

@@ -52,7 +52,7 @@ pub struct DataDirCheck {
     pub is_cordoned: bool,
     /// Why the data dir is offline. `None` if it is in use.
     pub error: Option<String>,
-    /// The id of the data dir (KIP-858). `None` if the broker runs version 0.4.0 or older.
+    /// The id of the data dir (KIP-858), if the broker has stated a valid one.
     pub id: Option<DataDirId>,
 }
 

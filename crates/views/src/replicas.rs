@@ -15,8 +15,7 @@ pub struct ReplicaProgress {
     /// The end of what the replica has acknowledged, exclusive. `None`: it has acknowledged nothing yet in this leader
     /// epoch.
     pub acknowledged_offset: Option<Offset>,
-    /// The end of what the replica has fsynced, exclusive. `None`: it has not fetched from this leader yet, or the leader
-    /// runs a release that does not report it.
+    /// The end of what the replica has fsynced, exclusive. `None`: it has not fetched from this leader yet.
     #[serde(skip)]
     pub durable_offset: Option<Offset>,
     /// True if the replica is in sync (in the ISR).

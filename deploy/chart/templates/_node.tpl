@@ -1,7 +1,6 @@
 {{/* The values of the tier, as a map. It is empty for controllers, and without a bucket. */}}
 {{- define "highwater.tier" -}}
-{{- /* An upgrade from 0.3.0 with --reuse-values has no such values. */}}
-{{- $tier := (first .).Values.tier | default dict }}
+{{- $tier := (first .).Values.tier }}
 {{- if and $tier.bucket (eq (last .) "broker") }}{{ toYaml $tier }}{{ else }}{}{{ end }}
 {{- end }}
 

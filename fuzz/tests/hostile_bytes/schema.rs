@@ -4,8 +4,9 @@ use highwater_fuzz::schema::{check_avro_schema, check_protobuf_schema};
 
 #[test]
 fn an_avro_reference_that_wraps_another_named_type_is_rejected() {
-    let common = r#"{"name": "A", "type": {"type": "fixed", "name": "B", "size": 1}}"#;
-    assert!(!check_avro_schema(format!("\"int\"\0{common}").as_bytes()));
+    let is_accepted = |common: &str| check_avro_schema(format!("\"int\"\0{common}").as_bytes());
+    assert!(is_accepted(r#"{"name": "A", "type": "fixed", "size": 1}"#));
+    assert!(!is_accepted(r#"{"name": "A", "type": {"type": "fixed", "name": "B", "size": 1}}"#));
 }
 
 #[test]

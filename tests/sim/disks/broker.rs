@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_storage::JOURNAL_FILE;
 use highwater_storage::sim::{SimDisk, View};
-use highwater_testkit::oracle::disks::{LogImage, RecentDiskFaults};
+use highwater_testkit::oracle::disks::{LogImage, Origin};
 use highwater_types::TopicPartition;
 
 use crate::cluster::DATA_DIRS;
@@ -28,7 +28,6 @@ pub(super) struct WatchedBroker {
     pub has_lost_files: bool,
     /// The broker runs on empty mount points. Records that it fetches there are lost when its disk is mounted again.
     pub is_unmounted: bool,
-    pub disk_faults: RecentDiskFaults,
 }
 
 impl WatchedBroker {
@@ -42,7 +41,6 @@ impl WatchedBroker {
             was_registered: false,
             has_lost_files: false,
             is_unmounted: false,
-            disk_faults: RecentDiskFaults::default(),
         }
     }
 
@@ -51,15 +49,6 @@ impl WatchedBroker {
         self.ended_at = None;
         self.is_registered = false;
         self.has_lost_files = false;
-        self.disk_faults.on_process_start();
-    }
-
-    /// Returns whether the disk has a segment or a placeholder of the partition.
-    pub fn has_log(&self, partition: TopicPartition) -> bool {
-        let has_segment =
-            |directory: &PathBuf| self.disk.names_in(directory, View::Cached).iter().any(|name| name.ends_with(".log"));
-        self.directories(partition, View::Cached, &["", "copied"]).iter().any(has_segment)
-            || !self.directories(partition, View::Cached, &[PLACEHOLDER]).is_empty()
     }
 
     /// The log of the partition that the broker would use. It is empty if there is none.
@@ -82,18 +71,16 @@ impl WatchedBroker {
     /// The logs of the partition in the directories with one of these suffixes.
     pub fn logs(&self, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<LogImage> {
         let disk = &self.disk;
-        let parse = |directory: &Path, owner: Option<String>| {
+        let parse = |directory: &Path, origin: Option<Origin>| {
             let data_dir = directory.parent().expect("a partition's directory is in a data dir");
             let journal = disk.files_in(data_dir, view).remove(JOURNAL_FILE).unwrap_or_default();
-            let mut files = disk.files_in(directory, view);
-            files.extend(owner.map(|owner| ("topic-id".to_owned(), owner.into_bytes())));
-            LogImage::parse_with_journal(files, partition, &journal)
+            LogImage::parse_with_journal(disk.files_in(directory, view), partition, origin, &journal)
         };
         // The name of a placeholder has the origin of its log, whose directory may be missing or incomplete.
         let parse_new = |placeholder: &PathBuf| {
             let fields = placeholder.extension()?.to_str()?.strip_prefix(PLACEHOLDER)?.strip_prefix('-')?;
             let [run, leader_epoch, _] = fields.split('_').collect::<Vec<_>>()[..] else { return None };
-            Some(parse(&placeholder.with_extension(""), Some(format!("{partition}\n{run}\n{leader_epoch}\n"))))
+            Some(parse(&placeholder.with_extension(""), Some((run.parse().ok()?, leader_epoch.parse().ok()?))))
         };
         let placeholders = self.directories(partition, view, &[PLACEHOLDER]);
         let directories = self.directories(partition, view, suffixes);

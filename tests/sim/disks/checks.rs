@@ -7,7 +7,7 @@ use std::time::Duration;
 use highwater_storage::sim::{Discard, View};
 use highwater_testkit::history::{DiskFinding, Event};
 use highwater_testkit::oracle::Excuse;
-use highwater_testkit::oracle::disks::LogImage;
+use highwater_testkit::oracle::disks::{Harm, LogImage};
 use highwater_types::{BrokerId, Offset, TopicPartition};
 
 use super::{DiskWatch, partition_of};
@@ -51,7 +51,12 @@ impl DiskWatch {
             {
                 continue;
             }
-            let given_up = self.partitions[&partition].ledger.given_up_from(deleted.last_epoch());
+            // A former replica can't see a loss that nobody has reported. A replica sees it in its leader's response.
+            let sees_unreported_loss = image
+                .partition(partition)
+                .is_some_and(|state| state.replicas.contains(&broker) && state.unclean.is_none());
+            let ledger = &self.partitions[&partition].ledger;
+            let given_up = if sees_unreported_loss { Offset::MAX } else { ledger.given_up_from(deleted.last_epoch()) };
             match self.why_still_needed(broker, partition, &deleted, given_up) {
                 Some(why) => {
                     self.report(
@@ -88,7 +93,11 @@ impl DiskWatch {
         let others = || self.brokers.iter().filter(|(id, _)| **id != broker);
         // A fault may have destroyed a copy after it was confirmed, or without the knowledge of its broker.
         let is_excused = |offset: Offset, is_relevant: &dyn Fn(BrokerId) -> bool| {
-            watched.unnoticed.excuse(offset, proof_since, is_relevant).inspect(|excuse| self.count(*excuse)).is_some()
+            let is_missed = watched.unnoticed.may_have_missed(offset, proof_since, is_relevant);
+            if is_missed {
+                self.count(Excuse::UnnoticedFault);
+            }
+            is_missed
         };
         let witnesses = others().filter(|(_, other)| other.ended_at.is_none_or(|at| at >= started_at));
         copies.extend(witnesses.flat_map(|(id, _)| self.brokers[id].logs(partition, View::Cached, &KEPT)));
@@ -106,23 +115,31 @@ impl DiskWatch {
     }
 
     /// Checks that a replica which was elected from outside the ISR has the committed records. Before this election gave up
-    /// any, they ended at `was_committed`.
+    /// any, they ended at `was_committed`. Beyond the fault model, checks only that a visible loss is reported.
     pub(super) fn check_leader(&mut self, partition: TopicPartition, leader: BrokerId, was_committed: Offset) {
         let watched = &self.partitions[&partition];
-        // The controllers may elect a broker that has just died. It then serves nothing.
-        if self.brokers[&leader].ended_at.is_some() || was_committed == Offset::ZERO {
+        // The controllers may elect a process that has just died. It then serves nothing.
+        let broker = &self.brokers[&leader];
+        if broker.ended_at.is_some() || !broker.is_registered || was_committed == Offset::ZERO {
             return;
         }
         // A leader whose log ends before the tier's end continues there.
-        let end = self.brokers[&leader].log(partition).last_end().max(watched.tier.offsets.end);
+        let end = broker.log(partition).last_end().max(watched.tier.offsets.end);
         let committed = watched.committed;
         if end >= was_committed {
             return;
         }
-        if end >= committed {
+        if self.is_beyond_model() {
+            let is_reported = self.image.partition(partition).is_some_and(|state| state.unclean.is_some());
+            if !is_reported && !watched.has_had_silent_fault {
+                let what =
+                    format!("broker {leader} leads with a log up to {end} of {was_committed}, and no loss is reported");
+                self.report(DiskFinding::IncompleteReplica, partition, &what);
+            }
+        } else if end >= committed {
             self.count(Excuse::LostRecord);
-        } else if watched.ledger.may_lack_records(leader) {
-            self.count(Excuse::ImpairedLeader);
+        } else if watched.ledger.has_latent_harm(leader) {
+            self.count(Excuse::UnnoticedFault);
         } else {
             let what = format!("broker {leader} is elected with a log up to {end}, and up to {committed} is committed");
             self.report(DiskFinding::IncompleteReplica, partition, &what);
@@ -130,14 +147,17 @@ impl DiskWatch {
     }
 
     /// Checks that all in-sync replicas have the committed records on their disks, and the same ones. Call it when the
-    /// cluster has recovered. Without a scrubber, corruption is found only when the records are read.
+    /// cluster has recovered. Without a scrubber, corruption is found only when the records are read. The scrubber
+    /// does not verify the other files, such as the checkpoint from which this check takes the log start offset.
     pub fn check_replicas(&mut self, has_scrubber: bool) {
         for (partition, state) in Arc::clone(&self.image).partitions() {
             self.note_repairs(partition);
             let is_compacted = self.may_be_compacted(partition);
             let ledger = &self.partitions[&partition].ledger;
-            let is_intact = |id: &&BrokerId| has_scrubber || !ledger.is_corrupt(**id);
-            state.isr.iter().filter(|id| !is_intact(id)).for_each(|_| self.count(Excuse::UnscrubbedReplica));
+            let is_intact = |id: &&BrokerId| {
+                (has_scrubber || !ledger.has(**id, Harm::Corrupt)) && !ledger.has(**id, Harm::CorruptMetadata)
+            };
+            state.isr.iter().filter(|id| !is_intact(id)).for_each(|_| self.count(Excuse::UnnoticedFault));
             let logs: Vec<_> =
                 state.isr.iter().filter(is_intact).map(|id| (id, self.brokers[id].log(partition))).collect();
             let committed = logs.iter().map(|(_, log)| log.committed_end()).max().unwrap_or_default();
@@ -160,7 +180,7 @@ impl DiskWatch {
 
     pub(super) fn report(&mut self, finding: DiskFinding, partition: TopicPartition, what: &str) {
         let what = format!("{}/{}: {what}", self.topic(partition).name, partition.partition);
-        self.history.record_at(self.now, Event::WrongOnDisk { finding, what });
+        self.progress.history.record_at(self.now, Event::WrongOnDisk { finding, what });
         self.has_found_violation = true;
     }
 }

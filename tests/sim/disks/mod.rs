@@ -1,14 +1,13 @@
 //! The ground truth of a run: what is on the brokers' disks, and what faults have done to it.
 //!
-//! The watch keeps an [`ImpairmentLedger`] for each partition. That tells the injector whether a fault would destroy a last
-//! copy, the operator whether a partition may need an unclean election, and the oracle which loss is excusable.
-//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket. [`excuses`] has the losses that the faults
-//! excuse, and [`restarts`] the waits for an operator.
+//! The watch keeps an [`ImpairmentLedger`] for each partition, from which [`fault_model`] tells what is promised.
+//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket. [`excuses`] has the losses and the
+//! waits for an operator that the faults explain.
 
 mod broker;
 mod checks;
 mod excuses;
-mod restarts;
+mod fault_model;
 mod tiers;
 
 use std::cell::RefCell;
@@ -19,18 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, PartitionState, TopicState};
-use highwater_testkit::History;
-use highwater_testkit::oracle::Suppressed;
-use highwater_testkit::oracle::disks::{
-    Harm, Impairment, ImpairmentLedger, LogImage, Restart, Restarts, UnnoticedFaults,
-};
+use highwater_testkit::oracle::disks::{Harm, Impairment, ImpairmentLedger, LogImage, UnnoticedFaults};
 use highwater_tier::SimulatedBucket;
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition};
-use parking_lot::Mutex;
 
 use self::broker::WatchedBroker;
 use crate::cluster::{Nodes, broker_of};
 use crate::committed::MetadataChange;
+use crate::run::Progress;
 use crate::world::World;
 
 /// Once the controllers have noticed a restore, they skip more leader epochs than this.
@@ -43,8 +38,7 @@ pub struct DiskWatch {
     partitions: BTreeMap<TopicPartition, WatchedPartition>,
     image: Arc<ClusterImage>,
     bucket: SimulatedBucket,
-    history: History,
-    suppressed: Arc<Mutex<Suppressed>>,
+    progress: Progress,
     now: Duration,
     has_found_violation: bool,
 }
@@ -52,7 +46,6 @@ pub struct DiskWatch {
 #[derive(Default)]
 struct WatchedPartition {
     ledger: ImpairmentLedger,
-    restarts: Restarts,
     unnoticed: UnnoticedFaults,
     tier: tiers::WatchedTier,
     /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them,
@@ -61,6 +54,8 @@ struct WatchedPartition {
     /// Set from a restore of the metadata until the partition has a leader in a later epoch than this one. Meanwhile the
     /// metadata does not tell which replicas have the records.
     restored_after: Option<LeaderEpoch>,
+    /// A replica has had a fault that its broker may be unable to see.
+    has_had_silent_fault: bool,
     departures: BTreeMap<BrokerId, Departure>,
     /// The batches in whose leader epoch a bit has flipped, each with its wrong epoch.
     flipped_epochs: Vec<(BrokerId, (Offset, LeaderEpoch))>,
@@ -82,13 +77,7 @@ struct Departure {
 }
 
 impl DiskWatch {
-    /// The watch counts in `suppressed` the checks that its excuses suppress.
-    pub fn start(
-        nodes: &Nodes,
-        world: &World,
-        history: &History,
-        suppressed: &Arc<Mutex<Suppressed>>,
-    ) -> SharedDiskWatch {
+    pub fn start(nodes: &Nodes, world: &World, progress: &Progress) -> SharedDiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
             let disk = node.disk()?.clone();
             disk.watch_discards(checks::may_discard_records);
@@ -99,8 +88,7 @@ impl DiskWatch {
             partitions: BTreeMap::new(),
             image: Arc::default(),
             bucket: world.bucket.clone(),
-            history: history.clone(),
-            suppressed: Arc::clone(suppressed),
+            progress: progress.clone(),
             now: Duration::ZERO,
             has_found_violation: false,
         }))
@@ -110,12 +98,11 @@ impl DiskWatch {
     pub fn advance(&mut self, now: Duration, change: Option<&MetadataChange>) -> bool {
         self.now = now;
         if let Some(change) = change {
-            let registered = self.note_registrations(&change.after);
+            self.note_registrations(&change.after);
             self.image = Arc::clone(&change.after);
             self.partitions.retain(|partition, _| change.after.partition(*partition).is_some());
             self.check_tiers(change);
             change.partitions().for_each(|(partition, before, after)| self.on_decided(partition, before, after));
-            self.note_starts(&registered);
         }
         self.check_deletions();
         !self.has_found_violation
@@ -127,15 +114,11 @@ impl DiskWatch {
             self.note_restored_files(id, partition);
         }
         self.brokers.entry(id).and_modify(|broker| broker.on_process_start(self.now));
-        self.note_uncreated_logs(id);
     }
 
     pub fn on_process_end(&mut self, host: &str) {
         let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) else { return };
         self.brokers.entry(id).and_modify(|broker| _ = broker.ended_at.get_or_insert(self.now));
-        self.note_interrupted_start(id);
-        let broker_epoch = self.epoch_of(id);
-        self.partitions.values_mut().for_each(|watched| watched.ledger.on_process_end(id, broker_epoch));
     }
 
     /// The brokers that belong to the cluster: they were added, and were neither stopped for their removal nor lost.
@@ -149,30 +132,6 @@ impl DiskWatch {
         self.brokers_in_use().into_iter().all(|id| self.brokers[&id].is_registered && self.image.is_active(id))
     }
 
-    /// Returns whether the partitions that `is_hit` selects survive the loss of their logs on `broker`. With
-    /// `may_be_fenced`, also if the ISR shrinks to `min.insync.replicas` before the controllers know of that loss.
-    /// A broker whose disk is not mounted is no substitute, even if it is in sync again.
-    pub fn can_spare(
-        &mut self,
-        broker: BrokerId,
-        may_be_fenced: bool,
-        is_hit: impl Fn(TopicPartition) -> bool,
-    ) -> bool {
-        let hit: Vec<TopicPartition> = self.partitions.keys().copied().filter(|partition| is_hit(*partition)).collect();
-        hit.into_iter().all(|partition| {
-            self.note_repairs(partition);
-            let min_insync = self.topic(partition).config().min_insync_replicas as usize;
-            let mut ledger = self.partitions[&partition].ledger.clone();
-            for (id, _) in self.brokers.iter().filter(|(_, other)| other.is_unmounted) {
-                let had = Offset::ZERO;
-                let kept = Offset::ZERO;
-                let broker_epoch = self.epoch_of(*id);
-                ledger.on_impairment(Impairment { broker: *id, harm: Harm::Withheld, had, kept, broker_epoch });
-            }
-            ledger.can_spare(broker, if may_be_fenced { min_insync } else { usize::MAX })
-        })
-    }
-
     /// Lets `fault` change the disk of `broker`, and notes the impairment to the partitions that `is_hit` selects.
     pub fn harm(
         &mut self,
@@ -181,6 +140,9 @@ impl DiskWatch {
         is_hit: impl Fn(TopicPartition) -> bool,
         fault: impl FnOnce(),
     ) {
+        if harm != Harm::PowerLoss && !self.is_beyond_model() && !self.can_spare(broker, &is_hit) {
+            self.leave_model(&format!("a fault hits broker {broker}, whose replicas can't be spared"));
+        }
         let has_replica = |partition: &TopicPartition| {
             self.partitions[partition].ledger.holders().contains(&broker)
                 || self.image.partition(*partition).is_some_and(|state| state.replicas.contains(&broker))
@@ -207,15 +169,14 @@ impl DiskWatch {
                 let impairment = Impairment { broker, harm, had, kept, broker_epoch };
                 watched.ledger.on_impairment(impairment);
                 watched.unnoticed.on_impairment(impairment, self.now);
+                watched.has_had_silent_fault |= harm.is_latent() || harm == Harm::RolledBack;
                 if harm == Harm::Corrupt {
                     watched.flipped_epochs.extend(after.first_other_epoch(&before).map(|batch| (broker, batch)));
                 }
+                self.note_power_losses(partition);
             }
         }
-        self.brokers.entry(broker).and_modify(|watched| {
-            watched.has_lost_files |= harm == Harm::FilesRemoved;
-            watched.disk_faults.on_fault();
-        });
+        self.brokers.entry(broker).and_modify(|watched| watched.has_lost_files |= harm == Harm::FilesRemoved);
     }
 
     /// Lets `unmount` hide data dirs of `broker`, which have the partitions that `is_hit` selects.
@@ -228,15 +189,11 @@ impl DiskWatch {
     /// and that have joined the ISR in the meantime are replaced by older ones.
     pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
         self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = false);
-        let broker_epoch = self.epoch_of(broker);
         let returned: Vec<TopicPartition> = self
             .partitions
             .iter_mut()
-            .filter_map(|(tp, watched)| watched.ledger.on_remount(broker, broker_epoch).then_some(*tp))
+            .filter_map(|(tp, watched)| watched.ledger.on_remount(broker).then_some(*tp))
             .collect();
-        for partition in &returned {
-            self.partitions.entry(*partition).or_default().restarts.note(broker, Restart::Remounted);
-        }
         self.harm(
             broker,
             Harm::Destroyed,
@@ -252,10 +209,7 @@ impl DiskWatch {
         let other_disk = self.brokers[&other].disk.clone();
         one_disk.swap_with(&other_disk);
         for (id, disk) in [(one, other_disk), (other, one_disk)] {
-            self.brokers.entry(id).and_modify(|watched| {
-                watched.disk = disk;
-                watched.disk_faults.on_fault();
-            });
+            self.brokers.entry(id).and_modify(|watched| watched.disk = disk);
         }
     }
 
@@ -268,10 +222,7 @@ impl DiskWatch {
             watched.committed = watched.committed.max(committed.unwrap_or_default());
             watched.restored_after = Some(LeaderEpoch::new(state.leader_epoch.get() + EPOCHS_SKIPPED_MIN));
             watched.departures.clear();
-            watched.ledger.on_restore(self.brokers.keys().copied());
         }
-        // The proofs on the disks name broker epochs that the controllers have forgotten.
-        self.brokers.values_mut().for_each(|broker| broker.disk_faults.on_fault());
     }
 
     /// Returns whether a partition has had no leader since the metadata was restored.
@@ -295,9 +246,8 @@ impl DiskWatch {
         self.partitions.values().any(|watched| watched.ledger.has_given_up())
     }
 
-    /// Returns the brokers whose registration `next` shows. They compare their disks with the metadata from then.
-    fn note_registrations(&mut self, next: &ClusterImage) -> Vec<BrokerId> {
-        let mut changed = Vec::new();
+    /// Notes the brokers whose registration `next` shows. They compare their disks with the metadata from then.
+    fn note_registrations(&mut self, next: &ClusterImage) {
         for (&id, registered) in &next.brokers {
             let epoch = registered.broker_epoch;
             if epoch == self.epoch_of(id) {
@@ -309,17 +259,16 @@ impl DiskWatch {
                 broker.is_registered = is_new;
                 broker.was_registered = true;
             });
-            changed.push(id);
             if self.brokers[&id].has_lost_files {
                 self.partitions.values_mut().for_each(|watched| watched.ledger.on_registered_without_files(id, epoch));
             }
         }
-        changed
     }
 
     fn on_decided(&mut self, partition: TopicPartition, before: Option<&PartitionState>, after: &PartitionState) {
         before.into_iter().for_each(|before| self.prolong_unnoticed(partition, before));
         self.note_repairs(partition);
+        self.note_timeout(partition, after);
         let mut watched = self.partitions.remove(&partition).unwrap_or_default();
         let committed = watched.committed;
         let restored = watched.restored_after.take_if(|epoch| after.leader.is_some() && after.leader_epoch > *epoch);
@@ -331,16 +280,16 @@ impl DiskWatch {
             if let Some(before) = before.filter(|_| restored.is_none()) {
                 self.note_moves(partition, &mut watched, before, after);
             }
-            watched.restarts.on_decided(watched.ledger.isr(), &after.isr);
             let eligible = [&after.elr[..], &after.last_known_elr[..]].concat();
             watched.ledger.on_decided(&after.isr, &eligible, |id| self.epoch_of(id));
             // A move can end before the new replica notices that its files were removed. No election follows that loss.
             let has_moved = before.is_some_and(|before| before.replicas.iter().any(|id| !after.replicas.contains(id)));
-            if has_moved && after.isr.iter().any(|id| watched.ledger.is_unlinked(*id)) {
+            if has_moved && after.isr.iter().any(|id| watched.ledger.has(*id, Harm::Unlinked)) {
                 self.excuse_loss(partition, &mut watched, after.leader_epoch);
             }
         }
         self.partitions.insert(partition, watched);
+        self.note_power_losses(partition);
         if let Some(leader) = elected.filter(|_| self.partitions[&partition].restored_after.is_none()) {
             self.check_leader(partition, leader, committed);
         }

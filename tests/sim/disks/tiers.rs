@@ -12,6 +12,9 @@ use highwater_types::{BrokerId, Offset, TopicPartition};
 use super::DiskWatch;
 use crate::committed::MetadataChange;
 
+/// No record of a run gets older than this.
+const RUN_MAX_MS: u64 = 3_600_000;
+
 /// All that the controllers have ever committed of a tier. A restore of the metadata undoes nothing here.
 #[derive(Default)]
 pub(super) struct WatchedTier {
@@ -108,7 +111,8 @@ impl DiskWatch {
     /// although nobody has asked to delete those records. The oracle checks the topics whose records expire by age.
     fn why_too_small(&self, partition: TopicPartition, state: &TierState) -> Option<String> {
         let watched = &self.partitions[&partition];
-        let least = self.topic(partition).config().retention_bytes?;
+        let config = self.topic(partition).config();
+        let least = config.retention_bytes.filter(|_| config.retention_ms.is_none_or(|ms| ms > RUN_MAX_MS))?;
         let roles = self.image.partition(partition).filter(|roles| roles.leader_epoch == state.leader_epoch)?;
         let leader =
             roles.leader.filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
@@ -120,8 +124,10 @@ impl DiskWatch {
             Event::Keeps { topic, age, .. } => **topic == *self.topic(partition).name.as_str() && age.is_some(),
             _ => false,
         };
-        (left < least && watched.tier.offsets.start == state.start && !self.history.events().iter().any(is_other_cause))
-            .then(|| format!("retention leaves {left} bytes from offset {}, and is to keep {least}", state.start))
+        (left < least
+            && watched.tier.offsets.start == state.start
+            && !self.progress.history.events().iter().any(is_other_cause))
+        .then(|| format!("retention leaves {left} bytes from offset {}, and is to keep {least}", state.start))
     }
 
     /// Checks that `broker` has not moved the start of its log beyond the tier's end (T72).

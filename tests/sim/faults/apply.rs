@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_storage::sim::{SimDisk, SimLatency};
+use highwater_testkit::oracle::disks::Harm;
 
 use super::disk_faults::{DiskFaults, Injected};
 use super::expand::Stage;
@@ -89,7 +90,6 @@ impl FaultInjector {
 
     /// Injects a fault, or says why it is left out.
     pub fn apply(&mut self, sim: &mut turmoil::Sim<'_>, fault: &Fault) -> Injected {
-        self.watch.borrow_mut().on_fault(fault);
         match fault {
             Fault::Crash { host, power_loss } => self.keep_down(sim, host, *power_loss),
             Fault::CrashAtCall { host, calls, power_loss } => {
@@ -122,6 +122,7 @@ impl FaultInjector {
             Fault::DiskWorks { host } => self.repair_disk(sim, host),
             Fault::NewDisk { host }
             | Fault::RemoveFiles { host }
+            | Fault::BadFile { host, .. }
             | Fault::CopyDisk { host }
             | Fault::PutDiskBack { host }
             | Fault::Unmount { host, .. } => {
@@ -140,6 +141,7 @@ impl FaultInjector {
                 hosts.iter().for_each(|host| self.restart(sim, host));
             }
             Fault::FlipBit { .. }
+            | Fault::FlipNewestBits { .. }
             | Fault::FlipOldBit { .. }
             | Fault::Spoil { .. }
             | Fault::BadBlocks { .. }
@@ -343,7 +345,7 @@ impl FaultInjector {
             let mut watch = self.watch.borrow_mut();
             watch.on_process_end(host);
             match broker_of(host).filter(|_| power_loss) {
-                Some(id) => watch.lose_power(id, || node.crash(true)),
+                Some(id) => watch.harm(id, Harm::PowerLoss, |_| true, || node.crash(true)),
                 None => node.crash(power_loss),
             }
             node.switch.take_end();

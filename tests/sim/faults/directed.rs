@@ -4,6 +4,7 @@
 //! The steps of a scenario are fixed. The seed decides which brokers it hits, and the exact times. Each broker leads
 //! some partition, so the broker that a scenario calls the leader does lead one.
 
+mod bad_disk;
 mod brokers;
 mod quorum;
 mod tiers;
@@ -64,6 +65,8 @@ impl Scenario<'_> {
             Kind::Absent => self.absent(),
             Kind::BitRot => self.bit_rot(48, |host| Fault::FlipOldBit { host }),
             Kind::CorruptSegments => self.bit_rot(3, |host| Fault::Spoil { host }),
+            Kind::SnapshotReturnsFirst => self.snapshot_returns_first(),
+            Kind::CorruptReturnsFirst => self.corrupt_returns_first(),
             Kind::Wiped => self.wiped(),
             Kind::Cancelled => self.cancelled(),
             Kind::Returned => self.returned(),
@@ -336,26 +339,6 @@ impl Scenario<'_> {
         self.wait((300, 300));
         self.start(&one);
         self.start(&other);
-    }
-
-    /// Corrupts old records on one broker. They are below its recovery point, and no longer in memory, so they are
-    /// read from the disk. The broker with the corrupt log dies last and is back first.
-    fn bit_rot(&mut self, times: u32, fault: impl Fn(String) -> Fault) {
-        let [corrupt, one, other] = self.shuffled_brokers().map(|host| [host]);
-        self.wait((20_000, 2_000));
-        for _ in 0..times {
-            self.inject(fault(corrupt[0].clone()));
-        }
-        // The last broker to die is the last one in the ISR, so it may lead when it is back.
-        for dies in [&one, &other, &corrupt] {
-            self.kill(dies);
-            self.wait((200, 300));
-        }
-        self.start(&corrupt);
-        self.wait((1_500, 1_000));
-        self.start(&one);
-        self.start(&other);
-        self.wait((800, 800));
     }
 
     /// All brokers lose power while their disks are slow or fail to sync, perhaps with the controllers. Nothing that

@@ -1,10 +1,10 @@
 //! Faults that take data from the disks of brokers and controllers.
 //!
 //! Such a fault is skipped if the guarantees or the guides do not promise that the cluster survives it: if it would
-//! destroy the last copy of a partition (except in reckless seeds), or if an operator must not do it.
+//! exceed the fault model (except in reckless seeds), or if an operator must not do it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use highwater_controller::MemStore;
@@ -13,7 +13,7 @@ use highwater_storage::sim::{SimDisk, View};
 use highwater_testkit::oracle::disks::Harm;
 use highwater_types::{BrokerId, TopicPartition};
 
-use super::{BrokerChange, Fault};
+use super::{BrokerChange, Fault, corruption};
 use crate::cluster::{DATA_DIRS, Nodes, broker_host, broker_of, voters};
 use crate::disks::{SharedDiskWatch, partition_of};
 use crate::node::Storage;
@@ -36,46 +36,45 @@ pub struct DiskFaults {
     watch: SharedDiskWatch,
     displaced: BTreeMap<BrokerId, Displaced>,
     unmounts: usize,
-    /// The brokers whose disks were copied.
-    copied: Vec<BrokerId>,
+    /// The brokers whose disks were copied, each with the harm of putting its copy back.
+    copied: BTreeMap<BrokerId, Harm>,
     /// The controller whose store was copied, and the metadata at that time.
     backup: Option<(String, Arc<ClusterImage>)>,
 }
 
 impl DiskFaults {
     pub fn new(world: World, nodes: Nodes, watch: SharedDiskWatch) -> Self {
-        Self { world, nodes, watch, displaced: BTreeMap::new(), unmounts: 0, copied: Vec::new(), backup: None }
+        Self { world, nodes, watch, displaced: BTreeMap::new(), unmounts: 0, copied: BTreeMap::new(), backup: None }
     }
 
     /// Injects the fault if it is one of this module. `is_down`: faults keep its host down.
     pub fn apply(&mut self, fault: &Fault, is_down: bool) -> Injected {
         match fault {
             Fault::NewDisk { host } if broker_of(host).is_none() => self.wipe_controller(host),
-            Fault::NewDisk { host } => self.destroy(host, self.world.swarm.is_reckless, SimDisk::replace),
+            Fault::NewDisk { host } => self.damage(host, Harm::Destroyed, |_| true, SimDisk::replace),
             Fault::Broker { id, change: BrokerChange::Lose } => {
-                self.destroy(&broker_host(*id), false, SimDisk::replace)
+                self.damage(&broker_host(*id), Harm::Destroyed, |_| true, SimDisk::replace)
             }
             Fault::RemoveFiles { host } => self.remove_files(host, is_down),
             Fault::CopyDisk { host } => {
                 let (id, disk) = self.own_disk(host)?;
-                disk.sync_all();
                 disk.keep_copy();
-                self.copied.push(id);
+                self.copied.insert(id, if is_down { Harm::Destroyed } else { Harm::RolledBack });
                 Ok(())
             }
-            Fault::PutDiskBack { host } => {
-                let (id, _) = self.own_disk(host)?;
-                require(self.copied.contains(&id), "there is no copy")?;
-                self.destroy(host, self.world.swarm.is_reckless, SimDisk::put_back)?;
-                self.copied.retain(|other| *other != id);
-                Ok(())
-            }
+            Fault::PutDiskBack { host } => self.put_back(host),
             Fault::Unmount { host, data_dirs } => self.unmount(host, data_dirs),
             Fault::SwapDisks { a, b } => self.swap(a, b),
-            Fault::FlipBit { host } => self.corrupt(host, NOT_THE_LAST_TWO, flip_bit),
-            Fault::FlipOldBit { host } => self.corrupt(host, FIRST_HALF, flip_bit),
-            Fault::Spoil { host } => self.corrupt(host, FIRST_HALF, spoil),
-            Fault::BadBlocks { host, seed } => self.own_disk(host).map(|(_, disk)| add_bad_blocks(&disk, *seed)),
+            Fault::FlipBit { host, seed } => self.flip_any_bit(host, *seed),
+            Fault::BadFile { host, seed } => {
+                require(is_down, "it is running").and_then(|()| self.hit_file(host, *seed))
+            }
+            Fault::FlipNewestBits { host } => self.flip_newest_bits(host),
+            Fault::FlipOldBit { host } => self.corrupt_old_segment(host, corruption::flip_bit_in_segment),
+            Fault::Spoil { host } => self.corrupt_old_segment(host, corruption::spoil),
+            Fault::BadBlocks { host, seed } => {
+                self.own_disk(host).map(|(_, disk)| corruption::add_bad_blocks(&disk, *seed))
+            }
             Fault::LoseQuorum { survivor } => {
                 self.require_newest_metadata(survivor)?;
                 voters().iter().filter(|host| *host != survivor).for_each(|host| self.wipe(host));
@@ -144,41 +143,103 @@ impl DiskFaults {
         Ok((id, self.disk(id)))
     }
 
-    /// Changes the disk of a broker that is down, or that has just died for good.
-    fn destroy(&self, host: &str, is_reckless: bool, change: impl FnOnce(&SimDisk)) -> Injected {
+    fn require_spare(&self, id: BrokerId, is_hit: impl Fn(TopicPartition) -> bool) -> Injected {
+        let is_allowed = self.world.swarm.is_reckless || self.watch.borrow_mut().can_spare(id, is_hit);
+        require(is_allowed, "it would exceed the fault model")
+    }
+
+    /// Lets `change` harm the replicas on a broker that `is_hit` selects.
+    fn damage(
+        &self,
+        host: &str,
+        harm: Harm,
+        is_hit: impl Fn(TopicPartition) -> bool,
+        change: impl FnOnce(&SimDisk),
+    ) -> Injected {
         let (id, disk) = self.own_disk(host)?;
-        let mut watch = self.watch.borrow_mut();
-        require(is_reckless || watch.can_spare(id, true, |_| true), LAST_COPY)?;
-        watch.harm(id, Harm::Destroyed, |_| true, || change(&disk));
+        self.require_spare(id, &is_hit)?;
+        self.watch.borrow_mut().harm(id, harm, is_hit, || change(&disk));
         Ok(())
+    }
+
+    fn put_back(&mut self, host: &str) -> Injected {
+        let (id, _) = self.own_disk(host)?;
+        let harm = self.copied.remove(&id).ok_or("there is no copy")?;
+        let restore = |disk: &SimDisk| {
+            disk.put_back();
+            disk.sync_all();
+        };
+        self.damage(host, harm, |_| true, restore)
     }
 
     fn remove_files(&self, host: &str, is_down: bool) -> Injected {
-        // The files in the directories of logs, and the placeholders beside them.
-        let is_of_log = |file: &Path| file.ancestors().take(2).any(|path| partition_of(path).is_some());
-        let remove = |disk: &SimDisk| disk.remove_files(is_of_log);
-        if is_down {
-            return self.destroy(host, self.world.swarm.is_reckless, |disk| {
-                remove(disk);
+        let remove = |disk: &SimDisk| {
+            // The files in the directories of logs, and the placeholders beside them.
+            disk.remove_files(|file| file.ancestors().take(2).any(|path| partition_of(path).is_some()));
+            if is_down {
                 disk.sync_all();
-            });
-        }
-        let (id, disk) = self.own_disk(host)?;
-        let mut watch = self.watch.borrow_mut();
-        require(watch.can_spare(id, true, |_| true), LAST_COPY)?;
-        watch.harm(id, Harm::FilesRemoved, |_| true, || remove(&disk));
-        Ok(())
+            }
+        };
+        self.damage(host, if is_down { Harm::Destroyed } else { Harm::FilesRemoved }, |_| true, remove)
     }
 
-    fn corrupt(&self, host: &str, of: SegmentsToCorrupt, change: fn(&SimDisk, &Path)) -> Injected {
-        let (id, disk) = self.own_disk(host)?;
-        let segments = first_segments(&disk, of);
+    fn flip_any_bit(&self, host: &str, seed: u64) -> Injected {
+        let (_, disk) = self.own_disk(host)?;
+        let rng = Rng::new(seed, "bit");
+        let (file, byte) = corruption::draw_byte(&disk, &rng).ok_or("its files are empty")?;
+        self.flip_bit(host, &file, byte, rng.below(8) as u8)
+    }
+
+    fn hit_file(&self, host: &str, seed: u64) -> Injected {
+        let (_, disk) = self.own_disk(host)?;
+        let rng = Rng::new(seed, "file");
+        let (file, byte) = corruption::draw_byte(&disk, &rng).ok_or("its files are empty")?;
+        let is_removed = rng.chance(50);
+        let owner = file.parent().and_then(partition_of);
+        let hit = |disk: &SimDisk| {
+            tracing::info!(host, file = %file.display(), byte, is_removed, "a file goes bad");
+            if is_removed {
+                disk.remove_files(|other| other == file);
+                disk.sync_all();
+            } else {
+                disk.make_unreadable(&file, byte).expect("the file exists");
+            }
+        };
+        // Like a snapshot, a missing file can look like a crash. A bad block goes unnoticed until it is read.
+        let harm = if is_removed { Harm::RolledBack } else { Harm::CorruptMetadata };
+        self.damage(host, harm, |partition| owner.is_none_or(|owner| owner == partition), hit)
+    }
+
+    /// Counts as injected if any log can be spared.
+    fn flip_newest_bits(&self, host: &str) -> Injected {
+        let (_, disk) = self.own_disk(host)?;
+        let mut injected = Err("its logs are empty");
+        for (file, byte) in corruption::newest_bytes(&disk) {
+            let flipped = self.flip_bit(host, &file, byte, 0);
+            injected = injected.or(flipped);
+        }
+        injected
+    }
+
+    fn flip_bit(&self, host: &str, file: &Path, byte: u64, bit: u8) -> Injected {
+        self.corrupt(host, file, |disk| {
+            tracing::info!(host, file = %file.display(), byte, bit, "a bit flips");
+            disk.flip_bit(file, byte, bit).expect("the file has this byte");
+        })
+    }
+
+    fn corrupt_old_segment(&self, host: &str, change: fn(&SimDisk, &Path)) -> Injected {
+        let (_, disk) = self.own_disk(host)?;
+        let segments = corruption::old_segments(&disk);
         let file = disk.one_of(&segments).ok_or("no log has old segments")?;
-        let is_hit = |partition| file.parent().and_then(partition_of) == Some(partition);
-        let mut watch = self.watch.borrow_mut();
-        require(watch.can_spare(id, false, is_hit), LAST_COPY)?;
-        watch.harm(id, Harm::Corrupt, is_hit, || change(&disk, file));
-        Ok(())
+        self.corrupt(host, file, |disk| change(disk, file))
+    }
+
+    /// A file outside the directory of a log, such as the journal, concerns all replicas of its broker.
+    fn corrupt(&self, host: &str, file: &Path, change: impl FnOnce(&SimDisk)) -> Injected {
+        let owner = file.parent().and_then(partition_of);
+        let harm = if corruption::is_segment(file) { Harm::Corrupt } else { Harm::CorruptMetadata };
+        self.damage(host, harm, |partition| owner.is_none_or(|owner| owner == partition), change)
     }
 
     fn unmount(&mut self, host: &str, data_dirs: &[&'static str]) -> Injected {
@@ -189,6 +250,7 @@ impl DiskFaults {
         let withheld = partitions_in(&disk, data_dirs.iter().copied());
         let is_whole = hidden.len() == self.world.swarm.data_dirs;
         let is_hit = |partition| is_whole || withheld.contains(&partition);
+        self.require_spare(id, is_hit)?;
         self.watch.borrow_mut().unmount(id, is_hit, || exchange(&disk, &hidden));
         self.displaced.insert(id, Displaced::Unmounted(hidden));
         Ok(())
@@ -270,8 +332,6 @@ impl DiskFaults {
     }
 }
 
-const LAST_COPY: &str = "it may have the last copy of a partition";
-
 fn require(condition: bool, otherwise: &'static str) -> Injected {
     if condition { Ok(()) } else { Err(otherwise) }
 }
@@ -295,62 +355,4 @@ fn known_metadata(disk: &SimDisk) -> Vec<MetadataHistory> {
         MetadataHistory::from_json(content.get(..usize::from(u16::from_be_bytes(*length)))?).ok()
     };
     file.chunks(4096).filter_map(parse).collect()
-}
-
-/// Given the number of segments of a log, returns how many of the first ones may be corrupt.
-///
-/// The last segments are spared, because recovery can't tell a flipped bit there from a torn write: the last one is
-/// being written, and the one before it may not be synced yet. Corruption in earlier segments above the recovery point
-/// is followed by intact batches, so recovery finds that the log is in doubt.
-type SegmentsToCorrupt = fn(usize) -> usize;
-const NOT_THE_LAST_TWO: SegmentsToCorrupt = |segments| segments.saturating_sub(2);
-/// For logs that have been written to for a long time.
-const FIRST_HALF: SegmentsToCorrupt = |segments| segments / 2;
-
-/// Flips a bit in a segment. In half of the cases, a bit flips in one of its indexes too.
-fn flip_bit(disk: &SimDisk, file: &Path) {
-    // An empty file has no bit to flip.
-    let Ok(Some(byte)) = disk.flip_random_bit(file) else { return };
-    let Some(extension) = ["index", "timeindex"].get(byte as usize % 4) else { return };
-    let index = file.with_extension(extension);
-    let files = disk.files_in(file.parent().expect("a segment is in a directory"), View::Cached);
-    let len = files.iter().find(|(name, _)| index.ends_with(name)).map_or(0, |(_, content)| content.len() as u64);
-    if len > 0 {
-        let _ = disk.flip_bit(&index, byte / 32 % len, (byte / 4 % 8) as u8);
-    }
-}
-
-/// Bad blocks also hit active segments and coordinators' logs. They excuse nothing: the run has no other fault.
-fn add_bad_blocks(disk: &SimDisk, seed: u64) {
-    let rng = Rng::new(seed, "bad blocks");
-    for file in first_segments(disk, |all| all).into_iter().filter(|_| rng.chance(50)) {
-        let files = disk.files_in(file.parent().expect("a segment is in a directory"), View::Cached);
-        let len = files.iter().find(|(name, _)| file.ends_with(name)).map_or(0, |(_, content)| content.len() as u64);
-        if len > 0 {
-            disk.make_unreadable(&file, rng.below(len)).expect("the segment exists");
-        }
-    }
-}
-
-/// Flips a bit in every batch of a segment.
-fn spoil(disk: &SimDisk, file: &Path) {
-    // `flip_bit` fails at the end of the file.
-    let _ = (0..).step_by(16).try_for_each(|byte| disk.flip_bit(file, byte, 0));
-}
-
-/// The first segments of each log, as many as `of` says.
-fn first_segments(disk: &SimDisk, of: SegmentsToCorrupt) -> Vec<PathBuf> {
-    let mut logs: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-    let is_mounted = |path: &PathBuf| DATA_DIRS.iter().any(|data_dir| path.starts_with(data_dir));
-    // Files are sorted by name, and so by base offset.
-    for file in
-        disk.files().into_iter().filter(is_mounted).filter(|path| path.extension().is_some_and(|end| end == "log"))
-    {
-        logs.entry(file.parent().map(Path::to_owned).unwrap_or_default()).or_default().push(file);
-    }
-    let first = logs.into_values().flat_map(|segments| {
-        let count = of(segments.len());
-        segments.into_iter().take(count)
-    });
-    first.collect()
 }

@@ -19,7 +19,7 @@ pub enum Kind {
     Hang,
     /// A broker's disk is full, slow, or fails to sync, write or read.
     Disk,
-    /// Bits flip in the log of one broker.
+    /// Bits flip in the files of a running broker, or during an outage.
     Bits,
     /// Links are cut, one or both ways, once or repeatedly. Nodes are isolated, messages are late, connections are
     /// reset.
@@ -44,7 +44,7 @@ pub enum Kind {
     EmptyDisk,
     /// An outage in which the files of partitions are removed, and their directories stay.
     EmptyDirectories,
-    /// An outage in which backups of disks are put back.
+    /// An outage in which backups or snapshots of disks are put back.
     OldDisk,
     /// An outage after which brokers run on empty mount points for a while.
     Unmounted,
@@ -96,6 +96,10 @@ pub enum Kind {
     BitRot,
     /// Corrupts whole segments, and is otherwise the same as `BitRot`.
     CorruptSegments,
+    /// All brokers die. The last one is restored from a snapshot of its running process, and is back first.
+    SnapshotReturnsFirst,
+    /// All brokers die. Bits flip in the newest batches and in other files of the last one, which is back first.
+    CorruptReturnsFirst,
     /// One controller lags behind, the second loses its disk, and the third is off.
     Wiped,
     /// Moves to new brokers are cancelled while a new replica leads, and while old replicas are dead.
@@ -132,9 +136,14 @@ impl Kind {
         self == Self::Bucket || self >= Self::BucketOutage
     }
 
-    /// Whether faults of this kind destroy the logs of stopped brokers.
+    /// Returns whether faults of this kind destroy the logs of stopped brokers.
     pub fn destroys_disks(self) -> bool {
         matches!(self, Self::EmptyDisk | Self::EmptyDirectories | Self::OldDisk)
+    }
+
+    /// Returns whether faults of this kind make replicas bad, in the sense of the fault model.
+    pub fn damages_disks(self) -> bool {
+        self.destroys_disks() || matches!(self, Self::Bits | Self::Unmounted | Self::RemovedFiles)
     }
 
     /// About how much longer an action of this kind takes than its fault lasts.

@@ -3,6 +3,7 @@
 mod action;
 mod apply;
 mod bucket;
+mod corruption;
 mod directed;
 mod disk_faults;
 mod draw;
@@ -94,8 +95,18 @@ pub enum Fault {
     DiskWorks {
         host: String,
     },
-    /// A bit of a log file flips, in the page cache and on the device.
+    /// A bit of any file flips, in the page cache and on the device. `seed` chooses it.
     FlipBit {
+        host: String,
+        seed: u64,
+    },
+    /// Any one file of a stopped broker is removed, or a block of it becomes unreadable. `seed` chooses.
+    BadFile {
+        host: String,
+        seed: u64,
+    },
+    /// A bit flips in the last batch of each log.
+    FlipNewestBits {
         host: String,
     },
     /// A bit flips in one of the older segments of a log.
@@ -134,7 +145,7 @@ pub enum Fault {
     Remount {
         host: String,
     },
-    /// The disk is copied. The host must be down.
+    /// The disk is copied atomically, with its page cache. The host may be running.
     CopyDisk {
         host: String,
     },
@@ -337,7 +348,9 @@ impl fmt::Display for Fault {
             Self::FailWrites { host } => write!(f, "writes fail on {host}"),
             Self::FailReads { host } => write!(f, "reads fail on {host}"),
             Self::DiskWorks { host } => write!(f, "the disk of {host} works"),
-            Self::FlipBit { host } => write!(f, "a bit turns on the disk of {host}"),
+            Self::FlipBit { host, .. } => write!(f, "a bit flips on the disk of {host}"),
+            Self::BadFile { host, .. } => write!(f, "a file is removed or becomes unreadable on the disk of {host}"),
+            Self::FlipNewestBits { host } => write!(f, "a bit flips in the last batch of each log of {host}"),
             Self::FlipOldBit { host } => write!(f, "an old bit turns on the disk of {host}"),
             Self::BadBlocks { host, .. } => write!(f, "blocks become unreadable on the disk of {host}"),
             Self::Spoil { host } => write!(f, "an old segment is spoiled on the disk of {host}"),

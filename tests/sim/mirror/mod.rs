@@ -105,6 +105,7 @@ fn simulate(seed: u64, ending: Ending, has_random_faults: bool, oracle: &Oracle,
     loop {
         faults.advance(&mut sim);
         progress.set_simulated(sim.elapsed());
+        assert_eq!(crate::reach::failed_safety_check(), None, "at {:?}", sim.elapsed());
         if sim.step().unwrap_or_else(|error| panic!("at {:?}: {error}", sim.elapsed())) {
             return;
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use highwater_metadata::{CatalogRegistration, NodeCommand};
 use highwater_tier::{CatalogKey, CatalogRef};
-use highwater_types::{ErrorCode, RequestError};
+use highwater_types::RequestError;
 
 use super::write_catalogs::CHECK_INTERVAL;
 use super::{BackupContext, BackupRequests};
@@ -23,22 +23,10 @@ const ATTEMPTS: usize = 3;
 /// The treatment of the catalogs that are later than the last registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LaterCatalogs {
-    /// This broker has been the only writer since that registration.
+    /// Another cluster has written them, because this one registers each catalog first.
     Foreign,
-    /// A broker of version 0.4.0, which registers nothing, may have been the writer meanwhile.
-    ForeignIfRegistered,
-    /// A flush acts like `ForeignIfRegistered`. Its catalog must be registered, or
-    /// the regular writer would take it for a foreign one.
-    BeforeFlush,
     /// An operator has stated that the other cluster is gone.
     Accepted,
-}
-
-/// The next catalog of this cluster.
-pub(super) struct NextCatalog {
-    pub registration: CatalogRegistration,
-    /// False: the active controller has version 0.4.0.
-    pub is_registered: bool,
 }
 
 /// Lets this broker delete objects once a running original would have been noticed. The original writes a catalog within one
@@ -69,14 +57,14 @@ impl BackupContext {
         &self,
         listed: &[CatalogRef],
         later: LaterCatalogs,
-    ) -> Result<NextCatalog, RequestError> {
+    ) -> Result<CatalogRegistration, RequestError> {
         for _ in 0..ATTEMPTS {
             let image = self.link.image();
             let previous = image.backups.last_catalog.clone();
             let foreign = match previous.as_ref().filter(|_| later != LaterCatalogs::Accepted) {
                 Some(last) => {
                     let newest = listed.iter().rfind(|catalog| is_later(&catalog.key, last, image.restorations));
-                    self.key_if_foreign(newest, later).await?.or_else(|| last.foreign.clone())
+                    newest.map(|catalog| catalog.key.to_string()).or_else(|| last.foreign.clone())
                 }
                 None => None,
             };
@@ -88,41 +76,15 @@ impl BackupContext {
             let shared_until = if is_shared { Some(written_at) } else { image.backups.shared_until() };
             let registration =
                 CatalogRegistration { restorations: image.restorations, number, written_at, foreign, shared_until };
-            match self.link.execute(NodeCommand::RegisterCatalog { previous, next: registration.clone() }).await {
-                Err(error) if error.code == ErrorCode::InvalidRequest => {
-                    return match later {
-                        LaterCatalogs::Foreign | LaterCatalogs::ForeignIfRegistered => {
-                            Ok(NextCatalog { registration, is_registered: false })
-                        }
-                        LaterCatalogs::BeforeFlush | LaterCatalogs::Accepted => {
-                            Err(RequestError::invalid("the controllers have to be upgraded first"))
-                        }
-                    };
-                }
-                result => result?,
-            };
+            self.link.execute(NodeCommand::RegisterCatalog { previous, next: registration.clone() }).await?;
             if self.link.image().backups.last_catalog.as_ref() == Some(&registration) {
                 if let (None, Some(catalog)) = (image.backups.foreign_catalog(), &registration.foreign) {
                     tracing::warn!(catalog, "another cluster with this id has used the bucket; deleting no objects");
                 }
-                return Ok(NextCatalog { registration, is_registered: true });
+                return Ok(registration);
             }
         }
         Err(super::late_metadata())
-    }
-
-    async fn key_if_foreign(
-        &self,
-        catalog: Option<&CatalogRef>,
-        later: LaterCatalogs,
-    ) -> Result<Option<String>, RequestError> {
-        let Some(catalog) = catalog else { return Ok(None) };
-        let is_foreign = later == LaterCatalogs::Foreign
-            || self
-                .read_newest_intact(std::slice::from_ref(catalog))
-                .await?
-                .is_some_and(|read| read.registration.is_some());
-        Ok(is_foreign.then(|| catalog.key.to_string()))
     }
 }
 
@@ -133,7 +95,7 @@ impl BackupRequests {
         let Some(foreign) = context.link.image().backups.foreign_catalog().map(str::to_owned) else { return Ok(false) };
         let change = AdminChange::new(caller, "resume deletion", foreign);
         // The new catalog hides those of the other cluster from restores.
-        change.end(context.write_catalog(LaterCatalogs::Accepted).await).map(|_| true)
+        change.end(context.write_catalog(LaterCatalogs::Accepted).await).map(|()| true)
     }
 }
 

@@ -41,7 +41,7 @@ impl BackupRequests {
         let pending = context.continue_flush(pending).await?;
         // The first catalog saves the offsets of groups even if an upload never completes.
         if is_first || pending.is_empty() {
-            context.write_catalog(LaterCatalogs::BeforeFlush).await?;
+            context.write_catalog(LaterCatalogs::Foreign).await?;
         }
         Ok(FlushProgress { pending, partitions, skipped_topics })
     }

@@ -34,16 +34,14 @@ pub(super) async fn export(link: &ClusterLink, tp: TopicPartition) -> Result<Vec
 }
 
 /// Calls [`Coordinators::import_group`] at the group's coordinator.
-pub(super) async fn import(
-    link: &ClusterLink,
-    group: &CatalogGroup,
-) -> Result<(bool, Option<CatalogGroup>), RequestError> {
+pub(super) async fn import(link: &ClusterLink, group: &CatalogGroup) -> Result<(bool, CatalogGroup), RequestError> {
     let coordinator = || Ok(coordinator_of(&link.image(), GROUPS_TOPIC, group.id.as_str(), NODES_LISTENER)?.endpoint);
     let response = call(link, coordinator, |channel| async move {
         client(channel).import_group(ImportGroupRequest { group: group.to_json().into() }).await
     });
     let response = response.await?;
-    Ok((response.is_changed, CatalogGroup::from_json(&response.previous).ok()))
+    let previous = CatalogGroup::from_json(&response.previous);
+    Ok((response.is_changed, previous.map_err(|error| RequestError::new(ErrorCode::Internal, error.to_string()))?))
 }
 
 fn client(channel: Channel) -> GroupBackupsClient<Channel> {

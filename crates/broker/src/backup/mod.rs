@@ -4,7 +4,7 @@
 //! - `repeat`: the checks for a topic that is restored already. `divergence`: the snapshots that must stay.
 //! - `clones`: notices another cluster with the same id. `flush`: uploads everything on request.
 //! - `groups`: copies the offsets of groups from their coordinators, and back.
-//! - `old_configs`: takes the configs of topics from a catalog, after a restore of the metadata.
+//! - `lost_changes`: compares restored metadata with the catalogs, for the operator.
 
 mod calls;
 mod catalogs;
@@ -12,7 +12,7 @@ mod clones;
 mod divergence;
 mod flush;
 mod groups;
-mod old_configs;
+mod lost_changes;
 mod ownership;
 mod records;
 mod repeat;

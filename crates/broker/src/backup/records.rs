@@ -212,7 +212,7 @@ impl<'a> RecordSearch<'a> {
 
     /// Returns whether the tier that ends with `footer` has another object in the place of the catalog's newest one. Epochs
     /// can't show that, because a cluster uses them again after a rollback. In one history, only a lost object and those
-    /// after it are replaced. Versions up to 0.4.0 replace only the newest object, and do not mark the replacement.
+    /// after it are replaced.
     async fn bypasses(&self, footer: &Footer, known: Option<&ObjectRef>) -> Result<bool, RequestError> {
         let Some(known) = known else { return Ok(false) };
         let tier = Tier { start: footer.tier_start(), newest: footer.object() };

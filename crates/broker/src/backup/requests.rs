@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
-use highwater_metadata::{AdminCommand, Catalog, CatalogGroup, ClusterImage};
+use highwater_metadata::{AdminCommand, Catalog, CatalogGroup, ClusterImage, NodeCommand};
 use highwater_security::{Acl, Operation};
 use highwater_tier::{CatalogKey, CatalogRef};
 use highwater_types::backup::{BackedUpRecords, BackedUpTopic, Backup};
@@ -159,7 +159,8 @@ impl BackupRequests {
     async fn add_groups(&self, caller: &Caller, catalog: &Catalog) -> Result<RestoredGroups, RequestError> {
         let link = self.admin.link();
         // Afterwards this broker has the newest metadata, with the topics that other brokers have restored.
-        let (_, version) = link.execute(AdminCommand::EnableQueues).await?;
+        let confirm = NodeCommand::ConfirmMetadata { broker: link.broker(), broker_epoch: link.broker_epoch() };
+        let (_, version) = link.execute(confirm).await?;
         let image = Some(link.image()).filter(|image| image.version >= version).ok_or_else(super::late_metadata)?;
         let mut restored = RestoredGroups::default();
         let mut kept = Vec::new();
@@ -191,7 +192,7 @@ impl BackupRequests {
                 match imported {
                     Ok((is_changed, current)) => {
                         restored.groups += u32::from(is_changed);
-                        kept.extend(current.and_then(|current| warn_of_later_offsets(&image, group, &current)));
+                        kept.extend(warn_of_later_offsets(&image, group, &current));
                     }
                     Err(error) => warn_or_fail(format!("the offsets of group {}", group.id), error)?,
                 }

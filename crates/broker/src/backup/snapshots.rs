@@ -208,7 +208,7 @@ impl BackupContext {
         for (successor, replaced) in earlier.iter().zip(earlier.iter().skip(1)) {
             if successor.key.number.saturating_add(self.tiering.settings.delete_delay_ms) <= now
                 && !unreplaced.contains(&replaced.key)
-                && self.partitions.confirm_metadata().await
+                && self.partitions.confirm_deletion().await
                 && !self.link.image().is_snapshot_in_use(&replaced.key.to_string())
             {
                 self.bucket().delete(&replaced.key.to_string()).await?;

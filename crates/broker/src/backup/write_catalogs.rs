@@ -9,8 +9,8 @@ use highwater_replica::every;
 use highwater_tier::{CatalogKey, expired_catalogs, list_catalogs};
 use highwater_types::{GROUPS_TOPIC, RequestError, TopicPartition};
 
-use super::clones::{LaterCatalogs, NextCatalog};
-use super::{BackupContext, BackupTask, bucket_error, groups, old_configs};
+use super::clones::LaterCatalogs;
+use super::{BackupContext, BackupTask, bucket_error, groups, lost_changes};
 
 /// A change of topics, ACLs or configs reaches a catalog after about this time.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,13 +23,10 @@ pub(super) async fn run(context: BackupContext) {
     let interval = Duration::from_millis(context.tiering.settings.catalog_interval_ms);
     let mut ticks = every(CHECK_INTERVAL.min(interval));
     let mut described = Arc::<ClusterImage>::default();
-    let mut later = LaterCatalogs::ForeignIfRegistered;
     loop {
         ticks.tick().await;
         let image = link.image();
-        let has_work = !context.tiering.settings.read_only || image.backups.old_configs.is_some();
-        if !has_work || image.active_brokers().keys().next() != Some(&link.broker()) {
-            later = LaterCatalogs::ForeignIfRegistered;
+        if context.tiering.settings.read_only || image.active_brokers().keys().next() != Some(&link.broker()) {
             *status.catalog_written_at.lock() = None;
             status.forget(|task| task == BackupTask::Catalog);
             continue;
@@ -37,17 +34,15 @@ pub(super) async fn run(context: BackupContext) {
         // A cluster that has never had anything to back up does not appear in the bucket.
         let is_old = image.backups.generation.is_some() && status.catalog_age().is_none_or(|age| age >= interval);
         let is_changed = || image.version != described.version && Catalog::is_outdated(&described, &image);
-        if !is_old && image.backups.old_configs.is_none() && !is_changed() {
+        if !is_old && !is_changed() {
             described = image;
         } else if status.may_try(BackupTask::Catalog, RETRY_PAUSE_MAX.min(interval)) {
             let began = tokio::time::Instant::now();
-            let written = context.write_catalog(later).await;
-            later =
-                if matches!(written, Ok(true)) { LaterCatalogs::Foreign } else { LaterCatalogs::ForeignIfRegistered };
+            let written = context.write_catalog(LaterCatalogs::Foreign).await;
             if written.is_ok() {
                 (described, *status.catalog_written_at.lock()) = (image, Some(began));
             }
-            status.note(BackupTask::Catalog, written.map(drop).map_err(|error| error.message));
+            status.note(BackupTask::Catalog, written.map_err(|error| error.message));
         }
     }
 }
@@ -76,30 +71,24 @@ impl BackupContext {
     }
 
     /// Writes a catalog, and deletes expired ones. If a coordinator does not respond, the catalog is written with that
-    /// coordinator's earlier offsets, and the result is an error. Otherwise it says whether the catalog is registered.
-    pub(super) async fn write_catalog(&self, later: LaterCatalogs) -> Result<bool, RequestError> {
+    /// coordinator's earlier offsets, and the result is an error.
+    pub(super) async fn write_catalog(&self, later: LaterCatalogs) -> Result<(), RequestError> {
         let bucket = self.bucket();
         let settings = &self.tiering.settings;
         let backup = self.own_name().await?;
         let earlier = list_catalogs(bucket, Some(&backup)).await.map_err(bucket_error)?;
-        old_configs::recover(self, &earlier).await?;
+        lost_changes::report(self, &earlier).await;
         self.check_may_write()?;
-        let NextCatalog { registration, is_registered } = self.register_catalog(&earlier, later).await?;
+        let registration = self.register_catalog(&earlier, later).await?;
         let image = self.link.image();
         let number = registration.number;
         let now = registration.written_at;
-        if image.backups.old_configs.is_some() {
-            // A later restore would take the old configs in this catalog for the newest ones.
-            return Err(RequestError::invalid(
-                "the topics of the restored metadata do not have their newer configs yet",
-            ));
-        }
         let mut catalog = Catalog::new(&image, settings.catalog_interval_ms, settings.catalog_credentials);
-        catalog.registration = is_registered.then_some(registration);
+        catalog.registration = Some(registration);
 
         let coordinators = image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter());
         let exports: Vec<_> = coordinators.map(|(tp, _)| self.export_groups(tp)).collect();
-        let mut result = Ok(is_registered);
+        let mut result = Ok(());
         for (partition, exported) in join_all(exports).await.into_iter().enumerate() {
             if let Err(RequestError { code, message, .. }) = &exported {
                 let message = format!("the catalog lacks the newest offsets in {GROUPS_TOPIC}-{partition}: {message}");

@@ -46,7 +46,6 @@ pub(super) fn registration(shared: &LinkContext, from_snapshot: bool) -> Registe
         rack: config.rack.clone().unwrap_or_default(),
         clean_shutdown: config.clean_shutdown.is_some(),
         previous_broker_epoch: config.clean_shutdown.unwrap_or(BrokerEpoch::NONE).get(),
-        kept_page_cache: config.kept_page_cache.map(BrokerEpoch::get),
         metadata_version: version,
         data_dir_lock: config.data_dir_lock.clone().unwrap_or_default(),
         data_dirs: config.data_dirs.iter().map(data_dir_to_wire).collect(),
@@ -98,6 +97,7 @@ pub(super) fn proposal_to_wire(proposal: &AlterPartition) -> internal::AlterPart
         partition_epoch: proposal.partition_epoch.get(),
         new_isr: proposal.new_isr.iter().map(member).collect(),
         recovered: proposal.recovered,
+        inherited_epoch: proposal.inherited_epoch.map(LeaderEpoch::get),
     }
 }
 

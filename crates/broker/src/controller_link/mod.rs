@@ -77,8 +77,6 @@ pub struct LinkConfig {
     pub cluster_id: Option<String>,
     /// The broker epoch in the clean-shutdown marker, if there was one.
     pub clean_shutdown: Option<BrokerEpoch>,
-    /// The broker epoch of the previous run, if the page cache still has everything that it wrote.
-    pub kept_page_cache: Option<BrokerEpoch>,
     /// The cluster's time. The response to each heartbeat updates it.
     pub cluster_time: Arc<ClusterTime>,
     /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
@@ -414,7 +412,7 @@ impl ClusterLink {
         }
     }
 
-    /// Reports the log ends that an unclean election waits for ([`ClusterImage::awaited_log_ends`]). Call it when
+    /// Reports at once the log ends that elections wait for ([`ClusterImage::awaits_log_end`]). Call it when
     /// nothing is appended to these logs any more. The report is repeated until the metadata shows it.
     pub fn report_log_ends(&self, ends: impl IntoIterator<Item = PartitionLogEnd>) {
         let mut any = false;

@@ -35,8 +35,9 @@ impl HeartbeatReport {
             partition: Some(end.partition.into()),
             last_epoch: end.last_epoch.get(),
             log_end_offset: end.log_end_offset.get(),
-            emptied_in: end.emptied_in.map(LeaderEpoch::get),
-            read_in: end.read_in.map(LeaderEpoch::get),
+            log_start_offset: end.log_start_offset.get(),
+            high_watermark: end.high_watermark.get(),
+            read_in: end.read_in.get(),
         });
         BrokerHeartbeat {
             metadata_version: self.applied.get(),
@@ -61,6 +62,8 @@ fn replica_report((tp, report): (&TopicPartition, &ReplicaReport)) -> internal::
         Availability::Online => wire::Availability::Online,
         Availability::Unusable => wire::Availability::Unusable,
         Availability::Unopened => wire::Availability::Unopened,
+        Availability::Unrepairable => wire::Availability::Unrepairable,
+        Availability::Unreadable => wire::Availability::Unreadable,
     };
     let presence = match report.presence {
         LogPresence::AsKnown => wire::Presence::AsKnown,

@@ -187,7 +187,7 @@ impl Coordinators {
         backlogs.describe(groups, self.now());
     }
 
-    /// Returns `None` if the leader is down, or is of a release without inspections.
+    /// Returns `None` if the leader is down.
     async fn ask_for_inspections(
         &self,
         leader: &HostPort,

@@ -8,11 +8,8 @@ use highwater_coordination::group::{
     Error, GroupKind, OpenSharePartition, Request, Response, ShareRequest, ShareResponse,
 };
 use highwater_coordination::share::{Save, StoredWindow, WindowUsage};
-use highwater_metadata::AdminCommand;
 use highwater_types::share::{QueueStatus, ShareOrdering};
-use highwater_types::{
-    ErrorCode, FeatureLevel, GroupId, HostPort, MemberId, PartitionId, RequestError, TopicPartition,
-};
+use highwater_types::{ErrorCode, GroupId, HostPort, MemberId, PartitionId, RequestError, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -57,21 +54,6 @@ impl Coordinators {
             Ok(Response::Share(response)) => Ok(response),
             Ok(other) => Err(unexpected_response(&other)),
             Err(error) => Err(call_error(error, &self.partitions.image(), Error::code)),
-        }
-    }
-
-    /// Raises the cluster's feature level if necessary, before the first share group is created. An older broker would
-    /// take a share group for a consumer group.
-    pub(crate) async fn enable_queues(&self) -> Result<(), RequestError> {
-        if self.link.image().feature_level >= FeatureLevel::QUEUES {
-            return Ok(());
-        }
-        match self.link.execute(AdminCommand::EnableQueues).await {
-            // Members retry only at the errors of coordinators.
-            Err(error) if error.is_retriable() => {
-                Err(RequestError::new(ErrorCode::CoordinatorNotAvailable, error.message))
-            }
-            enabled => enabled.map(|_| ()),
         }
     }
 
@@ -148,9 +130,6 @@ impl Coordinators {
     /// Describes all share groups that this broker coordinates. Leaves out those whose coordinator does not respond in
     /// time.
     pub(crate) async fn all_queues(&self) -> Vec<QueueProgress> {
-        if self.link.image().feature_level < FeatureLevel::QUEUES {
-            return Vec::new();
-        }
         let of_shard = |shard| async move {
             let Ok(Response::Groups(groups)) = self.groups.call(shard, Request::ListGroups).await else {
                 return Vec::new();

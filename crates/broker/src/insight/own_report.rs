@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_diagnostics::{
-    BrokerReport, ClientErrorReport, CoordinatedGroups, CorruptReplica, DataDirReport, Inspected, Inspection,
-    LaggingReplica, LimitUse, OpenTransaction, TopicActivity,
+    BrokerReport, ClientErrorReport, CoordinatedGroups, CorruptReplica, DataDirReport, HaltedReplica, Inspected,
+    Inspection, LaggingReplica, LimitUse, OpenTransaction, TopicActivity,
 };
 use highwater_env::Net;
 use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
@@ -28,6 +28,8 @@ const LAGGING_MAX: usize = 1_000;
 const TRANSACTIONS_MAX: usize = 100;
 /// A report has at most this many replicas with corrupt records.
 const CORRUPT_MAX: usize = 1_000;
+/// A report names at most this many directories of halted replicas, and as many that were set aside.
+const DIRECTORIES_MAX: usize = 1_000;
 /// A client that needs an internal topic asks for it again and again. If nobody has asked for this time, the last failure
 /// says nothing about the current state.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);
@@ -82,6 +84,7 @@ pub(super) struct ReplicaSurvey {
     /// The longest time since the scrubber has completed a pass over one of these.
     tier_scrub_age: Duration,
     corrupt: Vec<CorruptReplica>,
+    halted: Vec<HaltedReplica>,
     pub lagging: Vec<(TopicPartition, LaggingFollower)>,
     pub transactions: Vec<(TopicPartition, OldestTransaction)>,
 }
@@ -94,6 +97,10 @@ impl ReplicaSurvey {
         sizes.replica_bytes += delays.size_bytes;
         if let Some(range) = delays.corruption.filter(|_| self.corrupt.len() < CORRUPT_MAX) {
             self.corrupt.push(CorruptReplica { partition: tp, start: range.start, end: range.end });
+        }
+        if let Some(violation) = partition.violation().filter(|_| self.halted.len() < DIRECTORIES_MAX) {
+            let directory = partition.dir().partition_path(tp).display().to_string();
+            self.halted.push(HaltedReplica { partition: tp, directory, reason: violation.to_string() });
         }
         if let Some(status) = partition.tier_status() {
             sizes.bucket_only_bytes += status.total_bytes().saturating_sub(status.local_bytes);
@@ -138,6 +145,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let clients = observer.clients.report(cluster_time);
     let tier = tier::report(observer, &replicas.tiers, replicas.tier_scrub_age);
     let mirrors = observer.mirrors.reports();
+    let set_aside = observer.partitions.set_aside_after_elections().into_iter().take(DIRECTORIES_MAX);
     let samples = observer.measurements.0.lock();
     BrokerReport {
         mirrors,
@@ -145,6 +153,8 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
         kept_logs: observer.partitions.possible_last_copies(),
+        set_aside_logs: set_aside.map(|(tp, path)| (tp, path.display().to_string())).collect(),
+        halted: replicas.halted.clone(),
         corrupt: replicas.corrupt.clone(),
         logs_being_created: observer.partitions.logs_being_created() as u64,
         open_transactions: open_transactions(observer, &replicas, &samples, now),
@@ -191,7 +201,7 @@ fn data_dirs(observer: &Observer, samples: &BrokerSamples) -> Vec<DataDirReport>
         let latencies = samples.sync_took.get(dir.path()).unwrap_or(&at_the_start);
         DataDirReport {
             path: dir.path().display().to_string(),
-            id: Some(dir.id()),
+            id: dir.id(),
             total_bytes: status.total_bytes(),
             free_bytes: status.free_bytes(),
             reserve_bytes: observer.config.settings.disk_reserve_bytes,

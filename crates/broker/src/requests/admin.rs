@@ -11,9 +11,8 @@ use highwater_metadata::{
 };
 use highwater_security::Operation;
 use highwater_types::{
-    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ConfigKeyInfo, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId,
-    RequestError, TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic, listed_topic_configs,
-    topic_config_is_list, topic_config_is_noted,
+    BrokerId, ConfigKeyInfo, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TierStatus,
+    TopicConfig, TopicId, TopicPartition, is_internal_topic, listed_topic_configs,
 };
 use highwater_views::{ConfigEntry, ReplicaProgress};
 
@@ -271,7 +270,7 @@ impl AdminRequests {
         }
     }
 
-    pub async fn alter_topic(&self, caller: &Caller, mut change: AlterTopic) -> Result<TopicState, RequestError> {
+    pub async fn alter_topic(&self, caller: &Caller, change: AlterTopic) -> Result<TopicState, RequestError> {
         let adds_partitions = change.partitions != 0 || !change.new_partitions.is_empty();
         // A request without any change needs `AlterConfigs` too.
         if change.changes_configs() || !adds_partitions {
@@ -279,15 +278,6 @@ impl AdminRequests {
         }
         if adds_partitions {
             self.access.check_topic(caller, Operation::Alter, &change.name)?;
-        }
-        // Kafka's AlterConfigs unsets all keys that it does not list. During an upgrade, the active controller may be of
-        // an earlier version, and rejects those that it does not know.
-        if let Some(topic) = self.link.image().topic_by_name(&change.name) {
-            let is_new = |key: &str| {
-                key == ACCEPTS_DEAD_LETTERS_KEY || (topic_config_is_noted(key) && !topic_config_is_list(key))
-            };
-            let is_set = |key: &str| topic.configs.contains_key(key) || change.set_configs.contains_key(key);
-            change.unset_configs.retain(|key| !is_new(key) || is_set(key));
         }
         let command = AdminCommand::AlterTopic {
             name: change.name,

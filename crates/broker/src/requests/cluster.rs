@@ -28,7 +28,7 @@ pub struct BrokerLogDirs {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogDir {
     pub path: String,
-    /// `None` if the broker runs version 0.4.0 or older.
+    /// The id of the data dir (KIP-858), if the broker has stated a valid one.
     pub id: Option<DataDirId>,
     /// The reason why the data dir is offline.
     pub error: Option<RequestError>,

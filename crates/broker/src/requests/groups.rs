@@ -310,11 +310,13 @@ impl CoordinatorRequests {
         rejected
     }
 
-    /// Returns the partition of the internal topic that has the group's state.
-    pub(super) fn partition_of_group(&self, group: &GroupId) -> Result<TopicPartition, RequestError> {
+    /// Returns the partition of the internal topic that has the group's state. Creates that topic if it does not exist
+    /// yet, because a producer adds the group to its transaction before it looks for the group's coordinator.
+    pub(super) async fn partition_of_group(&self, group: &GroupId) -> Result<TopicPartition, RequestError> {
+        self.coordinators.create_groups_topic().await?;
         let groups = &self.coordinators.groups;
         let partition = groups.partition_of(group.as_str()).and_then(|partition| groups.topic_partition(partition));
-        let none = "there is no group coordinator yet; FindCoordinator creates it";
+        let none = "the internal topic of groups is being created";
         partition.ok_or_else(|| RequestError::new(ErrorCode::CoordinatorNotAvailable, none))
     }
 
@@ -343,7 +345,7 @@ impl CoordinatorRequests {
         self.check_transactional_id(caller, Operation::Write, &transactional_id)?;
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
         let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
-        let partition = self.partition_of_group(&commit.group)?;
+        let partition = self.partition_of_group(&commit.group).await?;
         let request = commit.into_request(Some(OffsetsInTransaction { producer, connection }));
         let question = Verification { transactional_id, producer, partition, joins };
         let groups = &self.coordinators.groups;

@@ -19,7 +19,6 @@ impl CoordinatorRequests {
         let group = heartbeat.group.clone();
         let asked = async {
             if heartbeat.epoch == MemberEpoch::FIRST {
-                self.coordinators.enable_queues().await?;
                 self.mirrors.admit_member(&group).await?;
             }
             let config = Box::new(self.partitions.image().share_config(&group));
@@ -65,7 +64,6 @@ impl CoordinatorRequests {
         let details = partition_offsets(&self.partitions.image(), offsets.iter().copied());
         let change = AdminChange::new(caller, "reset queue offsets", group.as_str()).with_details(details);
         let reset = async {
-            self.coordinators.enable_queues().await?;
             match self.ask_share(&group, ShareRequest::ResetOffsets(offsets)).await? {
                 ShareResponse::Reset(reset) => Ok(super::groups::commit_results(reset)),
                 other => Err(unexpected_response(&other)),

@@ -124,7 +124,7 @@ impl CoordinatorRequests {
         }
         self.check_partition_count(partitions.len())?;
         if let Some(group) = group {
-            partitions.push(self.partition_of_group(&group)?);
+            partitions.push(self.partition_of_group(&group).await?);
         }
         self.check_known(&partitions)?;
         let id = transactional_id.clone();

@@ -61,5 +61,6 @@ fn to_metadata(IsrProposal { partition, proposal }: &IsrProposal) -> AlterPartit
         partition_epoch: proposal.partition_epoch,
         new_isr: members.map(|m| IsrMember { broker: m.broker, broker_epoch: m.broker_epoch }).collect(),
         recovered: proposal.recovered,
+        inherited_epoch: proposal.inherited_epoch,
     }
 }

@@ -65,7 +65,6 @@ pub(crate) async fn run(
                     partitions.update_faults(&mut faults, &topics);
                 }
                 report_partitions(&partitions, &faults, &link);
-                link.report_log_ends(partitions.awaited_log_ends());
                 if partitions.logs_being_created() == 0 {
                     link.set_applied(step.image.version);
                 }
@@ -100,6 +99,8 @@ fn failed_data_dir(partitions: &Partitions) -> Option<Fatal> {
 fn report_partitions(partitions: &Partitions, faults: &ReplicaFaults, link: &ClusterLink) {
     link.set_replicas(partitions.replica_reports(faults));
     link.set_later_epochs(faults.later_epochs().clone());
+    // The log ends come last, so that no election compares a log before it knows of its faults.
+    link.report_log_ends(partitions.awaited_log_ends());
 }
 
 /// Writes the cluster id into the data dirs, before any record of this cluster is stored there. Returns false if they

@@ -20,6 +20,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::MOVES,
         commands::PLAN_BALANCE,
         commands::OPEN_TRANSACTIONS,
+        commands::CONFIRM_CONFIGS,
         commands::QUOTAS,
         commands::USERS,
         commands::CLIENTS,

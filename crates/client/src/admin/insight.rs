@@ -95,8 +95,7 @@ impl Admin {
     /// Returns the outages that stopping `broker` now would cause or prolong. The result is empty if it can be stopped.
     /// Needs permission to describe the cluster.
     ///
-    /// Fails with `UnknownBroker` if the broker is not registered, and with `Unsupported` if a broker of version 0.4.0
-    /// or earlier gets the request.
+    /// Fails with `UnknownBroker` if the broker is not registered.
     pub async fn stop_blockers(&self, broker: BrokerId) -> Result<Vec<StopBlocker>, AdminError> {
         let request = v1::CheckStopRequest { broker_id: broker.get() };
         let send = |channel| async move { insight_client(channel).check_stop(request).await };

@@ -144,8 +144,7 @@ impl ClusterMetadata {
     pub(crate) fn with_update(&self, update: &v1::MetadataUpdate) -> Option<Self> {
         let version = MetadataVersion::new(update.version);
         let other_cluster = self.is_of_other_cluster(update);
-        let restorations = update.restorations.unwrap_or(if other_cluster { 0 } else { self.restorations });
-        if (restorations, version) < (self.restorations, self.version) && !other_cluster {
+        if (update.restorations, version) < (self.restorations, self.version) && !other_cluster {
             return None;
         }
         reach::mark_if(version < self.version && !other_cluster, Mark::RestoredMetadataAccepted);
@@ -160,7 +159,7 @@ impl ClusterMetadata {
             self.clone()
         };
         next.version = version;
-        next.restorations = restorations;
+        next.restorations = update.restorations;
         if !update.cluster_id.is_empty() {
             next.cluster_id.clone_from(&update.cluster_id);
         }
@@ -366,10 +365,9 @@ mod tests {
     #[test]
     fn restored_metadata_is_newer_although_its_version_is_lower() {
         let update = |restorations, version| v1::MetadataUpdate { restorations, ..snapshot(version, vec![]) };
-        let image = ClusterMetadata::default().with_update(&update(Some(0), 50)).unwrap();
-        let image = image.with_update(&update(Some(1), 20)).unwrap();
-        assert!(image.with_update(&update(Some(0), 51)).is_none(), "a broker from before the restore");
-        assert!(image.with_update(&update(None, 19)).is_none() && image.with_update(&update(None, 21)).is_some());
+        let image = ClusterMetadata::default().with_update(&update(0, 50)).unwrap();
+        let image = image.with_update(&update(1, 20)).unwrap();
+        assert!(image.with_update(&update(0, 51)).is_none(), "a broker from before the restore");
     }
 
     #[test]

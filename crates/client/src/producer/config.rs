@@ -98,7 +98,7 @@ impl std::fmt::Debug for Partitioning {
 /// | without duplicates | the default: `acks: All` with idempotence | is committed | never |
 /// | exactly once | [transactions](crate::TransactionalProducer) | is committed with its transaction | never |
 ///
-/// - A committed record survives all failures, as long as one eligible replica keeps its disk.
+/// - A committed record survives crashes, power losses and one bad disk, with the default topic configs.
 /// - Duplicates arise when the response to a request is lost, and the producer sends the records again. With
 ///   idempotence, the leader recognises them, even after a change of leader or a restart of brokers (KIP-98).
 /// - `read_committed` consumers see all records of a transaction or none, whatever partitions they are in.

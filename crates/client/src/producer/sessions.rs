@@ -155,6 +155,6 @@ impl Accumulator {
 
 /// Returns whether a leader that responds with this code does not accept the session's sequence numbers any more.
 pub(crate) fn ends_session(code: ErrorCode) -> bool {
-    use ErrorCode::{DuplicateSequence, InvalidProducerEpoch, OutOfOrderSequence, ProducerFenced, UnknownProducerId};
-    matches!(code, OutOfOrderSequence | DuplicateSequence | UnknownProducerId | InvalidProducerEpoch | ProducerFenced)
+    use ErrorCode::{InvalidProducerEpoch, OutOfOrderSequence, ProducerFenced, UnknownProducerId};
+    matches!(code, OutOfOrderSequence | UnknownProducerId | InvalidProducerEpoch | ProducerFenced)
 }

@@ -270,3 +270,18 @@ async fn timeouts_of_duration_max_work() {
     assert_eq!(soon(member.poll(long)).await.unwrap().len(), 1);
     soon(member.close()).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_call_to_any_broker_avoids_one_that_has_lost_its_partitions() {
+    let fake = Fake::start(1).await;
+    let client = fake.client().await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
+    fake.lock().ports.insert(2, silent.local_addr().unwrap().port());
+    fake.create_topic("t", &[1]);
+    until("the client knows both brokers", || client.metadata().brokers().count() == 2).await;
+    for number in 0..20 {
+        soon(client.admin().create_topic(NewTopic::new(format!("t{number}"), 1, 1))).await.unwrap();
+        assert!(silent.accept().is_err(), "the client has called broker 2");
+    }
+}

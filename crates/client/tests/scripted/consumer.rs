@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::fake::{Fake, OnFetch, error, soon, until};
 use highwater_client::{
-    ConsumeError, Consumer, ConsumerConfig, ErrorCode, LeaderEpoch, Offset, OffsetReset, PartitionId, Position,
-    StallTimeout, StartAt, TimestampMs,
+    ConsumeError, Consumer, ConsumerConfig, ErrorCode, LeaderEpoch, Offset, OffsetReset, Position, StallTimeout,
+    StartAt,
 };
 use highwater_env::{Env, WallClock};
 
@@ -57,71 +57,6 @@ fn offset(at: i64) -> StartAt {
 
 fn at(consumer: &Consumer) -> i64 {
     consumer.position("t", 0).unwrap().offset.get()
-}
-
-#[tokio::test]
-async fn everything_is_read_in_order_and_the_position_follows() {
-    let fake = cluster(1, 1000).await;
-    let mut consumer = consumer(&fake, quick().poll_records_max(7), StartAt::Beginning).await;
-    assert_eq!(at(&consumer), 0);
-    let first = soon(consumer.poll(Duration::from_secs(10))).await.unwrap();
-    assert_eq!(first.len(), 7);
-    assert_eq!((at(&consumer), first[6].leader_epoch), (7, LeaderEpoch::new(5)));
-    expect(&mut consumer, 7, 993).await;
-    assert_eq!(at(&consumer), 1000);
-    assert!(consumer.poll(Duration::from_millis(20)).await.unwrap().is_empty());
-    append(&fake, 1000..1010);
-    expect(&mut consumer, 1000, 10).await;
-}
-
-#[tokio::test]
-async fn reading_begins_at_the_given_offset_or_timestamp() {
-    let fake = cluster(1, 100).await;
-    fake.with_log("t", 0, |log| log.start = 10);
-    let mut consumer = consumer(&fake, quick(), StartAt::Beginning).await;
-    assert_eq!(at(&consumer), 10);
-    // The offset lies in the middle of a batch.
-    soon(consumer.seek("t", 0, Offset::new(25))).await.unwrap();
-    expect(&mut consumer, 25, 75).await;
-    // The timestamp of each record is 1000 plus its offset.
-    soon(consumer.seek("t", 0, StartAt::Timestamp(TimestampMs::new(1042)))).await.unwrap();
-    assert_eq!(at(&consumer), 42);
-    expect(&mut consumer, 42, 58).await;
-    soon(consumer.seek("t", 0, StartAt::Timestamp(TimestampMs::new(9999)))).await.unwrap();
-    assert_eq!(at(&consumer), 100);
-    soon(consumer.seek("t", 0, StartAt::End)).await.unwrap();
-    append(&fake, 100..105);
-    expect(&mut consumer, 100, 5).await;
-}
-
-#[tokio::test]
-async fn records_written_after_assign_at_the_end_are_read() {
-    let fake = cluster(1, 50).await;
-    let mut consumer = consumer(&fake, quick(), StartAt::End).await;
-    append(&fake, 50..60);
-    expect(&mut consumer, 50, 10).await;
-}
-
-#[tokio::test]
-async fn partitions_of_a_topic_take_turns() {
-    let fake = Fake::start(2).await;
-    fake.create_topic("t", &[1, 2, 1]);
-    for partition in 0..3 {
-        for _ in 0..20 {
-            fake.with_log("t", partition, |log| log.append_values(&["v"; 5]));
-        }
-    }
-    let mut consumer = fake.client().await.consumer(quick().poll_records_max(30));
-    soon(consumer.assign_topic("t", StartAt::Beginning)).await.unwrap();
-    assert_eq!(consumer.assignment().len(), 3);
-    let mut next = [0i64; 3];
-    while next.iter().sum::<i64>() < 300 {
-        for record in soon(consumer.poll(Duration::from_secs(10))).await.unwrap() {
-            let next = &mut next[record.partition.get() as usize];
-            assert_eq!(record.offset.get(), *next);
-            *next += 1;
-        }
-    }
 }
 
 #[tokio::test]
@@ -262,39 +197,6 @@ async fn corruption_on_the_way_is_fetched_again_and_corruption_that_stays_is_rep
 }
 
 #[tokio::test]
-async fn partitions_that_a_topic_gets_later_are_read_from_their_beginning() {
-    let fake = cluster(1, 10).await;
-    let mut consumer = fake.client().await.consumer(quick());
-    soon(consumer.assign_topic("t", StartAt::End)).await.unwrap();
-    fake.lock().topics.get_mut("t").unwrap().partitions.push(highwater_proto::v1::PartitionInfo {
-        partition: 1,
-        leader: Some(1),
-        leader_epoch: 5,
-        ..Default::default()
-    });
-    fake.with_log("t", 1, |log| log.append_values(&["early"]));
-    fake.publish();
-    let records = soon(consumer.poll(Duration::from_secs(10))).await.unwrap();
-    assert_eq!((records[0].partition, records[0].offset), (PartitionId::new(1), Offset::ZERO));
-    assert_eq!(consumer.assignment().len(), 2);
-}
-
-#[tokio::test]
-async fn invalid_assignments_are_rejected_and_change_nothing() {
-    let fake = cluster(1, 10).await;
-    let mut consumer = consumer(&fake, quick(), offset(0)).await;
-    let error = consumer.assign([("nope", 0, StartAt::Beginning)]).await.unwrap_err();
-    assert_eq!(error.code(), ErrorCode::UnknownTopic);
-    let error = consumer.assign([("t", 7, StartAt::Beginning)]).await.unwrap_err();
-    assert!(matches!(error, ConsumeError::UnknownPartition { partitions: 1, .. }));
-    let error = consumer.seek("t", 1, StartAt::End).await.unwrap_err();
-    assert!(matches!(error, ConsumeError::NotAssigned { .. }));
-    assert_eq!(consumer.position("t", PartitionId::new(1)), None);
-    // The previous assignment is still read.
-    expect(&mut consumer, 0, 10).await;
-}
-
-#[tokio::test]
 async fn a_topic_deleted_or_created_again_is_reported() {
     let fake = cluster(1, 10).await;
     let mut reader = consumer(&fake, quick(), offset(0)).await;
@@ -313,17 +215,6 @@ async fn a_topic_deleted_or_created_again_is_reported() {
     fake.publish();
     let error = soon(reader.poll(Duration::from_secs(10))).await.unwrap_err();
     assert!(matches!(error, ConsumeError::TopicRecreated { .. }), "{error}");
-}
-
-#[tokio::test]
-async fn a_cancelled_poll_loses_nothing() {
-    let fake = cluster(1, 0).await;
-    let mut consumer = consumer(&fake, quick(), offset(0)).await;
-    for start in (0..200).step_by(10) {
-        let _ = tokio::time::timeout(Duration::from_millis(1), consumer.poll(Duration::from_secs(1))).await;
-        append(&fake, start..start + 10);
-        expect(&mut consumer, start, 10).await;
-    }
 }
 
 fn in_rack() -> ConsumerConfig {

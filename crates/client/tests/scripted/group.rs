@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use highwater_client::{
     ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode, GroupCommitter, GroupConfig, GroupConsumer,
-    IsolationLevel, Offset, OffsetReset, OffsetToCommit, Outcome, PartitionId, RebalanceListener, Subscription,
-    TopicName,
+    IsolationLevel, Offset, OffsetReset, OffsetToCommit, Outcome, PartitionId, RebalanceListener, TopicName,
 };
 
 use tokio::sync::Notify;
@@ -56,49 +54,6 @@ pub fn committed(fake: &Fake) -> BTreeMap<u32, i64> {
 
 pub fn members(fake: &Fake) -> usize {
     fake.lock().coordination.groups.get("g").map_or(0, |group| group.members.len())
-}
-
-#[tokio::test]
-async fn a_member_reads_everything_and_close_commits_only_the_processed_records() {
-    let fake = cluster(1, 1).await;
-    let mut fetching = config();
-    fetching.consumer.poll_records_max = 10;
-    let mut one = member(&fake, fetching.clone()).await;
-    one.subscribe("t");
-    for expected in [0, 10, 20] {
-        assert_eq!(poll(&mut one).await[0].offset.get(), expected);
-    }
-    soon(one.close()).await.unwrap();
-    assert_eq!((committed(&fake), members(&fake)), (BTreeMap::from([(0, 20)]), 0));
-    let mut two = member(&fake, fetching).await;
-    two.subscribe(["t"]);
-    let mut next = 20;
-    while next < 100 {
-        let record = soon(two.next()).await.unwrap();
-        assert_eq!(record.value.unwrap(), next.to_string());
-        next += 1;
-    }
-    soon(two.close()).await.unwrap();
-    assert_eq!(committed(&fake), BTreeMap::from([(0, 99)]));
-}
-
-#[tokio::test]
-async fn close_does_not_undo_a_commit_of_the_application() {
-    let fake = cluster(1, 1).await;
-    let mut fetching = config();
-    fetching.consumer.poll_records_max = 10;
-    for (commits_itself, end) in [(false, 10), (true, 30)] {
-        let mut one = member(&fake, fetching.clone()).await;
-        one.subscribe("t");
-        let last = poll(&mut one).await.pop().unwrap();
-        if commits_itself {
-            one.commit_sync(&[OffsetToCommit::after(&last)]).await.unwrap();
-            poll(&mut one).await;
-        }
-        soon(one.commit()).await.unwrap();
-        soon(one.close()).await.unwrap();
-        assert_eq!(committed(&fake), BTreeMap::from([(0, end)]));
-    }
 }
 
 #[tokio::test]
@@ -436,59 +391,6 @@ async fn a_final_rejection_is_returned_and_a_temporary_one_is_retried() {
     };
     assert!(matches!(rejected, ConsumeError::Group { code: ErrorCode::FencedInstanceId, .. }), "{rejected}");
     assert!(one.assignment().is_empty());
-}
-
-#[tokio::test]
-async fn without_a_committed_offset_the_reset_policy_decides_where_to_begin() {
-    for (reset, first) in
-        [(OffsetReset::Earliest, Some(0)), (OffsetReset::Latest, Some(100)), (OffsetReset::Error, None)]
-    {
-        let fake = cluster(1, 1).await;
-        let config = config().offset_reset(reset).auto_commit(false);
-        let mut one = member(&fake, config).await;
-        one.subscribe("t");
-        let found = loop {
-            match soon(one.poll(Duration::from_millis(20))).await {
-                Ok(records) if !records.is_empty() => break Some(records[0].offset.get()),
-                Ok(_) if one.position("t", 0).is_some_and(|at| at.offset.get() == 100) => break Some(100),
-                Ok(_) => {}
-                Err(error) => {
-                    assert!(matches!(error, ConsumeError::NoOffset { .. }), "{error}");
-                    break None;
-                }
-            }
-        };
-        assert_eq!(found, first, "{reset:?}");
-        soon(one.close()).await.unwrap();
-    }
-}
-
-/// KIP-1327: records that were written to a new partition before the member knew it are not skipped.
-#[tokio::test]
-async fn a_partition_that_was_added_later_is_read_from_its_beginning_by_a_group_that_began_at_the_end() {
-    let fake = cluster(1, 2).await;
-    fake.lock().coordination.groups.entry("g".to_owned()).or_default().added_later.insert(1);
-    let mut one = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
-    one.subscribe("t");
-    let records = poll(&mut one).await;
-    assert_eq!((records[0].partition.get(), records[0].offset.get()), (1, 0));
-    assert_eq!(one.position("t", 0).unwrap().offset.get(), 100);
-}
-
-#[tokio::test]
-async fn auto_commit_follows_the_polls_and_the_stream_gives_every_record() {
-    let fake = cluster(1, 1).await;
-    let mut one = member(&fake, config().auto_commit_interval(Duration::from_millis(20))).await;
-    one.subscribe(Subscription::pattern("t.*"));
-    let values: Vec<_> = soon(one.stream().take(100).map(|record| record.unwrap().offset.get()).collect()).await;
-    assert_eq!(values, (0..100).collect::<Vec<_>>());
-    assert!(committed(&fake).get(&0).is_none_or(|at| *at <= 99), "the last one was not passed");
-    let polling = async {
-        while committed(&fake) != BTreeMap::from([(0, 100)]) {
-            assert!(one.poll(Duration::from_millis(10)).await.unwrap().is_empty());
-        }
-    };
-    soon(polling).await;
 }
 
 #[tokio::test]

@@ -127,12 +127,7 @@ async fn a_topic_that_comes_back_after_many_others_were_deleted_continues_in_a_n
 
 #[tokio::test]
 async fn batches_that_are_not_stored_go_on_in_a_new_session_if_the_leader_has_forgotten_the_producer() {
-    for code in [
-        ErrorCode::UnknownProducerId,
-        ErrorCode::OutOfOrderSequence,
-        ErrorCode::DuplicateSequence,
-        ErrorCode::InvalidProducerEpoch,
-    ] {
+    for code in [ErrorCode::UnknownProducerId, ErrorCode::OutOfOrderSequence, ErrorCode::InvalidProducerEpoch] {
         let fake = Fake::start(1).await;
         fake.create_topic("t", &[1, 1]);
         let producer = fake.client().await.producer(quick()).unwrap();
@@ -253,7 +248,7 @@ async fn nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_is_t
             7 => reject(ErrorCode::UnknownProducerId),
             8 => reject(ErrorCode::OutOfOrderSequence),
             9 => reject(ErrorCode::BatchTooLarge),
-            10 => reject(ErrorCode::DuplicateSequence),
+            10 => reject(ErrorCode::OutOfOrderSequence),
             _ => OnProduce::Accept,
         };
         fake.on_produce((0..400).map(one));

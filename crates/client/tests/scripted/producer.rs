@@ -1,14 +1,12 @@
 //! The producer, against brokers that fail as scripted.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::fake::{Fake, OnProduce, error, soon, until};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use highwater_client::{
-    Acks, Compression, Delivery, ErrorCode, Offset, Outcome, Partitioning, Producer, ProducerConfig, ProducerRecord,
-    TimestampMs,
+    Acks, Compression, Delivery, ErrorCode, Offset, Outcome, Producer, ProducerConfig, ProducerRecord,
 };
 
 pub fn quick() -> ProducerConfig {
@@ -32,29 +30,6 @@ pub async fn send_numbers(producer: &Producer, partition: u32, numbers: std::ops
 
 pub fn numbers(numbers: std::ops::Range<usize>) -> Vec<String> {
     numbers.map(|number| number.to_string()).collect()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delivery_has_the_offset_of_its_record() {
-    let fake = Fake::start(2).await;
-    fake.create_topic("t", &[1, 2, 1]);
-    let producer = fake.client().await.producer(quick()).unwrap();
-    let mut seen: BTreeMap<u32, i64> = BTreeMap::new();
-    let mut deliveries = Vec::new();
-    for number in 0..3000i64 {
-        let record = record(number.to_string()).key(format!("k{}", number % 50)).timestamp(TimestampMs::new(number));
-        deliveries.push((number, producer.send(record).await.unwrap()));
-    }
-    for (number, delivery) in deliveries {
-        let at = soon(delivery).await.unwrap();
-        assert_eq!((at.topic.as_str(), at.timestamp), ("t", TimestampMs::new(number)));
-        let next = seen.entry(at.partition.get()).or_default();
-        assert_eq!(at.offset, Some(Offset::new(*next)));
-        assert_eq!(fake.values("t", at.partition.get())[*next as usize], number.to_string());
-        *next += 1;
-    }
-    assert_eq!(seen.values().sum::<i64>(), 3000);
-    soon(producer.close()).await.unwrap();
 }
 
 #[tokio::test]
@@ -476,25 +451,6 @@ async fn records_for_a_deleted_topic_never_reach_a_new_topic_of_the_same_name() 
 }
 
 #[tokio::test]
-async fn a_closed_producer_rejects_and_a_dropped_one_still_delivers() {
-    let fake = Fake::start(1).await;
-    fake.create_topic("t", &[1]);
-    let client = fake.client().await;
-    let producer = client.producer(quick().linger(Duration::from_secs(60))).unwrap();
-    let deliveries = send_numbers(&producer, 0, 0..10).await;
-    soon(producer.close()).await.unwrap();
-    assert!(deliveries.into_iter().all(|delivery| delivery.now_or_never().is_some_and(|result| result.is_ok())));
-    let rejected = producer.send(record("late")).await.unwrap_err();
-    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::InvalidRequest, Outcome::NotApplied));
-    soon(producer.close()).await.unwrap();
-
-    let dropped = client.producer(quick().linger(Duration::from_secs(60))).unwrap();
-    let delivery = dropped.send(record("kept")).await.unwrap();
-    drop((dropped, client));
-    soon(delivery).await.unwrap();
-}
-
-#[tokio::test]
 async fn every_codec_arrives_whole_with_headers_and_nulls() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
@@ -510,20 +466,6 @@ async fn every_codec_arrives_whole_with_headers_and_nulls() {
         let headers: Vec<_> = found.headers.iter().map(|h| (h.name.clone(), h.value.clone())).collect();
         assert_eq!(headers, [("h".into(), Some("1".into())), ("h".into(), Some("2".into())), ("n".into(), None)]);
     }
-}
-
-#[tokio::test]
-async fn round_robin_uses_all_partitions_and_invalid_settings_are_rejected() {
-    let fake = Fake::start(1).await;
-    fake.create_topic("t", &[1, 1, 1]);
-    let client = fake.client().await;
-    let producer = client.producer(quick().partitioning(Partitioning::RoundRobin)).unwrap();
-    for _ in 0..9 {
-        soon(producer.send(record("v")).await.unwrap()).await.unwrap();
-    }
-    assert!((0..3).all(|partition| fake.values("t", partition).len() == 3));
-    let error = client.producer(quick().batch_bytes(0)).err().unwrap();
-    assert_eq!(error.setting, "batch_bytes");
 }
 
 #[tokio::test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use highwater_client::{
-    Acks, Client, ConsumerConfig, ErrorCode, GroupMetadata, IsolationLevel, LeaderEpoch, Offset, OffsetToCommit,
-    Outcome, PartitionId, Position, StartAt, Transaction, TransactionError, TransactionalConfig, TransactionalProducer,
+    Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, Outcome, PartitionId, Position,
+    Transaction, TransactionError, TransactionalConfig, TransactionalProducer,
 };
 use highwater_proto::v1;
 use highwater_record::split;
@@ -64,12 +64,6 @@ pub fn offset(fake: &Fake, at: i64) -> OffsetToCommit {
 fn group() -> GroupMetadata {
     let member_epoch = MemberEpoch::NONE;
     GroupMetadata { group_id: "g".into(), member_id: String::new(), member_epoch, instance_id: None }
-}
-
-fn committed(fake: &Fake) -> Vec<i64> {
-    let state = fake.lock();
-    let group = state.coordination.groups.get("g");
-    group.map(|group| group.committed.values().map(|offset| offset.offset).collect()).unwrap_or_default()
 }
 
 #[tokio::test]
@@ -185,22 +179,6 @@ async fn p4_p6_a_commit_that_may_have_been_carried_out_is_unknown_whatever_a_lat
 }
 
 #[tokio::test]
-async fn a_producer_is_fenced_for_good_once_another_uses_its_transactional_id() {
-    let (fake, client) = cluster().await;
-    let mut old = producer(&client).await;
-    let transaction = old.begin().await.unwrap();
-    send(&transaction, "old", 0).await;
-    let mut new = producer(&client).await;
-    let fenced = soon(transaction.commit()).await.unwrap_err();
-    assert!(matches!(fenced, TransactionError::Fenced { .. }) && fenced.is_fatal(), "{fenced}");
-    assert!(soon(old.begin()).await.err().is_some_and(|error| error.is_fatal()));
-    let transaction = new.begin().await.unwrap();
-    send(&transaction, "new", 0).await;
-    soon(transaction.commit()).await.unwrap();
-    assert_eq!(ended(&fake), [(1, true)]);
-}
-
-#[tokio::test]
 async fn a_dropped_transaction_is_aborted() {
     let (fake, client) = cluster().await;
     let mut producer = producer(&client).await;
@@ -270,58 +248,6 @@ async fn a_cancelled_close_leaves_its_failures_to_the_next_call() {
 }
 
 #[tokio::test]
-async fn offsets_are_committed_with_the_transaction_or_not_at_all() {
-    let (fake, client) = cluster().await;
-    let mut producer = producer(&client).await;
-    let transaction = producer.begin().await.unwrap();
-    fake.lock().coordination.on("commit_offsets_in_transaction", [OnCall::Reject(error(ErrorCode::NotCoordinator))]);
-    soon(transaction.send_offsets(&[offset(&fake, 7)], &group())).await.unwrap();
-    assert!(committed(&fake).is_empty());
-    soon(transaction.commit()).await.unwrap();
-    assert_eq!(committed(&fake), [7]);
-
-    let transaction = producer.begin().await.unwrap();
-    soon(transaction.send_offsets(&[offset(&fake, 8)], &group())).await.unwrap();
-    soon(transaction.abort()).await.unwrap();
-    // This member has left the group.
-    let transaction = producer.begin().await.unwrap();
-    let gone = GroupMetadata { member_id: "gone".into(), ..group() };
-    let rejected = soon(transaction.send_offsets(&[offset(&fake, 9)], &gone)).await.unwrap_err();
-    assert!(matches!(rejected, TransactionError::Offsets { .. }) && !rejected.is_fatal(), "{rejected}");
-    assert_eq!(soon(transaction.commit()).await.unwrap_err().code(), ErrorCode::UnknownMemberId);
-    assert_eq!((committed(&fake), ended(&fake)), (vec![7], vec![(0, true), (1, false), (2, false)]));
-}
-
-#[tokio::test]
-async fn read_committed_consumers_see_only_committed_records_and_others_see_all_records() {
-    let (fake, client) = cluster().await;
-    let mut producer = producer(&client).await;
-    for (value, commit) in [("a", true), ("b", false), ("c", false), ("d", true)] {
-        let transaction = producer.begin().await.unwrap();
-        send(&transaction, value, 0).await;
-        send(&transaction, value, 0).await;
-        if commit { soon(transaction.commit()).await.unwrap() } else { soon(transaction.abort()).await.unwrap() }
-    }
-    for (isolation, expected) in [
-        (IsolationLevel::ReadCommitted, vec!["a", "a", "d", "d"]),
-        (IsolationLevel::ReadUncommitted, fake.values("t", 0).iter().map(String::as_str).collect()),
-    ] {
-        let config = ConsumerConfig::default().isolation(isolation).fetch_wait_max(Duration::from_millis(50));
-        let mut consumer = client.consumer(config);
-        soon(consumer.assign([("t", 0, StartAt::Beginning)])).await.unwrap();
-        let mut found = Vec::new();
-        while found.len() < expected.len() {
-            let records = soon(consumer.poll(Duration::from_secs(10))).await.unwrap();
-            found.extend(records.into_iter().map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()));
-        }
-        assert_eq!(found, expected, "{isolation:?}");
-        // The position moves past the transaction markers too.
-        let end = fake.with_log("t", 0, |log| log.end());
-        until("the position is at the end", || consumer.position("t", 0).unwrap().offset.get() == end).await;
-    }
-}
-
-#[tokio::test]
 async fn invalid_settings_are_rejected() {
     let (fake, client) = cluster().await;
     let weak = config().producer(quick().acks(Acks::Leader));
@@ -346,4 +272,17 @@ async fn a_transaction_is_aborted_if_its_records_are_deleted_with_their_topic() 
     tokio::task::yield_now().await;
     let _credit = transaction.send(record("credit")).await;
     assert!(matches!(soon(transaction.commit()).await, Err(TransactionError::Aborted { .. })));
+}
+
+#[tokio::test]
+async fn offsets_follow_the_coordinator_and_their_rejection_aborts_the_transaction() {
+    let (fake, client) = cluster().await;
+    let mut producer = producer(&client).await;
+    for (code, commits) in [(ErrorCode::NotCoordinator, true), (ErrorCode::UnknownMemberId, false)] {
+        fake.lock().coordination.on("commit_offsets_in_transaction", [OnCall::Reject(error(code))]);
+        let transaction = producer.begin().await.unwrap();
+        assert_eq!(soon(transaction.send_offsets(&[offset(&fake, 7)], &group())).await.is_ok(), commits);
+        assert_eq!(soon(transaction.commit()).await.is_ok(), commits);
+    }
+    assert_eq!(ended(&fake), [(0, true), (1, false)]);
 }

@@ -146,11 +146,7 @@ pub async fn reset(Extension(context): Extension<PageContext>, RawForm(form): Ra
         return Err(Problem::bad_entry("No offsets specified."));
     }
     let admin = context.client().await?.admin();
-    let topic_id = match form.get("topic_id") {
-        // The form comes from a broker of 0.4.0.
-        "" => admin.describe_topic(topic).await.map_err(request_error)?.id,
-        stated => stated.parse().map_err(|_| Problem::bad_entry("Invalid topic ID."))?,
-    };
+    let topic_id = form.get("topic_id").parse().map_err(|_| Problem::bad_entry("Invalid topic ID."))?;
     let details: Vec<String> = offsets.iter().map(|(partition, at)| format!("{topic}-{partition} at {at}")).collect();
     let change = AdminChange::new(&context.caller, "reset offsets", id).with_details(details.join(", "));
     change.end(apply_reset(&admin, id, topic, topic_id, offsets).await.map_err(request_error))?;

@@ -145,7 +145,7 @@ impl BrokerView<'_> {
                         tr {
                             td {
                                 code { (dir.path) }
-                                @if let Some(id) = dir.id { br; "ID " code { (id.to_string()) } }
+                                br; "ID " code { (dir.id.to_string()) }
                                 @if let Some(error) = &dir.error { br; span.outage { (error) } }
                                 @if dir.is_full { br; span.outage { "full: writes are rejected" } }
                             }

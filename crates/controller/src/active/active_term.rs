@@ -14,6 +14,7 @@ use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::balancing::{self, Balancing};
+use super::election_timer::ElectionTimer;
 use super::links::LeaderLinks;
 use super::pauses::PauseDetector;
 use super::probe::PortProbes;
@@ -46,6 +47,7 @@ pub(super) struct ActiveTerm {
     rivals: Rivals,
     links: LeaderLinks,
     balancing: Balancing,
+    elections: ElectionTimer,
     probes: PortProbes,
     /// Commands of this controller itself, which go into the next entry.
     own_commands: Vec<Proposal>,
@@ -72,6 +74,7 @@ impl ActiveTerm {
             rivals: Rivals::new(config.session_timeout() / 4),
             links: LeaderLinks::default(),
             balancing: Balancing::default(),
+            elections: ElectionTimer::new(Duration::from_millis(config.settings.replica_wait_ms)),
             probes,
             own_commands: Vec::new(),
             pauses: PauseDetector::new(config.session_timeout() / 2, now),
@@ -96,6 +99,10 @@ impl ActiveTerm {
     }
 
     async fn serve(&mut self, controller: &mut ActiveLoop, role: Role) -> Result<(), Deposed> {
+        if controller.config.settings.rebuild_from_survivors {
+            // Brokers do not notice the loss of a change that they have not stored.
+            self.propose(NodeCommand::PauseDeletion);
+        }
         self.register_cluster(controller).await?;
         controller.role.send_replace(role);
         let mut metrics = controller.raft.metrics();
@@ -152,6 +159,8 @@ impl ActiveTerm {
                 }
                 // With this timer the loop runs often, so that a long gap shows a pause of the process.
                 _ = heartbeat.tick() => {
+                    self.check_own_pause(controller);
+                    self.time_out_elections();
                     self.leave_isolated_broker(controller);
                     let are_lost = self.sessions.are_several_unreachable(&self.image, self.links.unanswered_pings());
                     let is_lasting = controller.self_check.note_unreachable(are_lost, Instant::now());
@@ -302,6 +311,7 @@ impl ActiveTerm {
         if let Some(pause) = self.pauses.take_pause(now) {
             tracing::warn!(?pause, "this controller was paused, and gives all brokers a new session timeout");
             self.sessions.extend_deadlines(now);
+            self.elections.restart(now);
             self.probes = PortProbes::start(&self.image, &controller.net, controller.config.fence_grace());
         }
     }
@@ -315,6 +325,20 @@ impl ActiveTerm {
             tracing::info!(%broker, %broker_epoch, ?reason, "{what}");
             self.propose(NodeCommand::FenceBroker { broker, broker_epoch, reason });
         }
+    }
+
+    /// Holds the elections that have waited for another replica for `controller.replica_wait_ms`.
+    fn time_out_elections(&mut self) {
+        let now = Instant::now();
+        self.elections.update(self.image.version, || self.image.elections_awaiting_timeout(), now);
+        let partitions = self.elections.take_expired(RECORDS_PER_ENTRY_MAX, now);
+        let Some(&(first, _)) = partitions.first() else { return };
+        tracing::warn!(
+            partitions = partitions.len(), %first,
+            "replicas have not reported their logs within controller.replica_wait_ms: electing the best available \
+             logs uncleanly, which may lose records"
+        );
+        self.propose(NodeCommand::TimeOutElections { partitions });
     }
 
     /// Moves leadership back to preferred leaders that are in sync again, a few partitions at a time. Returns whether
@@ -359,12 +383,18 @@ impl ActiveTerm {
         let inputs = DecisionInputs {
             disks: &self.balancing.disks,
             unanswered_pings: self.links.unanswered_pings(),
+            disconnected: &self.sessions.disconnected(),
             controller_levels: &controller.peers.feature_levels(),
             cluster_partitions_max: controller.config.settings.cluster_partitions_max,
         };
         let mut next = 0;
         loop {
             for proposal in waiting.drain(..) {
+                if records.len() >= RECORDS_PER_ENTRY_MAX && proposal.is_log_end_report() {
+                    // The log ends of all brokers may not fit into one entry. No election times out behind them.
+                    self.elections.restart(Instant::now());
+                    continue;
+                }
                 let seed = controller.entropy.next_u64();
                 let result = decide_with(&image, inputs, &proposal.command, seed);
                 let result = self.rivals.review(&proposal.command, result, Instant::now());

@@ -12,6 +12,7 @@
 
 mod active_term;
 mod balancing;
+mod election_timer;
 mod links;
 mod pauses;
 mod probe;

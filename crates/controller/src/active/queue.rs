@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use highwater_metadata::{BrokerDisks, BrokerTraffic, Command, CommandResponse, PartitionLogEnd, ReplicaReport};
+use highwater_metadata::{
+    BrokerDisks, BrokerTraffic, Command, CommandResponse, NodeCommand, PartitionLogEnd, ReplicaReport,
+};
 use highwater_proto::v1;
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, MetadataVersion, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
@@ -37,6 +39,11 @@ impl Proposal {
     /// Returns whether a caller waits for the result.
     pub(crate) fn is_awaited(&self) -> bool {
         self.reply.is_some()
+    }
+
+    /// Returns whether this has the log ends of a heartbeat. They can be dropped, because the next one repeats them.
+    pub(crate) fn is_log_end_report(&self) -> bool {
+        !self.is_awaited() && matches!(self.command, Command::Node(NodeCommand::ReportLogEnds { .. }))
     }
 
     pub(crate) fn respond(self, result: Result<AppliedCommand, v1::Error>) {

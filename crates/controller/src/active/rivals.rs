@@ -143,7 +143,6 @@ mod tests {
                 feature_level: FeatureLevel::SUPPORTED,
                 rack: None,
                 clean_shutdown: false,
-                kept_page_cache: None,
                 previous_broker_epoch: BrokerEpoch::NONE,
                 data_dir_lock: Some(lock.to_owned()),
                 data_dirs: Default::default(),

@@ -143,6 +143,11 @@ impl LivenessTracker {
         }
     }
 
+    /// Returns the brokers that have no open stream.
+    pub(crate) fn disconnected(&self) -> Vec<BrokerId> {
+        self.brokers.iter().filter(|(_, session)| session.connection.is_none()).map(|(id, _)| *id).collect()
+    }
+
     pub(crate) fn broker_epoch(&self, broker: BrokerId) -> Option<BrokerEpoch> {
         self.brokers.get(&broker).map(|session| session.broker_epoch)
     }

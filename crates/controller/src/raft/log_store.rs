@@ -93,6 +93,14 @@ impl LogStore {
         Ok(Self { store, state: Arc::new(Mutex::new(log)) })
     }
 
+    /// Turns the vote with which `controller` was elected back into that of a candidate. Call it before Raft starts.
+    pub(super) fn forget_leadership_of(&self, controller: u64) {
+        let mut log = self.log();
+        if let Some(vote) = log.vote.as_mut().filter(|vote| vote.leader_id.node_id == controller) {
+            vote.committed = false;
+        }
+    }
+
     pub(super) fn purged(&self) -> Option<LogId> {
         self.log().purged
     }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Env;
-use openraft::SnapshotPolicy;
+use openraft::{SnapshotPolicy, StorageHelper};
 
 use super::election::{Elections, LeaderContact};
 use super::leadership::ConfirmedLeadership;
 use super::network::{Network, Peers};
 use super::service::RaftCalls;
-use super::{AppliedState, LogStore, Raft, SeededRuntime};
+use super::{AppliedState, LogStore, Raft, SeededRuntime, StateMachine, TypeConfig};
 use crate::bootstrap::Bootstrapper;
 use crate::config::ControllerConfig;
 use crate::eligibility::{VoterEligibility, check_cluster_id};
@@ -43,8 +43,10 @@ impl RaftNode {
         env: Env,
         store: Arc<dyn MetaStore>,
     ) -> Result<Self, StartError> {
+        crate::conversion::convert(&config, &*store).await?;
         let eligibility = VoterEligibility::open(&config, Arc::clone(&store)).await?;
-        let (log, machine) = super::open(store).await?;
+        let (mut log, mut machine) = super::open(store).await?;
+        require_election(config.settings.id.get(), &mut log, &mut machine).await?;
         let applied = machine.applied();
         let peers = Arc::new(Peers::new(&config, Arc::clone(&env.net), applied.clone()));
         let network = Network::new(Arc::clone(&peers), Duration::from_millis(config.settings.heartbeat_ms));
@@ -105,6 +107,22 @@ impl RaftNode {
             eligibility: self.eligibility.clone(),
         }
     }
+}
+
+/// Makes a former leader win an election before it leads again. openraft would resume its term.
+///
+/// Example: controller 1 leads in term 5, and its volume is snapshotted at entry 90. It commits entry 100, and restarts
+/// from the snapshot. In term 5 it would write another entry 91, which the followers would take for the one they have.
+///
+/// A single voter has no log to compare with. A leader that is removing itself can't be elected, and has to finish.
+async fn require_election(me: u64, log: &mut LogStore, machine: &mut StateMachine) -> Result<(), StartError> {
+    let membership = StorageHelper::<TypeConfig, _, _>::new(&mut *log, machine).get_membership().await;
+    let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
+    let voters: Vec<u64> = membership.effective().voter_ids().collect();
+    if voters.len() > 1 && voters.contains(&me) {
+        log.forget_leadership_of(me);
+    }
+    Ok(())
 }
 
 fn raft_config(config: &ControllerConfig) -> Result<openraft::Config, StartError> {

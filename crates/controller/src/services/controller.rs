@@ -212,7 +212,6 @@ impl ControllerService for ControllerCalls {
                 NodeCommand::BeginBackups
                 | NodeCommand::RegisterCatalog { .. }
                 | NodeCommand::ReleaseSnapshot(_)
-                | NodeCommand::RecoverConfigs { .. }
                 | NodeCommand::UpdateMirror { .. },
             ) => command,
             Command::Node(NodeCommand::CommitTiers { broker, .. } | NodeCommand::ConfirmMetadata { broker, .. }) => {

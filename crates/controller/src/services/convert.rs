@@ -43,7 +43,6 @@ pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
         rack: Some(message.rack).filter(|rack| !rack.is_empty()),
         clean_shutdown: message.clean_shutdown,
         previous_broker_epoch: BrokerEpoch::new(message.previous_broker_epoch),
-        kept_page_cache: message.kept_page_cache.map(BrokerEpoch::new),
         data_dir_lock: Some(message.data_dir_lock).filter(|lock| !lock.is_empty()),
         data_dirs: data_dirs(message.data_dirs)?,
         known_metadata: known_metadata(message.known_metadata, message.metadata_in_use)?,
@@ -126,6 +125,8 @@ fn replica_report(message: internal::ReplicaReport) -> Result<(TopicPartition, R
         Ok(wire::Availability::Online) => Availability::Online,
         Ok(wire::Availability::Unusable) => Availability::Unusable,
         Ok(wire::Availability::Unopened) => Availability::Unopened,
+        Ok(wire::Availability::Unrepairable) => Availability::Unrepairable,
+        Ok(wire::Availability::Unreadable) => Availability::Unreadable,
         Err(_) => return Err(unknown("replicas.availability", message.availability)),
     };
     let presence = match wire::Presence::try_from(message.presence) {
@@ -149,8 +150,9 @@ pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {
             partition: partition_of(end.partition)?,
             last_epoch: LeaderEpoch::new(end.last_epoch),
             log_end_offset: Offset::new(end.log_end_offset),
-            emptied_in: end.emptied_in.map(LeaderEpoch::new),
-            read_in: end.read_in.map(LeaderEpoch::new),
+            log_start_offset: Offset::new(end.log_start_offset),
+            high_watermark: Offset::new(end.high_watermark),
+            read_in: LeaderEpoch::new(end.read_in),
         })
     });
     let later_epochs = message.later_epochs.into_iter();
@@ -209,6 +211,7 @@ pub(super) fn alter_partitions(message: Vec<internal::AlterPartition>) -> Result
             partition_epoch: PartitionEpoch::new(alter.partition_epoch),
             new_isr: alter.new_isr.iter().map(member).collect(),
             recovered: alter.recovered,
+            inherited_epoch: alter.inherited_epoch.map(LeaderEpoch::new),
         })
     };
     message.into_iter().map(one).collect()

@@ -7,6 +7,7 @@
 //! **Invariant**: after a failed write or sync the store accepts nothing more, because it is not known which of
 //! its data is on disk (T44).
 
+mod guard;
 mod memory;
 mod reserve;
 mod sled;
@@ -94,9 +95,18 @@ pub enum StoreError {
     #[error("the metadata directory {path} can't be opened: {reason}")]
     Open { path: String, reason: String },
     #[error(
-        "the metadata store holds corrupt data: {0}; replace this controller (remove it, wipe its data dir, add it)"
+        "the metadata store is corrupt: {0}. If most controllers are intact, move controller.data_dir away and \
+         restart. Otherwise restore a backup; see \"A controller's store is corrupt\" in docs/guides/operations.md"
     )]
     Corrupt(String),
+    /// The content is that of some moment, which may be before the last acknowledged write.
+    #[error(
+        "the metadata store is corrupt, and may have gone back in time: {0}. If most controllers are intact, move \
+         controller.data_dir away and restart. Otherwise restore a backup, or start once with \
+         controller.rebuild_from_survivors=true to continue without the lost changes; see \"A controller's store is \
+         corrupt\" in docs/guides/operations.md"
+    )]
+    RolledBack(String),
     #[error(transparent)]
     Unsupported(UnsupportedLevel),
     #[error("the metadata store failed and accepts nothing more until restarted: {0}")]

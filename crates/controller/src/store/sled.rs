@@ -5,19 +5,20 @@
 //!
 //! A sync takes two steps. sled's `flush` writes the data to the file, but does not force it to disk (sled
 //! #1452). So `fdatasync` on the same file follows. Only one thread does this, because concurrent flushes can
-//! hang (sled #1308).
+//! hang (sled #1308). The [guard](super::guard) is written after that.
 //!
 //! sled writes a node of its tree that has 128 KiB or more to a separate file, a *blob*, which it never syncs. It does
-//! so again after every ten changes of that node. So values are stored in pieces that keep the nodes smaller. Versions up
-//! to 0.4.0 have left larger pieces, so a sync covers new blobs too.
+//! so again after every ten changes of that node. So values are stored in pieces that keep the nodes smaller. A
+//! converted store can still have larger pieces, so a sync covers new blobs too.
+
+mod open;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::ops::RangeInclusive;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::ops::{Bound, RangeInclusive};
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tokio::sync::oneshot;
 
+use super::guard::{Guard, Seal, checksum_of};
 use super::reserve::Reserve;
 use super::{MetaKey, MetaOp, MetaStore, StoreError, Stored};
 
@@ -34,11 +36,9 @@ use super::{MetaKey, MetaOp, MetaStore, StoreError, Stored};
 const PIECE_BYTES: usize = 4 << 10;
 /// The bytes of a value's length, with which its first piece begins.
 const LENGTH_BYTES: usize = 8;
-/// The database file, which sled locks.
-const DATABASE: &str = "db";
+/// The key of the [`Seal`]. It sorts before the keys of all pieces.
+const SEAL_KEY: &[u8] = b"a";
 const BLOBS: &str = "blobs";
-/// sled is read only at the start, and to find the keys that a write removes.
-const CACHE_BYTES: u64 = 1 << 20;
 /// The most requests in one batch. This limits the memory that a batch takes.
 const GROUP_MAX: usize = 1024;
 
@@ -67,52 +67,6 @@ enum StoreRequest {
 }
 
 impl SledStore {
-    /// Opens the store in `directory`, and creates it if it does not exist. Blocks, and is meant for the start of
-    /// a process.
-    pub fn open(directory: &Path) -> Result<Self, StoreError> {
-        let open_error = |reason: String| StoreError::Open { path: directory.display().to_string(), reason };
-        // Other users must not read the credentials in the metadata.
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        made.map_err(|e| open_error(e.to_string()))?;
-        let config = sled::Config::new().path(directory).cache_capacity(CACHE_BYTES).flush_every_ms(None);
-        let reserve = Reserve::new(directory);
-        let open = || {
-            remove_unfinished_snapshots(directory)?;
-            config.open()
-        };
-        let mut opened = open();
-        while matches!(&opened, Err(sled::Error::Io(io)) if io.kind() == io::ErrorKind::StorageFull)
-            && reserve.release_part()
-        {
-            opened = open();
-        }
-        let db = opened.map_err(|error| match &error {
-            // sled reports a lock that another process holds as a general I/O error.
-            sled::Error::Io(io) if io.to_string().contains("could not acquire lock") => {
-                StoreError::Locked { path: directory.display().to_string() }
-            }
-            sled::Error::Corruption { .. } => StoreError::Corrupt(error.to_string()),
-            _ => open_error(error.to_string()),
-        })?;
-        let file = File::open(directory.join(DATABASE)).map_err(|e| open_error(e.to_string()))?;
-        sync_path(directory).map_err(|e| open_error(e.to_string()))?;
-        let (requests, queue) = channel();
-        reserve.adjust();
-        let writer = DatabaseThread {
-            db,
-            file,
-            directory: directory.to_owned(),
-            reserve,
-            synced_blobs: BTreeSet::new(),
-            failed: None,
-        };
-        let thread = std::thread::Builder::new()
-            .name("metadata-store".to_owned())
-            .spawn(move || writer.run(&queue))
-            .map_err(|e| open_error(e.to_string()))?;
-        Ok(Self { requests: Some(requests), thread: Some(thread) })
-    }
-
     fn request(&self, request: StoreRequest) -> Result<(), StoreError> {
         let requests = self.requests.as_ref().ok_or(StoreError::Closed)?;
         requests.send(request).map_err(|_| StoreError::Closed)
@@ -139,41 +93,6 @@ impl MetaStore for SledStore {
     }
 }
 
-/// Makes the names in `directory` durable, and the whole path to it (T24). Any directory on that path may be new.
-fn sync_path(directory: &Path) -> io::Result<()> {
-    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-    let sync = |path: &Path| File::open(path)?.sync_all();
-    sync(directory)?;
-    std::path::absolute(directory)?.ancestors().skip(1).try_for_each(|ancestor| match sync(ancestor) {
-        // The directory belongs to another user, or to a file system without fsync.
-        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported) => {
-            Ok(())
-        }
-        synced => synced,
-    })
-}
-
-/// Removes unfinished files that an interrupted start has left.
-///
-/// sled writes a snapshot of its page table each time it is opened. If that was interrupted by a kill or a full
-/// disk, sled takes the unfinished file for a corrupt database at the next start. The previous snapshot is
-/// still there.
-fn remove_unfinished_snapshots(directory: &Path) -> io::Result<()> {
-    let Ok(db) = File::open(directory.join(DATABASE)) else { return Ok(()) };
-    // If another process has the database open, its files are left alone. sled reports the conflict when it
-    // opens the database.
-    if flock(&db, FlockOperation::NonBlockingLockExclusive).is_err() {
-        return Ok(());
-    }
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().ends_with(".generating") {
-            std::fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
-}
-
 /// Waits until sled has closed the database file. A thread of its pool may hold the file, and so its lock, for a moment
 /// after the database is dropped. Gives up after about 5 s, because another process may have taken the lock.
 fn wait_until_unlocked(file: &File) {
@@ -192,6 +111,9 @@ struct DatabaseThread {
     file: File,
     directory: PathBuf,
     reserve: Reserve,
+    guard: Guard,
+    /// The seal of the last batch.
+    seal: Seal,
     synced_blobs: BTreeSet<PathBuf>,
     failed: Option<StoreError>,
 }
@@ -213,6 +135,10 @@ impl DatabaseThread {
             // No caller waits for these last writes, so an error changes nothing.
             let _ = self.sync_files();
         }
+        self.close();
+    }
+
+    fn close(self) {
         drop(self.db);
         wait_until_unlocked(&self.file);
     }
@@ -254,8 +180,8 @@ impl DatabaseThread {
         result.map_err(|error| self.fail(&error.to_string()))
     }
 
-    /// Combines all operations into one batch. The last operation on a key wins.
-    fn combine(&self, ops: Vec<MetaOp>) -> sled::Result<sled::Batch> {
+    /// Combines all operations into one batch with the next seal. The last operation on a key wins.
+    fn combine(&mut self, ops: Vec<MetaOp>) -> sled::Result<sled::Batch> {
         let mut effect: BTreeMap<Vec<u8>, Option<Bytes>> = BTreeMap::new();
         for op in ops {
             match op {
@@ -278,11 +204,16 @@ impl DatabaseThread {
         }
         let mut batch = sled::Batch::default();
         for (key, value) in effect {
+            let removed = self.db.get(&key)?.map_or(0, |old| checksum_of(&key, &old));
+            let added = value.as_ref().map_or(0, |new| checksum_of(&key, new));
+            self.seal.checksum = self.seal.checksum.wrapping_sub(removed).wrapping_add(added);
             match value {
                 Some(value) => batch.insert(key, value.as_ref()),
                 None => batch.remove(key),
             }
         }
+        self.seal.number += 1;
+        batch.insert(SEAL_KEY, self.seal.encode());
         Ok(batch)
     }
 
@@ -302,6 +233,7 @@ impl DatabaseThread {
     fn sync(&mut self) -> Result<(), StoreError> {
         let synced = self.db.flush().map_err(|e| e.to_string());
         let synced = synced.and_then(|_| self.sync_files().map_err(|e| e.to_string()));
+        let synced = synced.and_then(|()| self.guard.write(self.seal.number).map_err(|e| e.to_string()));
         synced.map_err(|reason| self.fail(&reason))
     }
 
@@ -338,13 +270,18 @@ impl DatabaseThread {
         error
     }
 
+    /// Iterates over the whole database, except the seal.
+    fn pieces(&self) -> sled::Iter {
+        self.db.range::<&[u8], _>((Bound::Excluded(SEAL_KEY), Bound::Unbounded))
+    }
+
     fn load(&self) -> Result<Stored, StoreError> {
         let corrupt = |what: &str| StoreError::Corrupt(what.to_owned());
         let mut stored = Stored::default();
         let mut value = BytesMut::new();
         // The value that is being put together, with its length.
         let mut open: Option<(MetaKey, usize)> = None;
-        for pair in self.db.iter() {
+        for pair in self.pieces() {
             let (key, piece) = pair.map_err(|e| StoreError::Corrupt(e.to_string()))?;
             let (key, number) = parse_piece_key(&key).ok_or_else(|| corrupt("an unknown key"))?;
             if number == 0 {

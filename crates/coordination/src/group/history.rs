@@ -51,7 +51,7 @@ impl MemberHistory {
             client_id: truncate(member.client_id),
             host: truncate(member.host),
             other_members: u32::try_from(member.others).unwrap_or(u32::MAX),
-            rebalance_timeout: Some(member.rebalance_timeout),
+            rebalance_timeout: member.rebalance_timeout,
         });
     }
 

@@ -118,7 +118,7 @@ struct MemberValue {
 struct ShareGroupValue {
     #[prost(uint32, tag = "1")]
     version: u32,
-    /// The names to which the group has subscribed. Versions up to 0.4.0 ignore them.
+    /// The names to which the group has subscribed.
     #[prost(string, repeated, tag = "2")]
     topics: Vec<String>,
 }

@@ -53,10 +53,10 @@ impl GroupConfig {
     /// record any more, and responses wait for all earlier records. So it prolongs sessions for this time at most (P5).
     ///
     /// **Example** with sessions of 10 s: broker 2 copies the last record of broker 1 at second 100, and then replaces
-    /// it. Broker 1 responds until second 102.5, so a member may keep its partitions until second 112.5. Broker 2 does
+    /// it. Broker 1 responds until second 101, so a member may keep its partitions until second 111. Broker 2 does
     /// not give them away before then.
     pub fn lease_period(&self) -> Duration {
-        self.session_timeout / 4
+        self.session_timeout / 10
     }
 }
 

@@ -22,7 +22,7 @@ pub enum DeadReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredStatus {
     Available,
-    /// The holder, and the duration of the lock. That is zero if a version up to 0.4.0 has stored it.
+    /// The holder, and the duration of the lock.
     Locked(MemberId, Duration),
     /// The record waits for its dead letter.
     Dead(DeadReason),
@@ -60,7 +60,7 @@ pub struct StoredWindow {
     /// out by it whether the log was truncated. [`LeaderEpoch::NONE`] after a reset.
     pub leader_epoch: LeaderEpoch,
     /// The newest leader epochs of the records before `end`, for [`common_end`](Self::common_end). Empty if the leader's
-    /// log did not have these records, or if version 0.3.0 has stored the window.
+    /// log did not have these records.
     pub epochs: EpochHistory,
     pub records: BTreeMap<Offset, StoredRecord>,
 }

@@ -40,10 +40,8 @@ pub struct ClientReport {
     pub connections: u32,
     pub rates: ClientRates,
     /// The requests in a second by API, over the last 30 seconds. `None`: the broker's version does not count them.
-    #[serde(default)]
     pub requests: Option<BTreeMap<String, f64>>,
     /// The number of [`connections`](Self::connections) that the client has opened in the last 30 seconds.
-    #[serde(default)]
     pub new_connections: u64,
     /// The number of idempotent producers that the client has created in the last 30 seconds.
     pub new_producers: u64,

@@ -21,7 +21,7 @@ pub struct GroupReport {
     /// The number of records by which the whole lag shrinks in a second. Negative: it grows. `None`: not known yet.
     pub catch_up_rate: Option<f64>,
     /// The newest changes of the members, the oldest first.
-    #[serde(default, deserialize_with = "known_entries")]
+    #[serde(deserialize_with = "known_entries")]
     pub changes: Vec<MemberChange>,
 }
 
@@ -78,7 +78,7 @@ pub struct Backlog {
     pub hot_key: Option<HotKey>,
     pub lost: Option<LostRecords>,
     /// The member that owns the partition. This and the following fields are only set once a record has waited for a
-    /// while, and never by version 0.4.0 or older.
+    /// while.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<MemberStatus>,
     /// True if a member subscribes to the topic.

@@ -60,8 +60,7 @@ pub struct HotKey {
 pub struct Fetches {
     /// The time since the current member last got records from a new offset. `None`: it has got none lately.
     pub idle_for: Option<Duration>,
-    /// The offset after those records. `None` also if the leader runs version 0.4.0 or older.
-    #[serde(default)]
+    /// The offset after those records.
     pub received_below: Option<Offset>,
     pub repeated: Option<RepeatedFetch>,
     /// A member has asked for the first of these offsets, when the log began at the second one.

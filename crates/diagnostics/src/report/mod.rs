@@ -115,11 +115,13 @@ pub struct BrokerReport {
     pub lagging: Vec<LaggingReplica>,
     /// Partitions without a usable leader, of which this broker still has a log that it no longer uses.
     pub kept_logs: Vec<TopicPartition>,
+    /// The directories of the logs that the broker has set aside, in partitions that have had an unclean election.
+    pub set_aside_logs: Vec<(TopicPartition, String)>,
+    /// The broker's replicas that have failed a safety check.
+    pub halted: Vec<HaltedReplica>,
     /// The broker's replicas that have corrupt records.
-    #[serde(default)]
     pub corrupt: Vec<CorruptReplica>,
     /// The number of new logs that the broker is creating. It serves none of them before all exist.
-    #[serde(default)]
     pub logs_being_created: u64,
     /// The broker's part of each mirror, by the mirror's name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -144,27 +146,19 @@ pub struct BrokerReport {
     /// The settings of the broker's process that differ from their defaults, as a map from name to value.
     pub changed_settings: BTreeMap<String, String>,
     /// The clients of the last minutes: those with errors first, then the busiest ones.
-    #[serde(default)]
     pub clients: Vec<ClientReport>,
     /// The usual and the current duration of produce requests. `None`: there are too few requests to tell.
-    #[serde(default)]
     pub produce_median: Option<Median>,
     /// The results of this broker's pings of the other brokers.
-    #[serde(default)]
     pub links: BTreeMap<BrokerId, Link>,
     /// The oldest open transactions that this broker coordinates.
-    #[serde(default)]
     pub coordinated_transactions: Vec<CoordinatedTransaction>,
     /// The limits on connections, and how much of them is used.
-    #[serde(default)]
     pub limits: Vec<LimitUse>,
     /// The broker's clock minus the cluster's time, in milliseconds.
-    #[serde(default)]
     pub clock_offset_ms: i64,
     /// Some or all of this broker's groups were not described in time, or their coordinator is not loaded.
-    #[serde(default)]
     pub lacks_groups: bool,
-    #[serde(default)]
     pub tier: TierReport,
 }
 
@@ -213,13 +207,10 @@ pub struct LimitUse {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DataDirReport {
     pub path: String,
-    /// `None` if the broker runs version 0.4.0 or older.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<DataDirId>,
+    pub id: DataDirId,
     pub total_bytes: u64,
     pub free_bytes: u64,
     /// `broker.disk_reserve_bytes`.
-    #[serde(default)]
     pub reserve_bytes: u64,
     /// The broker rejects writes, because too little space is left, or was left until some seconds ago.
     pub is_full: bool,
@@ -228,13 +219,10 @@ pub struct DataDirReport {
     /// 99 % of the fsyncs of the last minute took at most this time. `None`: there were none.
     pub fsync_p99: Option<Duration>,
     /// `None`: there are too few fsyncs to tell.
-    #[serde(default)]
     pub fsync_median: Option<Median>,
     /// Time since the scrubber has completed a full pass, or else since its first pass began.
-    #[serde(default)]
     pub scrub_age: Duration,
     /// `broker.scrub_interval_ms`. Zero: the scrubber is off.
-    #[serde(default)]
     pub scrub_interval: Duration,
 }
 
@@ -246,11 +234,9 @@ pub struct TopicActivity {
     /// The bytes of the partitions that this broker leads, on its disks.
     pub led_bytes: u64,
     /// The bytes of these partitions that are only in the bucket.
-    #[serde(default)]
     pub bucket_only_bytes: u64,
     /// The number of offsets from the log starts of these partitions to their high watermarks. `None`: the broker leads
-    /// none, or runs version 0.4.0.
-    #[serde(default)]
+    /// none.
     pub led_records: Option<u64>,
     /// The timestamp of a batch that had passed `retention.ms` when one of these partitions got it in the last minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -311,6 +297,15 @@ pub struct CorruptReplica {
     pub end: Offset,
 }
 
+/// A replica that is offline because a safety check has failed. Its own broker reports it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HaltedReplica {
+    pub partition: TopicPartition,
+    pub directory: String,
+    /// The text of the [`Violation`](highwater_types::invariant::Violation).
+    pub reason: String,
+}
+
 /// A transaction that keeps `read_committed` consumers from reading further.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTransaction {
@@ -324,7 +319,6 @@ pub struct OpenTransaction {
     /// could end it.
     pub is_abandoned: bool,
     /// The producer has written to the partition within half of `broker.progress_time_max_ms`, by its timestamps.
-    #[serde(default)]
     pub is_written: bool,
     /// The committed records that consumers do not see for this reason.
     pub held_records: u64,

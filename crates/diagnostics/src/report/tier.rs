@@ -26,10 +26,8 @@ pub struct TierReport {
     /// The topics whose objects another cluster has taken over, each with the key of the claim.
     pub foreign_claims: Vec<(TopicId, String)>,
     /// The longest time since the scrubber has completed a pass over the objects of a partition that the broker leads.
-    #[serde(default)]
     pub scrub_age: Duration,
     /// `tier.scrub_interval_ms`. Zero: the scrubber is off.
-    #[serde(default)]
     pub scrub_interval: Duration,
 }
 

@@ -64,7 +64,7 @@ pub(super) fn missing_members(report: &ClusterReport, group: &GroupReport) -> Op
     let away = age(departure.map_or(last_commit, |last| last.at), report.now);
     let has_crashed = departure.is_some_and(|last| last.kind.is_eviction());
     let poll_timeout =
-        departure.filter(|last| has_left_at_poll_timeout(last, last_commit)).and_then(|last| last.rebalance_timeout);
+        departure.filter(|last| has_left_at_poll_timeout(last, last_commit)).map(|last| last.rebalance_timeout);
     let has_failed = has_crashed || poll_timeout.is_some();
     let is_missed = group.is_behind() || (has_failed && group.known_lag() > 0 && away >= UNREAD_MIN);
     // A job that runs now and then is missing only once it stays away for much longer than usual.

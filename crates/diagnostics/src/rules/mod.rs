@@ -13,6 +13,7 @@ mod groups;
 mod lag_chain;
 mod latency;
 mod limits;
+mod losses;
 mod min_insync;
 mod mirrors;
 mod moves;
@@ -61,6 +62,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     let is_explained = |finding: &Finding| finding.subjects.iter().all(|subject| rejected.contains(subject));
     found.extend(controllers::find(report).into_iter().filter(|finding| !is_explained(finding)));
     found.extend(partitions::find(&scan));
+    found.extend(losses::find(report));
     // The findings so far name the brokers that cause them. These brokers need no finding of their own.
     let blamed: BTreeSet<BrokerId> = found.iter().flat_map(|finding| &finding.subjects).filter_map(broker_of).collect();
     found.extend(brokers::find(&scan, &blamed));
@@ -69,6 +71,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     found.extend(tier::find(report));
     // The errors that clients get during an outage need no findings of their own.
     let has_cluster_fault = found.iter().any(|finding| finding.severity < Severity::Notice);
+    found.extend(retention::find_paused_deletion(report));
     found.extend(mirrors::find(report));
     found.extend(unstable_brokers::find(report));
     found.extend(latency::find(report));

@@ -1,19 +1,19 @@
 //! Partitions that clients can't use as they should, and the brokers that cause it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use highwater_metadata::{EventKind, LeaderCause, TopicState};
-use highwater_types::{BrokerId, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicName, UncleanElection};
+use highwater_metadata::{BrokerStatus, PartitionState, TopicState};
+use highwater_types::{BrokerId, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TopicName, TopicPartition, UncleanElection};
 
-use super::{DAY_MS, ago, describe_first};
+use super::describe_first;
 use crate::absence::{Absence, Causes};
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
     FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, RECORDS_CORRUPT, REPLICAS_LOST, TRANSACTIONS_UNAVAILABLE,
-    UNCLEAN_ELECTION, WRITES_REJECTED,
+    WRITES_REJECTED,
 };
-use crate::report::{BrokerReport, ClusterReport};
+use crate::report::BrokerReport;
 use crate::scan::{PartitionOfTopic, Scan};
 use crate::words::{brokers, by_number, list, partitions_of};
 
@@ -59,13 +59,27 @@ impl AffectedTopic<'_, '_> {
 }
 
 pub(super) fn find(scan: &Scan<'_>) -> Vec<Finding> {
-    let (recoverable, lost): (Vec<_>, Vec<_>) =
-        scan.unavailable.iter().copied().partition(|partition| full_copies(partition).next().is_some());
+    let timed: BTreeSet<TopicPartition> =
+        scan.report.image.elections_awaiting_timeout().into_iter().map(|(partition, _)| partition).collect();
+    let mut comparing = Vec::new();
+    let mut recoverable = Vec::new();
+    let mut lost = Vec::new();
+    for &partition in &scan.unavailable {
+        if timed.contains(&partition.id_with_topic()) {
+            comparing.push(partition);
+        } else if full_copies(&partition).next().is_some() {
+            recoverable.push(partition);
+        } else if partition.state.candidates().any(|broker| partition.state.seems_intact(broker)) {
+            comparing.push(partition);
+        } else {
+            lost.push(partition);
+        }
+    }
     let mut found = describe_topics(&recoverable, |affected| unavailable(scan, affected));
+    found.extend(describe_topics(&comparing, |affected| awaits_comparison(scan, affected, &timed)));
     found.extend(describe_topics(&lost, |affected| replicas_lost(scan, affected)));
     found.extend(describe_topics(&scan.rejecting, |affected| writes_rejected(scan, affected)));
     found.extend(describe_topics(&scan.corrupt, |affected| records_corrupt(scan, affected)));
-    found.extend(unclean_election(scan.report));
     found
 }
 
@@ -112,8 +126,13 @@ fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     };
     let causes: Causes = affected.partitions.iter().flat_map(why_absent).collect();
     let down = causes.down();
-    let is_one_enough =
-        affected.partitions.iter().all(|partition| down.iter().all(|broker| partition.state.elr.contains(broker)));
+    // A broker that has crashed waits for a second one, to compare their logs.
+    let are_stopped = down
+        .iter()
+        .filter_map(|id| scan.report.image.broker(*id))
+        .all(|broker| matches!(broker.status(), BrokerStatus::Stopped));
+    let is_one_enough = are_stopped
+        && affected.partitions.iter().all(|partition| down.iter().all(|broker| partition.state.elr.contains(broker)));
     let holders = causes.brokers();
     let why = format!(
         "No broker can serve {}, because {}. Only {} {} all of {} records.",
@@ -125,6 +144,39 @@ fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     );
     let problem = format!("{} {} offline", affected.number(), affected.pick("is", "are"));
     let advice = causes.advice(is_one_enough);
+    Finding { why, advice, cause: Some(causes.shared()), ..affected.finding(PARTITIONS_UNAVAILABLE, &problem, &causes) }
+}
+
+/// Returns the brokers whose logs an election waits for: the candidates first, and then any that may have a log.
+fn awaited_brokers(state: &PartitionState) -> Vec<BrokerId> {
+    let missing = state.missing_replicas();
+    let is_awaited = |broker: &BrokerId| {
+        missing.contains(broker) || state.is_unopened(*broker) || state.log_ends.iter().all(|end| end.broker != *broker)
+    };
+    let mut awaited: Vec<BrokerId> = state.candidates().filter(is_awaited).collect();
+    if awaited.is_empty() {
+        awaited.extend(state.replicas.iter().chain(state.unheard_brokers()).copied().filter(is_awaited));
+    }
+    awaited
+}
+
+/// Describes partitions whose election waits for logs to compare. The wait of those in `timed` has a timeout.
+fn awaits_comparison(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>, timed: &BTreeSet<TopicPartition>) -> Finding {
+    let why_absent = |partition: &PartitionOfTopic<'_>| -> Vec<(Absence, BrokerId)> {
+        awaited_brokers(partition.state).into_iter().map(|broker| (scan.absence(partition, broker), broker)).collect()
+    };
+    let causes: Causes = affected.partitions.iter().flat_map(why_absent).collect();
+    let mut why = format!(
+        "After a crash, one replica can't prove that it has all records. So the election waits for {} to compare logs.",
+        brokers(&causes.brokers())
+    );
+    let mut advice = causes.advice(false);
+    if affected.partitions.iter().any(|partition| timed.contains(&partition.id_with_topic())) {
+        why += " After `controller.replica_wait_ms`, the best available log is elected uncleanly. If a better one \
+                returns later, it is set aside, and the topic lacks its additional records.";
+        advice += &format!(" To discard them now, run `{}`.", commands::elect_unclean_leaders(&affected.topic.name));
+    }
+    let problem = format!("{} {} offline", affected.number(), affected.pick("is", "are"));
     Finding { why, advice, cause: Some(causes.shared()), ..affected.finding(PARTITIONS_UNAVAILABLE, &problem, &causes) }
 }
 
@@ -197,14 +249,18 @@ fn writes_rejected(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
         let lacks_one = partition.state.isr.len() + 1 == needed(*partition);
         lacks_one && down.iter().all(|broker| partition.state.replicas.contains(broker))
     });
-    let why = format!(
-        "{} {} in-sync replicas (`min.insync.replicas`) and {} {}, because {}. Nothing that was acknowledged is lost.",
+    let mut why = format!(
+        "{} {} in-sync replicas (`min.insync.replicas`) and {} {}, because {}.",
         affected.pick("It needs", "They need"),
         range(short.iter().map(|partition| needed(*partition))),
         affected.pick("has", "have"),
         range(short.iter().map(|partition| partition.state.isr.len())),
         causes.text(),
     );
+    let has_failed_check = scan.report.brokers.values().any(|broker| !broker.halted.is_empty());
+    if !has_failed_check && short.iter().all(|partition| partition.state.unclean.is_none()) {
+        why += " Nothing that was acknowledged is lost.";
+    }
     let problem = format!("writes with acks=all are rejected on {}", affected.number());
     let advice = causes.advice(is_one_enough);
     Finding { why, advice, cause: Some(causes.shared()), ..affected.finding(WRITES_REJECTED, &problem, &causes) }
@@ -302,55 +358,4 @@ fn range(numbers: impl Iterator<Item = usize> + Clone) -> String {
     let min = numbers.clone().min().unwrap_or(0);
     let max = numbers.max().unwrap_or(0);
     if min == max { min.to_string() } else { format!("{min} to {max}") }
-}
-
-/// Describes topics that had an unclean election in the last 24 hours.
-fn unclean_election(report: &ClusterReport) -> Vec<Finding> {
-    let yesterday = ago(report, DAY_MS);
-    let mut topics: BTreeMap<&TopicName, TimestampMs> = BTreeMap::new();
-    for event in report.image.events.iter().filter(|event| event.at >= yesterday) {
-        if let EventKind::LeaderChanged { cause: LeaderCause::Unclean, partitions, .. } = &event.kind {
-            topics.extend(partitions.first.iter().map(|(topic, _)| (topic, event.at)));
-        }
-    }
-    let existing =
-        topics.into_iter().filter_map(|(name, at)| Some((&**report.image.topic_by_name(name.as_str())?, at)));
-    // A topic may have been deleted since, and another one may have its name now.
-    let had_it = |topic: &TopicState| topic.partitions.iter().any(|state| state.unclean.is_some());
-    let topics: Vec<(&TopicState, TimestampMs)> = existing.filter(|(topic, _)| had_it(topic)).collect();
-    describe_first(
-        &topics,
-        "topic",
-        |(topic, _)| Subject::Topic(topic.name.clone()),
-        |(topic, at)| given_up(topic, *at),
-    )
-}
-
-fn given_up(topic: &TopicState, at: TimestampMs) -> Finding {
-    let offsets = topic.iter().filter_map(|(id, state)| {
-        let (first, end) = state.unclean.as_ref()?.given_up()?;
-        Some(format!("the offsets {first} to {} of partition {}", end.get() - 1, id.partition))
-    });
-    let offsets = list(offsets);
-    let (which, advice) = if offsets.is_empty() {
-        let ends = topic.iter().filter_map(|(id, state)| {
-            Some(format!("offset {} in partition {}", state.unclean.as_ref()?.chosen.log_end_offset, id.partition))
-        });
-        (
-            format!(" No longer log is known. The elected one ended at {}.", list(ends)),
-            "Compare that with what the producers wrote, because nothing may be missing. Write only the missing \
-             records again.",
-        )
-    } else {
-        (format!(" Lost: {offsets}."), "Write these records again, if their producers still have them.")
-    };
-    Finding {
-        subjects: vec![Subject::Topic(topic.name.clone())],
-        what: format!("`{}`: acknowledged records may be permanently lost.", topic.name),
-        since: Some(at),
-        why: format!("No replica with all records could lead, so there was an unclean election.{which}"),
-        advice: advice.to_owned(),
-        commands: vec![commands::describe_topic(&topic.name)],
-        ..UNCLEAN_ELECTION.finding()
-    }
 }

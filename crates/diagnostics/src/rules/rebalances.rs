@@ -44,8 +44,8 @@ fn recent_changes<'a>(report: &ClusterReport, group: &'a GroupReport) -> Vec<&'a
 /// Returns whether a member has left just when its `max.poll.interval.ms` expired, if it last polled at about `polled_at`.
 pub(super) fn left_one_poll_interval_after(change: &MemberChange, polled_at: TimestampMs) -> bool {
     let time = age(polled_at, change.at);
-    let matches = |interval: Duration| time >= interval.mul_f64(0.9) && time.abs_diff(interval) <= POLL_SLACK;
-    change.kind == MemberChangeKind::Left && change.rebalance_timeout.is_some_and(matches)
+    let interval = change.rebalance_timeout;
+    change.kind == MemberChangeKind::Left && time >= interval.mul_f64(0.9) && time.abs_diff(interval) <= POLL_SLACK
 }
 
 /// Returns the departures of members whose first batch outlasted `max.poll.interval.ms`, if most departures are such.
@@ -56,7 +56,7 @@ fn poll_timeouts<'a>(recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
     let is_timeout = |(index, left): &(usize, &MemberChange)| {
         let is_join = |change: &&MemberChange| change.kind == MemberChangeKind::Joined && change.member == left.member;
         let Some(joined) = recent[..*index].iter().rposition(is_join) else { return false };
-        left.rebalance_timeout.is_some_and(|interval| age(recent[joined].at, left.at) <= 2 * interval + POLL_SLACK)
+        age(recent[joined].at, left.at) <= 2 * left.rebalance_timeout + POLL_SLACK
             && recent[joined..*index].iter().any(|change| left_one_poll_interval_after(left, change.at))
     };
     let departures = recent.iter().copied().enumerate().filter(|(_, change)| change.kind == MemberChangeKind::Left);
@@ -139,10 +139,8 @@ pub(super) fn storm(report: &ClusterReport, group: &GroupReport) -> Option<Findi
             "Compare the settings of the members, and check the client's log.",
         ),
     };
-    let interval = last
-        .rebalance_timeout
-        .filter(|_| matches!(last.kind, MemberChangeKind::Left | MemberChangeKind::MissedRebalance));
-    let interval = interval.map(|interval| format!(" Its `max.poll.interval.ms` is {}.", format_duration(interval)));
+    let interval = matches!(last.kind, MemberChangeKind::Left | MemberChangeKind::MissedRebalance)
+        .then(|| format!(" Its `max.poll.interval.ms` is {}.", format_duration(last.rebalance_timeout)));
     let time = format_duration(age(first.at, report.now));
     Some(Finding {
         subjects: vec![Subject::Group(group.group.clone())],

@@ -31,8 +31,7 @@ impl Rejection {
     /// Returns whether clients get errors with this code in normal operation, and recover by themselves.
     pub const fn is_transient(code: ErrorCode) -> bool {
         use ErrorCode as E;
-        code.is_retriable()
-            || matches!(code, E::UnknownMemberId | E::FencedMemberEpoch | E::IllegalGeneration | E::DuplicateSequence)
+        code.is_retriable() || matches!(code, E::UnknownMemberId | E::FencedMemberEpoch | E::IllegalGeneration)
     }
 
     /// Returns whether the producer gives the records up.

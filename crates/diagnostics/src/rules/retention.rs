@@ -1,4 +1,5 @@
 //! Committed offsets that are outside of their logs or will be soon, and records that have expired when they arrive.
+//! Also reports that retention is paused.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use highwater_types::{Offset, TimestampMs, TopicId, utc};
 use super::{HOUR_MS, keep_first};
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{OFFSET_BEYOND_END, RECORDS_ARRIVE_EXPIRED, RECORDS_EXPIRING, RECORDS_LOST_UNREAD};
+use crate::kinds::{DELETION_PAUSED, OFFSET_BEYOND_END, RECORDS_ARRIVE_EXPIRED, RECORDS_EXPIRING, RECORDS_LOST_UNREAD};
 use crate::lag::age;
 use crate::report::{ClusterReport, GroupPartition, GroupReport};
 use crate::words::{count, list};
@@ -21,6 +22,19 @@ const WAITED_MIN: Duration = Duration::from_secs(10);
 const PLAUSIBLE_TIMESTAMP_MIN: i64 = 1_000_000_000_000;
 const OLD_TIMESTAMPS_ADVICE: &str = "Retention goes by the timestamps that producers set. Correct the producer. If it \
                                      must write old records, let the brokers set the timestamps of new ones.";
+
+pub(super) fn find_paused_deletion(report: &ClusterReport) -> Option<Finding> {
+    report.image.cluster_configs.is_deletion_paused().then(|| Finding {
+        subjects: vec![Subject::Cluster],
+        what: "Retention and compaction are paused, so the disks fill up.".to_owned(),
+        why: "The cluster has log.deletion.paused=true. The controllers set that after a restore or rollback of the \
+              metadata, because an older config could delete records."
+            .to_owned(),
+        advice: DELETION_PAUSED.advice.to_owned(),
+        commands: vec![commands::CONFIRM_CONFIGS.to_owned()],
+        ..DELETION_PAUSED.finding()
+    })
+}
 
 pub(super) fn find(report: &ClusterReport, group: &GroupReport) -> impl Iterator<Item = Finding> {
     let lost = lost(report, group);

@@ -70,3 +70,11 @@ fn only_the_active_controller_tells_whether_the_balancer_is_paused() {
     fixture.report.active_controller = Some(fixture.report.controllers[1].id);
     fixture.assert_says("balancer_paused: The balancer is paused. Moves were cancelled");
 }
+
+#[test]
+fn paused_deletion_is_reported() {
+    let mut fixture = Fixture::with_payments();
+    let image = fixture.image();
+    image.cluster_configs = image.cluster_configs.with_deletion_paused();
+    fixture.assert_says("deletion_paused: Retention and compaction are paused");
+}

@@ -99,7 +99,7 @@ fn members_are_missed_unless_they_were_one_short_run_or_usually_stay_away_for_as
             client_id: "app-1".to_owned(),
             host: "10.0.0.7".to_owned(),
             other_members: 0,
-            rebalance_timeout: None,
+            rebalance_timeout: Duration::from_secs(300),
         };
         group.changes = changes.iter().map(change).collect();
         (group.state, group.members, group.last_commit) = (GroupState::Empty, 0, group.changes.last().map(|it| it.at));

@@ -69,7 +69,7 @@ fn change(kind: MemberChangeKind, member: i64, seconds_ago: i64, poll_interval: 
         client_id: "app-1".to_owned(),
         host: "10.0.0.7".to_owned(),
         other_members: 0,
-        rebalance_timeout: Some(seconds(poll_interval)),
+        rebalance_timeout: seconds(poll_interval),
     }
 }
 

@@ -6,6 +6,7 @@ mod certificates;
 mod clients;
 mod controllers;
 mod disks;
+mod elections;
 mod fixture;
 mod groups;
 mod internal_topics;

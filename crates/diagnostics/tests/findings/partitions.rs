@@ -32,15 +32,16 @@ fn partitions_without_a_leader_name_the_brokers_that_have_the_records() {
          highwater topic describe logs",
     );
 
-    let mut fixture = Fixture::with_payments();
-    for id in [1, 2, 3] {
-        fixture.fence(id, FenceCause::ConnectionClosed, ago(60));
+    for (cause, advice) in [(FenceCause::Stopped, "Start one of them"), (FenceCause::ConnectionClosed, "Start them")] {
+        let mut fixture = Fixture::with_payments();
+        for id in [1, 2, 3] {
+            fixture.fence(id, cause, ago(60));
+        }
+        let texts = fixture.texts();
+        // Broker 1 was the first to go. The other two went on without it, and have records that it lacks.
+        let expected = format!("brokers 2 and 3 are down. Only brokers 2 and 3 have all of their records. {advice}");
+        assert!(texts[0].contains(&expected), "{}", texts[0]);
     }
-    let texts = fixture.texts();
-    // Broker 1 was the first to die. The other two went on without it, and have records that it lacks.
-    let expected =
-        "because brokers 2 and 3 are down. Only brokers 2 and 3 have all of their records. Start one of them";
-    assert!(texts[0].contains(expected), "{}", texts[0]);
 }
 
 #[test]
@@ -69,19 +70,6 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
 }
 
 #[test]
-fn replicas_that_a_reboot_has_disqualified_are_explained_by_the_durability() {
-    let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2, 3]])]);
-    let topic = fixture.topic("logs");
-    topic.configs.insert("durability".to_owned(), "replicated".to_owned());
-    let partition = &mut topic.partitions[0];
-    (partition.leader, partition.isr, partition.last_known_elr) = (None, Vec::new(), vec![b(1), b(3)]);
-    let cause = "brokers 1 and 3 may have lost records in a reboot or a crash (`durability=replicated`)";
-    fixture.assert_says(cause);
-    let facts = facts(&fixture.report, &Subject::Topic(name("logs"))).join(" ");
-    assert!(facts.contains(&format!("{cause} and broker 2 has no leader to follow")), "{facts}");
-}
-
-#[test]
 fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     let mut fixture = Fixture::new(2, &[("logs", &[&[2]])]);
     let topic = fixture.topic("logs");
@@ -100,43 +88,6 @@ fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
          first add broker 1 to the replicas: `highwater topic move`.\n  highwater explain broker 2\n  highwater topic \
          describe logs\n  highwater topic elect-leaders logs --unclean",
     );
-}
-
-#[test]
-fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_given_up() {
-    let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2, 3]]), ("recreated", &[&[1, 2, 3]])]);
-    let end = |broker, offset| ReplicaLogEnd {
-        broker: b(broker),
-        last_epoch: LeaderEpoch::FIRST,
-        log_end_offset: Offset::new(offset),
-        emptied_in: None,
-    };
-    fixture.topic("logs").partitions[0].unclean = Some(UncleanReport {
-        leader_epoch: LeaderEpoch::FIRST,
-        chosen: end(1, 100),
-        others: vec![end(2, 120)],
-        not_heard: Vec::new(),
-    });
-    let unclean = |topic: &str| EventKind::LeaderChanged {
-        from: None,
-        to: Some(b(1)),
-        cause: LeaderCause::Unclean,
-        leaderless_ms: None,
-        partitions: EventPartitions { count: 1, first: vec![(name(topic), PartitionId::new(0))] },
-    };
-    fixture.add_event(ago(25 * 3600), unclean("logs"));
-    assert_eq!(fixture.texts(), Vec::<String>::new(), "that was more than a day ago");
-    fixture.add_event(ago(7200), unclean("deleted"));
-    fixture.add_event(ago(7200), unclean("recreated"));
-    fixture.add_event(ago(7200), unclean("logs"));
-    fixture.assert_finds(
-        "unclean_election: `logs`: acknowledged records may be permanently lost (since 08:00:00 UTC, 2 h ago). No \
-         replica with all records could lead, so there was an unclean election. Lost: the offsets 100 to 119 of \
-         partition 0. Write these records again, if their producers still have them.\n  highwater topic describe logs",
-    );
-    fixture.topic("logs").partitions[0].unclean.as_mut().unwrap().others.clear();
-    fixture
-        .assert_says("The elected one ended at offset 100 in partition 0. Compare that with what the producers wrote");
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn with_departures(kind: MemberChangeKind, times: i64, other_members: u32, leave
             client_id: "app-2".to_owned(),
             host: "/10.0.0.8".to_owned(),
             other_members,
-            rebalance_timeout: None,
+            rebalance_timeout: std::time::Duration::from_secs(300),
         };
         fixture.report.groups[0].changes.extend([change(kind, leaver(index)), change(Joined, index + 1)]);
     }

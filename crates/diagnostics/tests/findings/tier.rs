@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use highwater_diagnostics::{BackupFailure, BackupTransfer, is_upload_behind};
 use highwater_metadata::{Record, TierScrub, TierState, UnreadableObjects};
-use highwater_types::{FeatureLevel, LeaderEpoch, Offset, TierProblem, TierProblemKind, TierStatus};
+use highwater_types::{LeaderEpoch, Offset, TierProblem, TierProblemKind, TierStatus};
 
 use crate::fixture::{Fixture, NOW};
 
@@ -83,7 +83,6 @@ fn an_object_that_the_scrubber_has_skipped_is_named_instead_of_the_overdue_pass(
     let unreadable = Some(UnreadableObjects { offsets, error: "access is denied".to_owned() });
     let scrub = Some(TierScrub { began_at: NOW, remaining: None, verified_at: NOW, lost: None, unreadable });
     let records = [
-        Record::FeatureRaised { level: FeatureLevel::TIERS },
         Record::TieringEnabled { topic: partition.topic, inherited: Vec::new() },
         Record::TierChanged { partition, state: TierState { scrub, ..TierState::empty_in(LeaderEpoch::FIRST) } },
     ];

@@ -7,8 +7,6 @@
 //! | `0:17:1790 2:5:1790` | partition, offset and timestamp of each record of the last request |
 //! | `partitions=6` | that list is too long; the records' keys were hashed to 6 partitions |
 //! | `first=4 `, before either | the first request had the number 4; without this, it had the number 1 |
-//!
-//! Version 0.4.0 writes only the list, and reads anything else as unknown positions.
 
 use std::num::NonZeroU32;
 

@@ -131,7 +131,7 @@ impl SubscriberSession {
         }
         let offset = Offset::new(named.offset);
         let stated = wire::parse_topic_id(&named.topic_id)?;
-        // Records from brokers of 0.4.0 have no topic id, and their leader epoch reads as 0.
+        // Without a topic id, the leader epoch may be that of another topic with the same name.
         let epoch = stated.and(named.leader_epoch).map(LeaderEpoch::new);
         let unknown = |why: &str| {
             v1::Error::new(ErrorCode::UnknownTopic, format!("offset {offset} of {}-{} {why}", key.0, key.1))

@@ -176,9 +176,6 @@ pub enum AdminCommand {
         /// Only checks the changes.
         validate_only: bool,
     },
-    /// Raises the feature level to [`highwater_types::FeatureLevel::QUEUES`], unless the cluster has it. A coordinator needs that level
-    /// before it stores a share group.
-    EnableQueues,
     RestoreTopic(TopicRestore),
     Mirror {
         name: String,
@@ -307,8 +304,7 @@ impl AdminCommand {
             | Self::DeleteAcls { .. }
             | Self::AlterCredentials { .. }
             | Self::AlterMoveThrottles { .. }
-            | Self::RestoreTopic(_)
-            | Self::EnableQueues => false,
+            | Self::RestoreTopic(_) => false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The commands of brokers and controllers.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use highwater_types::{
     BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset,
@@ -8,7 +9,6 @@ use highwater_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::backup::ConfigRecovery;
 use crate::copies_found::DataDirPaths;
 use crate::decide::Unreachable;
 use crate::event::FenceReason;
@@ -63,12 +63,17 @@ pub enum NodeCommand {
     LeaveIsolatedBroker {
         broker: BrokerId,
     },
-    /// Reports where logs end, for unclean elections that wait for it ([`crate::ClusterImage::awaits_log_end`]). Other
+    /// Reports where logs end, for elections that wait for it ([`crate::ClusterImage::awaits_log_end`]). Other
     /// partitions are skipped, and so are [outdated reports](PartitionLogEnd#structfield.read_in).
     ReportLogEnds {
         broker: BrokerId,
         broker_epoch: BrokerEpoch,
         ends: Vec<PartitionLogEnd>,
+    },
+    /// Ends the wait of elections ([`crate::ClusterImage::elections_awaiting_timeout`]). A partition that is in another
+    /// leader epoch by now is skipped.
+    TimeOutElections {
+        partitions: Vec<(TopicPartition, LeaderEpoch)>,
     },
     /// Reports every replica that the broker can't serve now, or whose log is not what the controllers expect. A
     /// replica that was reported before and is missing here can be served again.
@@ -116,10 +121,8 @@ pub enum NodeCommand {
     },
     /// A restored partition has committed all records of its source's snapshot, and has a snapshot of its own.
     ReleaseSnapshot(TopicPartition),
-    /// Takes configs from a catalog, after a restore of the metadata.
-    RecoverConfigs {
-        recovery: ConfigRecovery,
-    },
+    /// Pauses retention and compaction, because the active controller knows that changes may have been lost.
+    PauseDeletion,
     UpdateMirror {
         name: String,
         update: MirrorUpdate,
@@ -156,15 +159,11 @@ pub struct Registration {
     pub clean_shutdown: bool,
     /// The broker epoch in the marker of the clean shutdown; [`BrokerEpoch::NONE`] if there is no marker.
     pub previous_broker_epoch: BrokerEpoch,
-    /// The broker epoch of an earlier process whose writes are all still there, if need be in the page cache: the machine
-    /// has not rebooted since, and the disks have stayed mounted.
-    pub kept_page_cache: Option<BrokerEpoch>,
     /// The identity of the locked file in the data dir, as the running kernel names it. If two processes state the same
     /// identity, both have held the same lock, so the older process is gone. `None` if the identity proves nothing, as
     /// on network file systems.
     pub data_dir_lock: Option<String>,
-    /// All data dirs of the process (KIP-858). Versions up to 0.4.0 name none.
-    #[serde(default)]
+    /// All data dirs of the process (KIP-858).
     pub data_dirs: DataDirPaths,
     pub known_metadata: KnownMetadata,
 }
@@ -205,6 +204,9 @@ pub struct AlterPartition {
     pub new_isr: Vec<IsrMember>,
     /// The leader has recovered from an unclean election. Before it has, no other replica can join its ISR.
     pub recovered: bool,
+    /// The whole ISR has the log with which the leader began, and that log ends in this epoch. See
+    /// [`crate::PartitionState::abandoned_epochs`].
+    pub inherited_epoch: Option<LeaderEpoch>,
 }
 
 /// The state of a partition after an accepted proposal.
@@ -215,52 +217,42 @@ pub struct AlteredPartition {
     pub isr: Vec<BrokerId>,
 }
 
-/// The end of a broker's log of one partition. It is reported for an unclean election.
+/// The extent of a broker's log of one partition, for an election. [`crate::ReplicaLogEnd`] describes the fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionLogEnd {
     pub partition: TopicPartition,
     pub last_epoch: LeaderEpoch,
+    pub log_start_offset: Offset,
+    pub high_watermark: Offset,
     pub log_end_offset: Offset,
-    /// See [`crate::ReplicaLogEnd::emptied_in`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub emptied_in: Option<LeaderEpoch>,
-    /// The partition's leader epoch in the metadata that the broker had applied when it read the end. `None` from brokers
-    /// up to 0.4.0.
+    /// The partition's leader epoch in the metadata that the broker had applied when it read the end.
     ///
     /// The report counts only in that epoch (T19, KIP-966). If the partition has had a leader since, the broker may
     /// truncate or replace its log for that leader, also after it has sent the report.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_in: Option<LeaderEpoch>,
+    pub read_in: LeaderEpoch,
 }
 
 impl PartitionLogEnd {
-    /// Returns the report of a log. `last_epoch` is the leader epoch of its last record, and `latest_epoch` the newest
-    /// entry in its history of leader epochs.
-    pub fn new(
+    /// Returns the report of a log with these offsets. No election counts it without [`Self::read_in`].
+    pub const fn new(
         partition: TopicPartition,
         last_epoch: LeaderEpoch,
-        log_end_offset: Offset,
-        latest_epoch: Option<LeaderEpoch>,
+        offsets: Range<Offset>,
+        high_watermark: Offset,
     ) -> Self {
-        let is_emptied = last_epoch == LeaderEpoch::NONE && log_end_offset > Offset::ZERO;
-        Self { partition, last_epoch, log_end_offset, emptied_in: latest_epoch.filter(|_| is_emptied), read_in: None }
+        let Range { start: log_start_offset, end: log_end_offset } = offsets;
+        Self { partition, last_epoch, log_start_offset, high_watermark, log_end_offset, read_in: LeaderEpoch::NONE }
     }
 
-    /// Returns the report of a broker that has no log of the partition (see [`crate::LogSearch`]). Its offset is -1.
+    /// Returns the report of a broker that has no log of the partition (see [`crate::LogSearch`]). Its end is -1.
     pub const fn without_log(partition: TopicPartition) -> Self {
-        Self {
-            partition,
-            last_epoch: LeaderEpoch::NONE,
-            log_end_offset: Offset::new(-1),
-            emptied_in: None,
-            read_in: None,
-        }
+        Self::new(partition, LeaderEpoch::NONE, Offset::ZERO..Offset::new(-1), Offset::ZERO)
     }
 
     /// Returns the report for the election that waits in this leader epoch.
     #[must_use]
     pub const fn read_in(self, leader_epoch: LeaderEpoch) -> Self {
-        Self { read_in: Some(leader_epoch), ..self }
+        Self { read_in: leader_epoch, ..self }
     }
 
     /// Returns whether the broker has a log of the partition, which may be empty.

@@ -5,11 +5,11 @@ use highwater_types::{LeaderEpoch, TimestampMs, TopicId, TopicPartition};
 
 use super::topics::{TopicSize, check_not_internal, new_topic};
 use super::{Decision, LEADER_EPOCHS_SKIPPED, mix, tiers};
-use crate::backup::{BackupChange, CatalogRegistration, ConfigRecovery, TopicRestore};
+use crate::backup::{BackupChange, CatalogRegistration, TopicRestore};
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
-use crate::image::{ClusterImage, TopicState};
+use crate::image::ClusterImage;
 use crate::record::Record;
 use crate::shared_objects::BorrowedObjects;
 use crate::tier::{DeletedObjects, Purge, TierState};
@@ -26,44 +26,18 @@ pub(super) fn begin_backups(image: &ClusterImage, seed: u64) -> Decision {
 
 /// Registers `next` unless there is a later registration than `previous`. A broker with stale metadata would take its own
 /// cluster's catalog for a foreign one.
-///
-/// A controller of version 0.4.0 drops registrations, so nodes can disagree about the last one. The record therefore states
-/// it in either case.
 pub(super) fn register_catalog(
     image: &ClusterImage,
     previous: Option<&CatalogRegistration>,
     next: &CatalogRegistration,
 ) -> Decision {
     let known = previous.map(|previous| previous.number);
-    let last = image.backups.last_catalog.as_ref().filter(|last| Some(last.number) > known).unwrap_or(next);
+    if image.backups.last_catalog.as_ref().map(|last| last.number) > known {
+        return Decision::new(Vec::new(), CommandResponse::Done);
+    }
     let change = image.backups.generation.map(BackupChange::GenerationChosen);
-    let registered = change.map(|change| Record::BackupChanged { change, catalog: Some(last.clone()) });
+    let registered = change.map(|change| Record::BackupChanged { change, catalog: Some(next.clone()) });
     Decision::new(registered.into_iter().collect(), CommandResponse::Done)
-}
-
-/// Gives a topic of restored metadata its newer retention configs, or confirms that topics have none.
-///
-/// Nothing is rejected. The lost history has passed all checks, possibly in several steps and with other tiers.
-pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -> Decision {
-    let mut records = Vec::new();
-    let confirmed = match recovery {
-        ConfigRecovery::Unchanged(topics) => topics.clone(),
-        ConfigRecovery::Changed { topic, configs } => {
-            if let Some(old) = image.topic(*topic)
-                && let Some(configs) = image.backups.recovered_configs(old, configs)
-            {
-                let configs = image.cluster_configs.shield_from_defaults(configs);
-                let mut defaulted = old.defaulted.clone();
-                defaulted.retain(|key| configs.get(key) == old.configs.get(key));
-                let new = TopicState { configs: configs.clone(), ..TopicState::clone(old) };
-                records.push(Record::TopicConfigured { topic: *topic, configs, defaulted });
-                records.extend(tiers::follow_configs(image, &new));
-            }
-            [*topic].into()
-        }
-    };
-    records.push(record(BackupChange::ConfigsConfirmed(confirmed)));
-    Decision::new(records, CommandResponse::Done)
 }
 
 /// Creates a topic together with its records, so that no broker ever sees it empty.

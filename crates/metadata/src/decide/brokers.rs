@@ -3,9 +3,8 @@
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, ProducerId, TimestampMs};
 
-use super::{Brokers, Decision, Unreachable, check_broker_epoch, restored};
+use super::{Brokers, Decision, DecisionInputs, check_broker_epoch, restored};
 use crate::command::{CommandResponse, Registration, ThrottleChange};
-use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::event::{FenceCause, FenceReason};
 use crate::image::{BrokerState, ClusterImage};
@@ -43,12 +42,16 @@ pub(super) fn allocate_producer_ids(
 ///
 /// - A new process gets a new broker epoch, and starts fenced. The process before it has to be fenced already (T18),
 ///   unless the new one proves that the other is gone.
-/// - The replicas of the broker stay eligible to lead only if they certainly still have what they acknowledged (T17).
-///   With `durability=sync` the disk has it. With `replicated` it takes a clean shutdown, or a page cache that has
-///   outlived the process. New disks have nothing.
+/// - The replicas of the broker stay eligible to lead only after a clean shutdown (T17). Otherwise they are unverified,
+///   until they have caught up or won a [comparison](crate::comparison). A single replica has nothing to be compared
+///   with, and stays eligible if it has fsynced what it acknowledged.
 /// - A copy that has returned in a run that was never unfenced counts as lost again, until the new process finds it too.
 /// - A new process has to support the cluster's feature level.
-pub(super) fn register_broker(image: &ClusterImage, registration: &Registration) -> Result<Decision, CommandError> {
+pub(super) fn register_broker(
+    image: &ClusterImage,
+    inputs: DecisionInputs<'_>,
+    registration: &Registration,
+) -> Result<Decision, CommandError> {
     let broker = registration.broker;
     if image.cluster_id.is_empty() {
         return Err(CommandError::NoCluster);
@@ -94,30 +97,32 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         changed_at: None,
     };
     let storage_is_new = registration.cluster_id.is_none();
-    // The marker of a clean shutdown, or a page cache, must not be older than the last run in which the broker was
+    // The marker of a clean shutdown must not be older than the last run in which the broker was
     // unfenced. Later runs have acknowledged nothing, and the registration of each has checked the runs before it.
     let is_last_run = |run| known.is_some_and(|known| (known.served_epoch..=known.broker_epoch).contains(&run));
     let was_clean = !storage_is_new && registration.clean_shutdown && is_last_run(registration.previous_broker_epoch);
-    let has_all_writes = was_clean || registration.kept_page_cache.is_some_and(is_last_run);
     let is_after_aborted_run = known.is_some_and(|known| known.served_epoch != known.broker_epoch);
     let mut records = restored.as_ref().map_or_else(Vec::new, |found| found.records(image));
     records.push(Record::BrokerRegistered { broker: state.clone() });
     let to_search = restored::brokers_to_search(image, registration, restored.is_some());
-    records.extend(Brokers::with_change(image, &state).decide_leadership_where(|_, topic, next| {
+    let brokers = Brokers { inputs: Some(inputs), ..Brokers::with_change(image, &state) };
+    records.extend(brokers.decide_leadership_where(|_, topic, next| {
         if let Some(restored) = &restored {
             return Some(restored.distrust_copies(next, &to_search));
         }
         let is_searching = restored::extend_search(next, &to_search);
         if !next.replicas.contains(&broker) {
-            return is_searching.then_some(CopyChanges::NONE);
+            return is_searching.then(Vec::new);
         }
         let is_synced = topic.config().durability == Durability::Sync && !next.condition(broker).unsynced;
         let lost_again = next.condition(broker).returned_from.filter(|_| is_after_aborted_run);
-        let kept = !storage_is_new && lost_again.is_none() && (has_all_writes || is_synced);
+        let is_single = next.replicas == [broker] || mutation::is_on(Mutation::CrashedReplicaStaysEligible);
+        let kept = !storage_is_new && lost_again.is_none() && (was_clean || (is_synced && is_single));
+        let has_synced_all = was_clean && !next.last_known_elr.contains(&broker);
         next.update_condition(broker, |condition| {
             condition.returned_from = None;
             condition.lost = condition.lost.or(lost_again);
-            condition.unsynced &= !was_clean;
+            condition.unsynced &= !has_synced_all;
             if storage_is_new && condition.lost.is_none() {
                 condition.lost = Some(LostStorage { kind: state.served_epoch.into(), found_in: state.broker_epoch });
             }
@@ -125,7 +130,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
             // unfenced.
             condition.availability = Availability::Online;
         });
-        Some(if kept { CopyChanges::NONE } else { CopyChanges::lost(broker) })
+        Some(if kept { Vec::new() } else { vec![broker] })
     }));
     let broker_epoch = state.broker_epoch;
     Ok(Decision::new(records, response(broker_epoch)))
@@ -142,7 +147,7 @@ fn holds_lock_of(known: &BrokerState, registration: &Registration) -> bool {
 /// cleanly.
 pub(super) fn fence_broker(
     image: &ClusterImage,
-    unanswered_pings: &Unreachable,
+    inputs: DecisionInputs<'_>,
     broker: BrokerId,
     broker_epoch: BrokerEpoch,
     reason: Option<FenceReason>,
@@ -152,11 +157,12 @@ pub(super) fn fence_broker(
         let has_stopped = known.shutting_down && cause == FenceCause::ConnectionClosed;
         FenceReason { cause: if has_stopped { FenceCause::Stopped } else { cause }, unheard_ms }
     });
-    Ok(change_broker(image, unanswered_pings, BrokerState { fenced: true, ..known.clone() }, reason))
+    Ok(change_broker(image, inputs, BrokerState { fenced: true, ..known.clone() }, reason))
 }
 
 pub(super) fn unfence_broker(
     image: &ClusterImage,
+    inputs: DecisionInputs<'_>,
     broker: BrokerId,
     broker_epoch: BrokerEpoch,
 ) -> Result<Decision, CommandError> {
@@ -164,7 +170,7 @@ pub(super) fn unfence_broker(
     if known.shutting_down && known.fenced {
         return Err(CommandError::ShuttingDown { broker });
     }
-    Ok(change_broker(image, &Unreachable::new(), BrokerState { fenced: false, ..known.clone() }, None))
+    Ok(change_broker(image, inputs, BrokerState { fenced: false, ..known.clone() }, None))
 }
 
 /// Drains a broker, or ends that. Other in-sync replicas take over the partitions that a drained broker leads. Where
@@ -172,7 +178,7 @@ pub(super) fn unfence_broker(
 /// by the next election of preferred leaders.
 pub(super) fn set_broker_drained(
     image: &ClusterImage,
-    unanswered_pings: &Unreachable,
+    inputs: DecisionInputs<'_>,
     broker: BrokerId,
     drained: bool,
 ) -> Result<Decision, CommandError> {
@@ -181,7 +187,7 @@ pub(super) fn set_broker_drained(
         return Ok(Decision::new(Vec::new(), CommandResponse::Done));
     }
     let mut records = vec![Record::BrokerDrained { broker, drained, at: TimestampMs::NONE }];
-    records.extend(decide_leadership_of_replicas(image, unanswered_pings, &BrokerState { drained, ..known.clone() }));
+    records.extend(decide_leadership_of_replicas(image, inputs, &BrokerState { drained, ..known.clone() }));
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
@@ -229,18 +235,18 @@ pub(super) fn unregister_broker(image: &ClusterImage, broker: BrokerId) -> Resul
 
 pub(super) fn begin_controlled_shutdown(
     image: &ClusterImage,
-    unanswered_pings: &Unreachable,
+    inputs: DecisionInputs<'_>,
     broker: BrokerId,
     broker_epoch: BrokerEpoch,
 ) -> Result<Decision, CommandError> {
     let known = check_broker_epoch(image, broker, broker_epoch)?;
-    Ok(change_broker(image, unanswered_pings, BrokerState { shutting_down: true, ..known.clone() }, None))
+    Ok(change_broker(image, inputs, BrokerState { shutting_down: true, ..known.clone() }, None))
 }
 
 /// Changes the state of a broker, and the leaders and ISRs of its partitions accordingly. `reason`: why it is fenced.
 fn change_broker(
     image: &ClusterImage,
-    unanswered_pings: &Unreachable,
+    inputs: DecisionInputs<'_>,
     state: BrokerState,
     reason: Option<FenceReason>,
 ) -> Decision {
@@ -255,19 +261,19 @@ fn change_broker(
         at: TimestampMs::NONE,
         reason,
     }];
-    records.extend(decide_leadership_of_replicas(image, unanswered_pings, &state));
+    records.extend(decide_leadership_of_replicas(image, inputs, &state));
     Decision::new(records, CommandResponse::Done)
 }
 
 /// Decides the leadership of every partition of which the broker has a replica, once its state is `changed`.
 fn decide_leadership_of_replicas(
     image: &ClusterImage,
-    unanswered_pings: &Unreachable,
+    inputs: DecisionInputs<'_>,
     changed: &BrokerState,
 ) -> Vec<Record> {
-    let brokers = Brokers { unanswered_pings: Some(unanswered_pings), ..Brokers::with_change(image, changed) };
+    let brokers = Brokers { inputs: Some(inputs), ..Brokers::with_change(image, changed) };
     brokers.decide_leadership_where(|_, _, next| {
         let is_involved = next.replicas.contains(&changed.id) || next.unheard_brokers().contains(&changed.id);
-        is_involved.then_some(CopyChanges::NONE)
+        is_involved.then(Vec::new)
     })
 }

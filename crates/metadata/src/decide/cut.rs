@@ -15,9 +15,8 @@ use std::collections::BTreeSet;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, TopicPartition};
 
-use super::{Brokers, Decision};
+use super::{Brokers, Decision, DecisionInputs};
 use crate::command::CommandResponse;
-use crate::election::CopyChanges;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
@@ -49,7 +48,7 @@ pub(super) fn leave_cut_leaders(
         let next = find_leader_beyond_cut(image, topic, old, unreachable)?;
         // The other replicas are in the ELR until they join the new leader's ISR.
         let config = topic.config();
-        let state = brokers.decide_leadership(old, old.clone(), &[next], &CopyChanges::NONE, &config)?;
+        let state = brokers.decide_leadership(old, old.clone(), &[next], &[], &config)?;
         reach::mark(Mark::CutOffLeaderReplaced);
         Some(Record::PartitionChanged { partition: *partition, state })
     });
@@ -60,17 +59,13 @@ pub(super) fn leave_cut_leaders(
 /// leaders that it can't reach. Skips partitions whose other in-sync replicas could not take writes.
 ///
 /// The broker's partitions may have enough followers, but transactions and queues need calls between any two leaders.
-pub(super) fn leave_isolated_broker(
-    image: &ClusterImage,
-    unanswered_pings: &Unreachable,
-    broker: BrokerId,
-) -> Decision {
-    let brokers = Brokers { unanswered_pings: Some(unanswered_pings), ..Brokers::unchanged(image) };
+pub(super) fn leave_isolated_broker(image: &ClusterImage, inputs: DecisionInputs<'_>, broker: BrokerId) -> Decision {
+    let brokers = Brokers { inputs: Some(inputs), ..Brokers::unchanged(image) };
     let in_sync = image.partitions_of(broker).filter(|(_, state)| state.isr.contains(&broker) && !state.recovering);
     let changed = in_sync.filter_map(|(partition, old)| {
         let others: Vec<BrokerId> = old.isr.iter().copied().filter(|member| *member != broker).collect();
         let reached: Vec<BrokerId> =
-            others.iter().copied().filter(|to| !unanswered_pings.contains(&(broker, *to))).collect();
+            others.iter().copied().filter(|to| !inputs.unanswered_pings.contains(&(broker, *to))).collect();
         let isr = match old.leader? {
             leader if reached.contains(&leader) => return None,
             // With a leader that the broker still reaches, all replicas can be in sync again.
@@ -78,9 +73,9 @@ pub(super) fn leave_isolated_broker(
             _ => others,
         };
         let config = image.topic(partition.topic)?.config();
-        let state = brokers.decide_leadership(old, old.clone(), &isr, &CopyChanges::NONE, &config)?;
+        let state = brokers.decide_leadership(old, old.clone(), &isr, &[], &config)?;
         let leader = state.leader.filter(|leader| isr.contains(leader))?;
-        let connected = old.isr.iter().filter(|member| !unanswered_pings.contains(&(**member, leader))).count();
+        let connected = old.isr.iter().filter(|member| !inputs.unanswered_pings.contains(&(**member, leader))).count();
         let takes_writes = connected >= config.min_insync_effective(old.replication_factor());
         reach::mark_if(takes_writes, Mark::IsolatedBrokerLeft);
         takes_writes.then_some(Record::PartitionChanged { partition, state })

@@ -8,7 +8,6 @@ use highwater_types::{BrokerId, TopicPartition};
 use super::{Brokers, Decision};
 use crate::command::{CommandResponse, Election, ElectionOutcome};
 use crate::election;
-use crate::election::CopyChanges;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
@@ -115,7 +114,7 @@ fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (Electi
 /// **Example**: a partition moves from broker 1 to broker 2, which has copied a tenth of the log. Broker 1 restarts,
 /// and an operator asks for unclean elections in the whole cluster. Broker 2 would win, and nine tenths would be lost.
 fn waits_for_copies_of_move(state: &PartitionState) -> bool {
-    state.is_moving() && state.leader.is_none() && state.elr.iter().any(|copy| !state.is_unusable(*copy))
+    state.is_moving() && state.leader.is_none() && state.candidates().any(|broker| state.seems_intact(broker))
 }
 
 /// Holds an unclean election as soon as possible, whatever the topic's policy (T19). The request is noted in the
@@ -138,7 +137,7 @@ fn ask_for_unclean_election(
     let config = topic.config();
     let mut next = old.clone();
     next.unclean_asked = true;
-    let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &config);
+    let settled = brokers.decide_leadership(old, next, &old.isr, &[], &config);
     match &settled {
         Some(state) if state.leader.is_some() => (ElectionOutcome::Elected, settled),
         _ => (ElectionOutcome::Awaited, settled),

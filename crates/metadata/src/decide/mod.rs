@@ -17,14 +17,15 @@ mod topics;
 
 use std::collections::BTreeMap;
 
+use highwater_types::invariant::Violation;
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, FeatureLevel, TimestampMs, TopicPartition};
 
 use crate::command::{AdminCommand, Command, CommandResponse, NodeCommand};
 use crate::disks::ClusterDisks;
-use crate::election::{self, CopyChanges, ElectionRules};
+use crate::election::{self, ElectionRules};
 use crate::error::CommandError;
 use crate::features::raise_level;
-use crate::image::{BrokerState, BrokerStatus, ClusterImage, ControllerState, TopicState};
+use crate::image::{BrokerState, ClusterImage, ControllerState, TopicState};
 use crate::partition_state::PartitionState;
 use crate::placement::mix;
 use crate::record::Record;
@@ -116,6 +117,8 @@ pub struct DecisionInputs<'a> {
     /// Pairs of a broker and another one that has not responded to its last ping. When a broker is fenced, shuts down
     /// or is drained, its partitions get leaders that the other replicas reach, if there are any.
     pub unanswered_pings: &'a Unreachable,
+    /// The brokers that have no connection to the active controller.
+    pub disconnected: &'a [BrokerId],
     /// The feature level that each controller has stated last. Controllers that were never heard from are missing.
     pub controller_levels: &'a BTreeMap<ControllerId, FeatureLevel>,
     /// The most partitions of all topics together, without the internal ones.
@@ -131,6 +134,7 @@ pub fn decide(
     let inputs = DecisionInputs {
         disks: &ClusterDisks::default(),
         unanswered_pings: &Unreachable::new(),
+        disconnected: &[],
         controller_levels: &BTreeMap::new(),
         cluster_partitions_max: u32::MAX,
     };
@@ -151,6 +155,7 @@ pub fn decide_with(
         Command::Admin(command) => decide_admin_command(image, inputs, command, seed)?,
         Command::Node(command) => decide_node_command(image, inputs, command, seed)?,
     };
+    check_partition_changes(image, &decision.records)?;
     topics::check_cluster_partitions(image, &decision.records, inputs.cluster_partitions_max)?;
     let level = decision.records.iter().map(Record::required_level).max().unwrap_or(FeatureLevel::INITIAL);
     if let Some(raised) = raise_level(level, image, inputs.controller_levels)? {
@@ -162,6 +167,19 @@ pub fn decide_with(
     Ok(decision)
 }
 
+/// Rejects a decision that would break an invariant of a partition.
+fn check_partition_changes(image: &ClusterImage, records: &[Record]) -> Result<(), CommandError> {
+    for record in records {
+        if let Record::PartitionChanged { partition, state } = record
+            && let Some(before) = image.partition(*partition)
+        {
+            let checked = state.check_change(before).inspect_err(Violation::fail_in_debug_builds);
+            checked.map_err(|why| CommandError::BrokenInvariant { partition: *partition, why: why.to_string() })?;
+        }
+    }
+    Ok(())
+}
+
 /// Decides an admin command by the rules of its own kind. [`decide_with`] adds the rules for all commands.
 fn decide_admin_command(
     image: &ClusterImage,
@@ -169,7 +187,7 @@ fn decide_admin_command(
     command: &AdminCommand,
     seed: u64,
 ) -> Result<Decision, CommandError> {
-    let DecisionInputs { disks, unanswered_pings, .. } = inputs;
+    let disks = inputs.disks;
     match command {
         AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned } => {
             Ok(reassign::reassign_partitions(image, partitions, planned, *allow_replication_factor_change))
@@ -178,7 +196,7 @@ fn decide_admin_command(
             brokers::set_data_dir_cordoned(image, *broker, path, *cordoned)
         }
         AdminCommand::SetBrokerDrained { broker, drained } => {
-            brokers::set_broker_drained(image, unanswered_pings, *broker, *drained)
+            brokers::set_broker_drained(image, inputs, *broker, *drained)
         }
         AdminCommand::UnregisterBroker { broker } => brokers::unregister_broker(image, *broker),
         AdminCommand::ElectLeaders { election, partitions } => Ok(leaders::elect_leaders(image, *election, partitions)),
@@ -216,10 +234,6 @@ fn decide_admin_command(
         }
         AdminCommand::RestoreTopic(restore) => backups::restore_topic(image, disks, restore, seed),
         AdminCommand::Mirror { name, command } => mirrors::decide_command(image, disks, name, command, seed),
-        AdminCommand::EnableQueues => {
-            let raised = raise_level(FeatureLevel::QUEUES, image, inputs.controller_levels)?;
-            Ok(Decision::new(raised.into_iter().collect(), CommandResponse::Done))
-        }
     }
 }
 
@@ -230,16 +244,18 @@ fn decide_node_command(
     command: &NodeCommand,
     seed: u64,
 ) -> Result<Decision, CommandError> {
-    let DecisionInputs { disks, unanswered_pings, .. } = inputs;
+    let disks = inputs.disks;
     match command {
         NodeCommand::CreateCluster { cluster_id } => create_cluster(image, cluster_id.as_deref(), seed),
-        NodeCommand::RegisterBroker(registration) => brokers::register_broker(image, registration),
+        NodeCommand::RegisterBroker(registration) => brokers::register_broker(image, inputs, registration),
         NodeCommand::FenceBroker { broker, broker_epoch, reason } => {
-            brokers::fence_broker(image, unanswered_pings, *broker, *broker_epoch, *reason)
+            brokers::fence_broker(image, inputs, *broker, *broker_epoch, *reason)
         }
-        NodeCommand::UnfenceBroker { broker, broker_epoch } => brokers::unfence_broker(image, *broker, *broker_epoch),
+        NodeCommand::UnfenceBroker { broker, broker_epoch } => {
+            brokers::unfence_broker(image, inputs, *broker, *broker_epoch)
+        }
         NodeCommand::BeginControlledShutdown { broker, broker_epoch } => {
-            brokers::begin_controlled_shutdown(image, unanswered_pings, *broker, *broker_epoch)
+            brokers::begin_controlled_shutdown(image, inputs, *broker, *broker_epoch)
         }
         NodeCommand::AlterPartitions { broker, broker_epoch, partitions } => {
             partitions::alter_partitions(image, *broker, *broker_epoch, partitions)
@@ -247,10 +263,11 @@ fn decide_node_command(
         NodeCommand::LeaveCutLeaders { unreachable, partitions } => {
             Ok(cut::leave_cut_leaders(image, unreachable, partitions))
         }
-        NodeCommand::LeaveIsolatedBroker { broker } => Ok(cut::leave_isolated_broker(image, unanswered_pings, *broker)),
+        NodeCommand::LeaveIsolatedBroker { broker } => Ok(cut::leave_isolated_broker(image, inputs, *broker)),
         NodeCommand::ReportLogEnds { broker, broker_epoch, ends } => {
             partitions::report_log_ends(image, *broker, *broker_epoch, ends)
         }
+        NodeCommand::TimeOutElections { partitions } => Ok(partitions::time_out_elections(image, partitions)),
         NodeCommand::ReportReplicas { broker, broker_epoch, replicas } => {
             partitions::report_replicas(image, *broker, *broker_epoch, replicas)
         }
@@ -274,7 +291,7 @@ fn decide_node_command(
         }
         NodeCommand::BeginBackups => Ok(backups::begin_backups(image, seed)),
         NodeCommand::ReleaseSnapshot(partition) => Ok(backups::release_snapshot(image, *partition)),
-        NodeCommand::RecoverConfigs { recovery } => Ok(backups::recover_configs(image, recovery)),
+        NodeCommand::PauseDeletion => Ok(Decision::new(vec![restored::pause_deletion(image)], CommandResponse::Done)),
         NodeCommand::UpdateMirror { name, update } => mirrors::decide_update(image, disks, name, update, seed),
         NodeCommand::AddController { controller, endpoint } => {
             let state = ControllerState { id: *controller, endpoint: endpoint.clone() };
@@ -334,37 +351,39 @@ fn check_broker_epoch(
 struct Brokers<'a> {
     image: &'a ClusterImage,
     changed: Option<&'a BrokerState>,
-    /// See [`DecisionInputs::unanswered_pings`]. `None`: the decision does not depend on them.
-    unanswered_pings: Option<&'a Unreachable>,
+    /// `None`: the decision does not depend on the brokers' connections.
+    inputs: Option<DecisionInputs<'a>>,
+    /// See [`ElectionRules::is_timeout_over`].
+    is_timeout_over: bool,
 }
 
 impl<'a> Brokers<'a> {
     fn unchanged(image: &'a ClusterImage) -> Self {
-        Self { image, changed: None, unanswered_pings: None }
+        Self { image, changed: None, inputs: None, is_timeout_over: false }
     }
 
     fn with_change(image: &'a ClusterImage, changed: &'a BrokerState) -> Self {
-        Self { image, changed: Some(changed), unanswered_pings: None }
+        Self { changed: Some(changed), ..Self::unchanged(image) }
     }
 
     fn get(&self, id: BrokerId) -> Option<&BrokerState> {
         self.changed.filter(|b| b.id == id).or_else(|| self.image.broker(id))
     }
 
-    /// Decides the leadership of every partition for which `prepare` returns a value: the copies that are lost or back.
-    /// `prepare` may also change other fields of the partition's state.
+    /// Decides the leadership of every partition for which `prepare` returns a value: the replicas that become
+    /// unverified. `prepare` may also change other fields of the partition's state.
     fn decide_leadership_where(
         &self,
-        mut prepare: impl FnMut(TopicPartition, &TopicState, &mut PartitionState) -> Option<CopyChanges>,
+        mut prepare: impl FnMut(TopicPartition, &TopicState, &mut PartitionState) -> Option<Vec<BrokerId>>,
     ) -> Vec<Record> {
         let mut records = Vec::new();
         for topic in self.image.topics.values() {
             let mut config = None;
             for (partition, old) in topic.iter() {
                 let mut next = old.clone();
-                let Some(copies) = prepare(partition, topic, &mut next) else { continue };
+                let Some(unverified) = prepare(partition, topic, &mut next) else { continue };
                 let config = config.get_or_insert_with(|| topic.config());
-                let settled = self.decide_leadership(old, next, &old.isr, &copies, config);
+                let settled = self.decide_leadership(old, next, &old.isr, &unverified, config);
                 records.extend(settled.map(|state| Record::PartitionChanged { partition, state }));
             }
         }
@@ -377,19 +396,18 @@ impl<'a> Brokers<'a> {
         old: &PartitionState,
         next: PartitionState,
         isr: &[BrokerId],
-        copies: &CopyChanges,
+        unverified: &[BrokerId],
         config: &highwater_types::TopicConfig,
     ) -> Option<PartitionState> {
         let rules = ElectionRules {
             unfenced: &|b| self.get(b).is_some_and(|b| !b.fenced),
             active: &|b| self.get(b).is_some_and(BrokerState::is_active),
             drained: &|b| self.get(b).is_some_and(|b| b.drained),
-            cannot_reach: &|from, to| self.unanswered_pings.is_some_and(|pings| pings.contains(&(from, to))),
-            starting: &|b, run| {
-                self.get(b).is_some_and(|b| b.broker_epoch == run && b.status() == BrokerStatus::Starting)
-            },
+            cannot_reach: &|from, to| self.inputs.is_some_and(|inputs| inputs.unanswered_pings.contains(&(from, to))),
+            disconnected: &|b| self.inputs.is_some_and(|inputs| inputs.disconnected.contains(&b)),
+            is_timeout_over: self.is_timeout_over,
             config,
         };
-        election::decide_leadership(old, next, isr, copies, &rules)
+        election::decide_leadership(old, next, isr, unverified, &rules)
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerEpoch, BrokerId, Durability, TopicPartition};
+use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, TopicPartition};
 
 use super::{Brokers, Decision, check_broker_epoch, restored};
 use crate::command::{AlterPartition, AlteredPartition, CommandResponse, IsrMember, PartitionLogEnd};
-use crate::election::CopyChanges;
 use crate::error::{CommandError, Ineligible};
 use crate::image::ClusterImage;
 use crate::partition_state::{PartitionState, ReplicaLogEnd};
@@ -100,12 +99,15 @@ fn decide_proposal(
     let config = topic.config();
     let mut next = old.clone();
     next.recovering &= !proposal.recovered;
+    if let Some(inherited) = proposal.inherited_epoch {
+        next.abandoned_epochs = Some(inherited.next()..old.leader_epoch);
+    }
     if config.durability == Durability::Sync {
         // A replica joins by what it has on disk.
         next.update_conditions(|b, condition| condition.unsynced &= old.isr.contains(&b) || !isr.contains(&b));
     }
     let brokers = Brokers::unchanged(image);
-    let settled = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, &config);
+    let settled = brokers.decide_leadership(old, next, &isr, &[], &config);
     // Even without a change, the new epoch fences the leader's earlier proposals that are still on their way (T82).
     Ok(settled.unwrap_or_else(|| PartitionState { partition_epoch: old.partition_epoch.next(), ..old.clone() }))
 }
@@ -145,8 +147,7 @@ fn check_isr_member(
     Ok(())
 }
 
-/// Takes the log ends that a broker reports for unclean elections. The last report that an election waits for decides
-/// it.
+/// Takes the log ends that a broker reports for elections. The last report that an election waits for decides it.
 pub(super) fn report_log_ends(
     image: &ClusterImage,
     broker: BrokerId,
@@ -165,21 +166,30 @@ pub(super) fn report_log_ends(
         let Some(topic) = image.topic(end.partition.topic) else { continue };
         let Some(old) = topic.partition(end.partition.partition) else { continue };
         // The broker reports again once it has applied the metadata of this epoch.
-        if end.read_in.is_some_and(|epoch| epoch != old.leader_epoch) {
+        if end.read_in != old.leader_epoch {
             continue;
         }
         let config = topic.config();
         let mut next = old.clone();
         restored::note_search_result(&mut next, broker, end.has_log());
         if end.has_log() {
-            let PartitionLogEnd { last_epoch, log_end_offset, emptied_in, .. } = *end;
-            next.log_ends.retain(|known| known.broker != broker);
-            next.log_ends.push(ReplicaLogEnd { broker, last_epoch, log_end_offset, emptied_in });
+            let PartitionLogEnd { last_epoch, log_start_offset, high_watermark, log_end_offset, .. } = *end;
+            next.add_log_end(ReplicaLogEnd { broker, last_epoch, log_start_offset, high_watermark, log_end_offset });
         }
-        let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &config);
+        let settled = brokers.decide_leadership(old, next, &old.isr, &[], &config);
         records.extend(settled.map(|state| Record::PartitionChanged { partition: end.partition, state }));
     }
     Ok(Decision::new(records, CommandResponse::Done))
+}
+
+/// Holds the elections of `partitions` without the replicas that they still wait for.
+pub(super) fn time_out_elections(image: &ClusterImage, partitions: &[(TopicPartition, LeaderEpoch)]) -> Decision {
+    let epochs: BTreeMap<_, _> = partitions.iter().copied().collect();
+    let brokers = Brokers { is_timeout_over: true, ..Brokers::unchanged(image) };
+    let records = brokers.decide_leadership_where(|partition, _, next| {
+        (epochs.get(&partition) == Some(&next.leader_epoch)).then(Vec::new)
+    });
+    Decision::new(records, CommandResponse::Done)
 }
 
 /// Takes a broker's report of copies that are corrupt, lost, back or in doubt, and elects other leaders where that is
@@ -192,7 +202,7 @@ pub(super) fn report_replicas(
 ) -> Result<Decision, CommandError> {
     let state = check_broker_epoch(image, broker, broker_epoch)?;
     let reports: BTreeMap<_, _> = reports.iter().copied().collect();
-    let records = Brokers::unchanged(image).decide_leadership_where(|partition, topic, next| {
+    let records = Brokers::unchanged(image).decide_leadership_where(|partition, _, next| {
         if !next.replicas.contains(&broker) {
             return None;
         }
@@ -206,11 +216,9 @@ pub(super) fn report_replicas(
         // A broker repeats a report until it sees its effect in the metadata. The repetition must not change anything.
         let is_newly_lost = is_lost && known.lost.is_none_or(|lost| !may_return && !lost.is_gone());
         let returns = report.presence == LogPresence::Returned && known.lost.is_some() && state.fenced;
-        let had_all = next.last_known_elr.contains(&broker) && !known.doubtful && !known.may_diverge;
-        let is_copy_again = returns && had_all && !known.unsynced && topic.config().durability == Durability::Sync;
         // A doubt arises when a log is opened. A replica that is in the ISR has joined it since, and is not in doubt
         // any more.
-        let is_newly_doubtful = report.doubtful && (is_copy_again || next.elr.contains(&broker));
+        let is_newly_doubtful = report.doubtful && !known.doubtful && next.is_candidate(broker);
         if report.availability == known.availability && !is_newly_lost && !is_newly_doubtful && !returns {
             return None;
         }
@@ -225,10 +233,7 @@ pub(super) fn report_replicas(
             }
         });
         reach::mark_if(is_newly_doubtful, Mark::DoubtfulCopyLeavesElr);
-        let is_distrusted = is_lost || is_newly_doubtful;
-        let returned = if is_copy_again && !is_distrusted { vec![broker] } else { Vec::new() };
-        reach::mark_if(!returned.is_empty(), Mark::ReturnedCopyIsEligible);
-        Some(CopyChanges { lost: if is_distrusted { vec![broker] } else { Vec::new() }, returned })
+        Some(if is_lost || is_newly_doubtful { vec![broker] } else { Vec::new() })
     });
     Ok(Decision::new(records, CommandResponse::Done))
 }

@@ -23,7 +23,6 @@ use highwater_types::{BrokerId, MoveReason, TopicPartition};
 use super::topics::REPLICATION_FACTOR_MAX;
 use super::{Brokers, Decision};
 use crate::command::{CommandResponse, PlanBasis};
-use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
@@ -69,7 +68,7 @@ pub(super) fn reassign_partitions(
         });
         let result = planned.map(|(topic, old, next)| {
             let config = topic.config();
-            let changed = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &config);
+            let changed = brokers.decide_leadership(old, next, &old.isr, &[], &config);
             records.extend(changed.map(|state| Record::PartitionChanged { partition, state }));
         });
         results.push((partition, result));

@@ -26,7 +26,6 @@ use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, MoveR
 
 use super::{Brokers, Decision, check_broker_epoch};
 use crate::command::{CommandResponse, KnownMetadata, Registration};
-use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::image::ClusterImage;
 use crate::partition_state::{LogSearch, PartitionState};
@@ -93,8 +92,8 @@ pub(super) fn find_new_restores(
 }
 
 impl NewRestores {
-    /// Returns the records that note the restores, and skip the numbers that may have been given out since the copy was
-    /// made.
+    /// Returns the records that note the restores, pause deletion, and skip the numbers that may have been given out
+    /// since the copy was made.
     pub(super) fn records(&self, image: &ClusterImage) -> Vec<Record> {
         let next_broker_epoch = self.next_broker_epoch(image);
         let next_producer_id = skip_numbers(image.next_producer_id.0.get(), PRODUCER_IDS_SKIPPED, self.uncounted);
@@ -104,7 +103,7 @@ impl NewRestores {
             next_broker_epoch,
             next_producer_id: ProducerId::new(next_producer_id),
         };
-        self.at.iter().map(record).collect()
+        self.at.iter().map(record).chain([pause_deletion(image)]).collect()
     }
 
     /// Returns the broker epoch for the broker whose registration has proved the restores.
@@ -114,12 +113,20 @@ impl NewRestores {
 
     /// Distrusts all copies of a partition: each replica has to report its log end before one of them leads, and so do
     /// the brokers in `to_search`.
-    pub(super) fn distrust_copies(&self, state: &mut PartitionState, to_search: &BTreeSet<BrokerId>) -> CopyChanges {
+    pub(super) fn distrust_copies(&self, state: &mut PartitionState, to_search: &BTreeSet<BrokerId>) -> Vec<BrokerId> {
         reach::mark(Mark::MetadataRestored);
         state.log_search.get_or_insert_default();
         extend_search(state, to_search);
         distrust_copies(state, self.uncounted)
     }
+}
+
+/// Returns the record that pauses retention and compaction until an operator has checked the configs.
+///
+/// **Example**: the copy has a `retention.ms` of a week, and the topic got a year later on. Retention would delete 51
+/// weeks of records.
+pub(super) fn pause_deletion(image: &ClusterImage) -> Record {
+    Record::ClusterConfigured { configs: image.cluster_configs.with_deletion_paused() }
 }
 
 /// Returns the brokers that the searches for logs have to ask because of this registration. The registration that
@@ -175,7 +182,7 @@ fn skip_numbers(from: i64, by: i64, times: u32) -> i64 {
     from.saturating_add(by.saturating_mul(times.into()))
 }
 
-fn distrust_copies(state: &mut PartitionState, restores: u32) -> CopyChanges {
+fn distrust_copies(state: &mut PartitionState, restores: u32) -> Vec<BrokerId> {
     let skipped = LEADER_EPOCHS_SKIPPED.saturating_mul(i32::try_from(restores).unwrap_or(i32::MAX));
     state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get().saturating_add(skipped));
     state.last_known_elr.clone_from(&state.replicas);
@@ -190,7 +197,7 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> CopyChanges {
     state.log_ends.clear();
     // An operator's request is from the time of the copy too. It would end the wait for the replicas that are away.
     state.unclean_asked = false;
-    CopyChanges { lost: state.replicas.clone(), returned: Vec::new() }
+    state.replicas.clone()
 }
 
 /// Handles leaders whose log knows a later leader epoch than the metadata. Such a log can't be continued in the older
@@ -218,7 +225,7 @@ pub(super) fn report_later_epochs(
         let has_other = next.isr.iter().chain(&next.elr).any(|other| *other != broker);
         has_other.then(|| {
             next.update_condition(broker, |condition| condition.doubtful = true);
-            CopyChanges::lost(broker)
+            vec![broker]
         })
     });
     Ok(Decision::new(records, CommandResponse::Done))

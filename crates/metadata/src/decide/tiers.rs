@@ -46,11 +46,11 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         let may_have_objects = topic.iter().any(|(tp, state)| {
             image.tier(tp).is_some_and(|tier| tier.newest.is_some() || tier.is_in_doubt(state.leader_epoch))
         });
-        if may_have_objects && !after.deletes_on_disable {
+        // The leader's log proves nothing: another replica may start at the tier's end, and lead later.
+        if may_have_objects {
             return reject(
-                "it has records in the bucket. To keep them, set remote.log.copy.disable=true instead, and disable \
-                 tiering once they have expired. To give them up, also set remote.log.delete.on.disable=true; then any \
-                 of them can be lost, even if the leader's disk has it",
+                "it has records in the bucket, which replicas do not copy back. Set remote.log.copy.disable=true, and \
+                 disable tiering once they have expired, or once `highwater topic delete-records` has removed them",
             );
         }
     }
@@ -64,7 +64,7 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
 }
 
 /// Returns the records that follow from the configs that `topic` is about to get, without any check.
-pub(super) fn follow_configs(image: &ClusterImage, topic: &TopicState) -> Vec<Record> {
+fn follow_configs(image: &ClusterImage, topic: &TopicState) -> Vec<Record> {
     let before = tier_config(image, topic.id);
     let after = topic.config().tier;
     let mut records = match (before.is_enabled, after.is_enabled) {

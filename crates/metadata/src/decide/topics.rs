@@ -10,7 +10,6 @@ use highwater_types::{
 use super::{Brokers, Decision, mirrors, tiers};
 use crate::command::{CommandResponse, ListChange};
 use crate::disks::ClusterDisks;
-use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
@@ -245,7 +244,7 @@ fn apply_configs_to_partitions(
             // Replicas may have acknowledged records so far that are only in their page cache.
             next.update_conditions(|_, condition| condition.unsynced = true);
         }
-        let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &after);
+        let settled = brokers.decide_leadership(old, next, &old.isr, &[], &after);
         let state = settled.or_else(|| {
             // The leader has yet to learn the new minimum, and may advance the high watermark by the old one until
             // then. A new partition epoch makes the controller reject its ISR proposals for so long (T16).

@@ -105,51 +105,26 @@ fn with_durability_replicated_an_unclean_restart_removes_a_replica_from_the_elr(
 }
 
 #[test]
-fn with_durability_replicated_a_replica_stays_eligible_if_the_page_cache_of_its_last_run_is_kept() {
-    for (is_last_run, leader) in [(true, Some(2)), (false, None)] {
-        let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
-        let older = cluster.epoch(2);
-        cluster.fence(2);
-        cluster.restart_clean(2);
-        cluster.set_isr(&[1, 2]);
-        cluster.fence(2);
-        cluster.fence(1);
-        let mut registration = cluster.registration(2, None, true);
-        registration.kept_page_cache = Some(if is_last_run { cluster.epoch(2) } else { older });
-        cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
-        cluster.unfence(2);
-        assert_eq!((cluster.leader(), cluster.partition().recovering), (leader, false));
-    }
-}
-
-#[test]
-fn starts_that_end_before_the_broker_is_unfenced_do_not_outdate_its_page_cache() {
-    for last_noted in 0..3 {
-        let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
-        cluster.fence(2);
-        cluster.fence(1);
-        // A process notes the page cache once it has metadata. The runs after `last_noted` end before that.
-        let mut noted = BrokerEpoch::NONE;
-        for run in 0..3 {
-            if run <= last_noted {
-                noted = cluster.epoch(2);
-            }
-            let registration = Registration { kept_page_cache: Some(noted), ..cluster.registration(2, None, true) };
-            cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
-        }
-        cluster.unfence(2);
-        assert_eq!(cluster.leader(), Some(2), "run {last_noted}");
-    }
-}
-
-#[test]
-fn with_durability_sync_a_replica_stays_eligible_after_an_unclean_restart() {
+fn starts_that_end_before_the_broker_is_unfenced_do_not_outdate_its_clean_shutdown() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);
     cluster.fence(1);
-    cluster.restart_unclean(2);
-    assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[2])));
-    assert_eq!(cluster.partition().elr, ids(&[1]));
+    let stopped_in = cluster.epoch(2);
+    for _ in 0..3 {
+        cluster.register(2, Some(stopped_in), true).unwrap();
+    }
+    cluster.unfence(2);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
+fn with_durability_sync_only_a_single_replica_stays_eligible_after_an_unclean_restart() {
+    for (replicas, leader) in [(1, Some(1)), (2, None)] {
+        let mut cluster = Cluster::with_topic(replicas, &[]);
+        (1..=replicas).for_each(|id| cluster.fence(id));
+        cluster.restart_unclean(1);
+        assert_eq!((cluster.leader(), cluster.partition().recovering), (leader, false));
+    }
 }
 
 #[test]
@@ -189,9 +164,13 @@ fn after_a_change_to_durability_sync_only_copies_that_joined_since_are_trusted_a
     cluster.fence(1);
     cluster.fence(2);
     cluster.restart_unclean(1);
-    assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[2])));
     cluster.restart_unclean(2);
-    assert_eq!(cluster.leader(), Some(2));
+    for (end_of_2, leader, is_unclean) in [(10, 2, false), (5, 1, true)] {
+        let mut cluster = cluster.clone();
+        cluster.report_log(1, 0, 0..10, 10);
+        cluster.report_end(2, 0, end_of_2);
+        assert_eq!((cluster.leader(), cluster.partition().recovering), (Some(leader), is_unclean));
+    }
 }
 
 #[test]
@@ -323,13 +302,12 @@ fn a_broker_has_its_own_throttles_or_the_defaults_until_it_is_unregistered() {
 
 #[test]
 fn with_the_policy_none_a_partition_waits_for_an_eligible_replica() {
-    let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
-    cluster.fence(2);
-    cluster.fence(1);
-    cluster.restart_unclean(1);
-    cluster.restart_unclean(2);
-    assert_eq!((cluster.leader(), &cluster.partition().last_known_elr), (None, &ids(&[1, 2])));
-    assert!(cluster.image.awaited_log_ends(b(1)).is_empty());
+    let mut cluster = Cluster::after_outage(&[]);
+    cluster.restart_clean(3);
+    assert!(cluster.image.awaited_log_ends(b(3)).is_empty());
+    cluster.report_end(3, 0, 10);
+    cluster.time_out();
+    assert_eq!(cluster.leader(), None);
 }
 
 #[test]
@@ -340,7 +318,6 @@ fn a_balanced_election_waits_for_the_last_known_elr_and_chooses_by_epoch_then_of
     }
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
     cluster.restart_unclean(1);
-    assert!(cluster.image.awaited_log_ends(b(1)).is_empty(), "2 is still eligible");
     cluster.restart_unclean(3);
     cluster.register(2, None, true).unwrap();
     assert_eq!(cluster.image.awaited_log_ends(b(1)), vec![cluster.topic_partition()]);
@@ -386,7 +363,12 @@ fn a_log_end_counts_only_in_the_leader_epoch_in_which_it_was_read() {
     cluster.fence(1);
     let second_outage = cluster.partition().leader_epoch;
     for (epoch, leader) in [(first_outage, None), (second_outage, Some(2))] {
-        let end = PartitionLogEnd::new(cluster.topic_partition(), LeaderEpoch::FIRST, Offset::new(10), None);
+        let end = PartitionLogEnd::new(
+            cluster.topic_partition(),
+            LeaderEpoch::FIRST,
+            Offset::ZERO..Offset::new(10),
+            Offset::ZERO,
+        );
         let (broker_epoch, ends) = (cluster.epoch(2), vec![end.read_in(epoch)]);
         cluster.run(&NodeCommand::ReportLogEnds { broker: b(2), broker_epoch, ends }).unwrap();
         assert_eq!(cluster.leader(), leader, "read in epoch {epoch}");
@@ -408,16 +390,12 @@ fn after_an_unclean_election_the_other_replicas_are_not_eligible_any_more() {
 
 #[test]
 fn setting_the_policy_later_starts_the_election() {
-    let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
-    cluster.fence(2);
-    cluster.fence(1);
-    cluster.restart_unclean(1);
-    cluster.restart_unclean(2);
-    cluster.alter(&[("unclean.leader.election", "balanced")], 0).unwrap();
-    assert_eq!(cluster.image.awaited_log_ends(b(2)), vec![cluster.topic_partition()]);
-    cluster.report_end(2, 0, 10);
-    cluster.report_end(1, 0, 10);
-    assert_eq!(cluster.leader(), Some(1), "the first of equals");
+    let mut cluster = Cluster::after_outage(&[]);
+    cluster.restart_clean(3);
+    cluster.alter(&[("unclean.leader.election", "proactive")], 0).unwrap();
+    assert_eq!(cluster.image.awaited_log_ends(b(3)), vec![cluster.topic_partition()]);
+    cluster.report_end(3, 0, 10);
+    assert_eq!(cluster.leader(), Some(3));
 }
 
 #[test]
@@ -474,6 +452,18 @@ fn a_single_replica_leads_again_after_an_unclean_restart_unless_its_storage_is_n
 }
 
 #[test]
+fn the_metadata_remembers_an_unusable_leader_unless_it_was_replaced_at_once() {
+    for (replicas, is_remembered) in [(1, true), (2, false)] {
+        let mut cluster = Cluster::with_topic(replicas, &[]);
+        cluster.report_unusable(1, true, false);
+        let epoch = cluster.partition().leader_epoch;
+        cluster.report_unusable(1, false, false);
+        cluster.fence(1);
+        assert_eq!(cluster.partition().unusable_leader_epoch, is_remembered.then_some(epoch));
+    }
+}
+
+#[test]
 fn a_corrupt_leader_steps_down_if_another_can_lead_and_stays_if_it_is_the_last() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.report_unusable(1, true, false);
@@ -494,11 +484,11 @@ fn the_last_copy_leads_even_if_corrupt_but_not_while_a_better_one_may_return() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(1);
     cluster.fence(2);
-    cluster.register(1, None, true).unwrap();
+    cluster.register(1, Some(cluster.epoch(1)), true).unwrap();
     cluster.report_unusable(1, true, false);
     cluster.unfence(1);
     assert_eq!(cluster.leader(), None, "2 may return");
-    cluster.register(2, None, true).unwrap();
+    cluster.register(2, Some(cluster.epoch(2)), true).unwrap();
     cluster.report_unusable(2, true, false);
     assert_eq!(cluster.leader(), Some(1));
 }
@@ -516,7 +506,7 @@ fn a_replica_with_lost_storage_is_no_copy() {
     let version = cluster.image.version;
     cluster.report_unusable(1, false, true);
     assert_eq!(cluster.image.version, version, "said once is enough");
-    cluster.restart_unclean(2);
+    cluster.restart_clean(2);
     cluster.set_isr(&[1, 2]);
     assert!(replicas_with(cluster.partition(), |condition| condition.lost.is_some()).is_empty());
 }
@@ -557,14 +547,17 @@ fn a_missing_data_dir_that_is_back_brings_its_copy_back() {
     cluster.fence(2);
     cluster.register(2, None, true).unwrap();
     cluster.report_data_dir(2, false);
-    assert_eq!(cluster.partition().elr, ids(&[2]));
     cluster.unfence(2);
+    cluster.report_end(1, -1, 0);
+    cluster.report_end(3, -1, 0);
+    cluster.report_end(2, 0, 10);
+    assert_eq!(cluster.partition().unclean, None);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[2])));
     // Broker 3 had left the ISR before. So its disk does not have everything that was committed.
     cluster.fence(3);
     cluster.register(3, None, true).unwrap();
     cluster.report_data_dir(3, false);
-    assert_eq!((cluster.partition().lost_storage(b(3)), cluster.partition().elr.contains(&b(3))), (None, false));
+    assert_eq!((cluster.partition().lost_storage(b(3)), cluster.partition().is_candidate(b(3))), (None, false));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A controller without Raft: it decides a command and replays its records immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use highwater_metadata::*;
 use highwater_types::*;
@@ -26,6 +27,7 @@ pub struct Cluster {
     /// The feature levels that controllers have stated.
     pub controller_levels: BTreeMap<ControllerId, FeatureLevel>,
     pub unanswered_pings: Unreachable,
+    pub disconnected: Vec<BrokerId>,
     pub partitions_max: u32,
     pub incarnations: u128,
     pub seed: u64,
@@ -45,6 +47,7 @@ impl Cluster {
             disks: ClusterDisks::default(),
             controller_levels: BTreeMap::new(),
             unanswered_pings: Unreachable::new(),
+            disconnected: Vec::new(),
             partitions_max: u32::MAX,
             incarnations: 0,
             seed: 7,
@@ -65,11 +68,21 @@ impl Cluster {
         cluster
     }
 
+    /// Creates a topic on three brokers, which stop in the order 3, 2, 1. By default, the ELR is 1 and 2 then.
+    pub fn after_outage(configs: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::with_topic(3, configs);
+        for id in [3, 2, 1] {
+            cluster.fence(id);
+        }
+        cluster
+    }
+
     pub fn run(&mut self, command: &(impl Clone + Into<Command>)) -> Result<CommandResponse, CommandError> {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let inputs = DecisionInputs {
             disks: &self.disks,
             unanswered_pings: &self.unanswered_pings,
+            disconnected: &self.disconnected,
             controller_levels: &self.controller_levels,
             cluster_partitions_max: self.partitions_max,
         };
@@ -121,7 +134,6 @@ impl Cluster {
             feature_level: FeatureLevel::SUPPORTED,
             rack: None,
             clean_shutdown: clean.is_some(),
-            kept_page_cache: None,
             previous_broker_epoch: clean.unwrap_or(BrokerEpoch::NONE),
             data_dir_lock: None,
             data_dirs: Default::default(),
@@ -197,6 +209,7 @@ impl Cluster {
             partition_epoch: self.partition().partition_epoch,
             new_isr: isr.iter().map(|id| IsrMember { broker: b(*id), broker_epoch: self.epoch(*id) }).collect(),
             recovered: true,
+            inherited_epoch: None,
         }
     }
 
@@ -232,14 +245,29 @@ impl Cluster {
         })
     }
 
-    pub fn report_end(&mut self, id: u32, epoch: i32, end: i64) {
-        self.report_log(id, LeaderEpoch::new(epoch), end, None);
+    /// Reports a log that starts at offset 0, and has stored no high watermark.
+    pub fn report_end(&mut self, id: u32, last_epoch: i32, end: i64) {
+        self.report_log(id, last_epoch, 0..end, 0);
     }
 
-    pub fn report_log(&mut self, id: u32, last_epoch: LeaderEpoch, end: i64, latest_epoch: Option<LeaderEpoch>) {
-        let ends = vec![PartitionLogEnd::new(self.topic_partition(), last_epoch, Offset::new(end), latest_epoch)];
-        let broker_epoch = self.epoch(id);
-        self.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
+    pub fn report_log(&mut self, id: u32, last_epoch: i32, offsets: Range<i64>, high_watermark: i64) {
+        let last_epoch = LeaderEpoch::new(last_epoch);
+        let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
+        self.report(id, PartitionLogEnd::new(self.topic_partition(), last_epoch, offsets, Offset::new(high_watermark)));
+    }
+
+    pub fn report_no_log(&mut self, id: u32) {
+        self.report(id, PartitionLogEnd::without_log(self.topic_partition()));
+    }
+
+    fn report(&mut self, id: u32, end: PartitionLogEnd) {
+        let ends = vec![end.read_in(self.partition().leader_epoch)];
+        self.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch: self.epoch(id), ends }).unwrap();
+    }
+
+    /// Ends the wait of all elections that await a timeout, as the active controller does.
+    pub fn time_out(&mut self) {
+        self.run(&NodeCommand::TimeOutElections { partitions: self.image.elections_awaiting_timeout() }).unwrap();
     }
 
     pub fn report_unusable(&mut self, id: u32, unusable: bool, lost: bool) {

@@ -1,7 +1,7 @@
 //! Cluster configs, and the defaults that topics get from them.
 
 use highwater_metadata::*;
-use highwater_types::{FeatureLevel, GROUPS_TOPIC, TimestampMs};
+use highwater_types::{GROUPS_TOPIC, TimestampMs};
 
 use crate::cluster::{Cluster, strings};
 
@@ -25,7 +25,7 @@ fn a_default_reaches_old_and_new_topics_unless_they_set_it_or_are_internal() {
         ["t", "old", "new", GROUPS_TOPIC].map(|name| cluster.image.topic_by_name(name).unwrap().config().segment_ms)
     };
     let week = 604_800_000;
-    assert_eq!((values(&cluster), cluster.image.feature_level), ([5, 6, 6, week], FeatureLevel::CLUSTER_CONFIGS));
+    assert_eq!(values(&cluster), [5, 6, 6, week]);
     assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
     cluster.run(&change("log.roll.ms", None, false)).unwrap();
     assert_eq!(values(&cluster), [5, week, week, week]);

@@ -33,8 +33,6 @@ fn the_controllers_remember_the_data_dirs_of_the_last_unfenced_run() {
     assert_eq!(broker.served_data_dirs, paths(&[1, 3]), "a data dir was replaced");
     let record = Record::BrokerRegistered { broker };
     assert_eq!(Record::from_json(&record.to_json()).unwrap(), record);
-    cluster.unfence(1);
-    assert_eq!(restart(&mut cluster, &[1, 3]).served_data_dirs, paths(&[]), "a run of 0.4.0 may have had others");
 }
 
 /// The last run in which the metadata knows that the broker was unfenced.
@@ -46,8 +44,6 @@ enum Found {
     Unchanged,
     /// A clone of it is there too, which has got another id.
     Cloned,
-    /// The data dir has another id now, because version 0.4.0 has opened it.
-    WithAnotherId,
     /// The data dir was taken out of the settings.
     Nothing,
     /// The disk is new, or not mounted.
@@ -60,10 +56,9 @@ enum Found {
 }
 
 impl Found {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 7] = [
         Self::Unchanged,
         Self::Cloned,
-        Self::WithAnotherId,
         Self::Nothing,
         Self::EmptyDirectory,
         Self::OlderBackup,
@@ -71,18 +66,16 @@ impl Found {
         Self::Newer,
     ];
 
-    /// `number` is the id that the data dir had. `was_only_one` holds for the run [`SERVED`]. Each other run had one data
-    /// dir, because that is the case that could pass for a complete set.
-    fn data_dirs(self, number: u128, was_only_one: bool) -> Vec<DataDirFound> {
-        let same = DataDirFound { id: id(number), last_run: SERVED, was_only_one };
+    /// `number` is the id that the data dir had.
+    fn data_dirs(self, number: u128) -> Vec<DataDirFound> {
+        let same = DataDirFound { id: id(number), last_run: SERVED };
         let other = DataDirFound { id: id(100 + number), ..same };
-        let of_run = |dir, run| DataDirFound { last_run: BrokerEpoch::new(run), was_only_one: true, ..dir };
+        let of_run = |dir, run| DataDirFound { last_run: BrokerEpoch::new(run), ..dir };
         match self {
             Self::Unchanged => vec![same],
             Self::Cloned => vec![same, other],
-            Self::WithAnotherId => vec![other],
             Self::Nothing => Vec::new(),
-            Self::EmptyDirectory => vec![DataDirFound { last_run: BrokerEpoch::NONE, was_only_one: false, ..other }],
+            Self::EmptyDirectory => vec![DataDirFound { last_run: BrokerEpoch::NONE, ..other }],
             Self::OlderBackup => vec![of_run(same, 3)],
             Self::FormerDataDir => vec![of_run(other, 3)],
             Self::Newer => vec![of_run(same, 9)],
@@ -90,7 +83,7 @@ impl Found {
     }
 
     fn is_as_the_run_left_it(self) -> bool {
-        matches!(self, Self::Unchanged | Self::Cloned | Self::WithAnotherId)
+        matches!(self, Self::Unchanged | Self::Cloned)
     }
 }
 
@@ -108,17 +101,14 @@ fn all_findings() -> Vec<Vec<Found>> {
 /// Checks what the broker concludes from `findings`, and from the data dir in `added`, which it did not have.
 fn check(broker: &BrokerState, findings: &[Found], added: Found) {
     let case = format!("{findings:?} and {added:?}, known as {:?}", broker.served_data_dirs);
-    let is_only_one = findings.len() == 1;
-    let found = (1..).zip(findings).flat_map(|(number, found)| found.data_dirs(number, is_only_one));
-    let found: Vec<DataDirFound> = found.chain(added.data_dirs(50, true)).collect();
+    let found = (1..).zip(findings).flat_map(|(number, found)| found.data_dirs(number));
+    let found: Vec<DataDirFound> = found.chain(added.data_dirs(50)).collect();
     let dirs = DataDirsFound::new(broker, &found);
 
     let has_all = findings.iter().all(|found| found.is_as_the_run_left_it()) && added != Found::Newer;
-    let knows_ids = !broker.served_data_dirs.is_empty();
-    let can_prove_it = if knows_ids { !findings.contains(&Found::WithAnotherId) } else { is_only_one };
-    assert_eq!(dirs.are_complete, has_all && can_prove_it, "{case}");
+    assert_eq!(dirs.are_complete, has_all, "{case}");
 
-    let is_named = |found: Found| knows_ids && !matches!(found, Found::Unchanged | Found::Cloned | Found::Newer);
+    let is_named = |found: Found| !matches!(found, Found::Unchanged | Found::Cloned | Found::Newer);
     let named: Vec<DataDirId> =
         (1..).zip(findings).filter(|(_, found)| is_named(**found)).map(|(n, _)| id(n)).collect();
     let missing: Vec<DataDirId> = broker.missing_data_dirs(&found).into_iter().map(|(id, _)| id).collect();
@@ -148,13 +138,17 @@ fn a_log_is_gone_only_if_every_data_dir_of_the_last_run_is_certainly_there() {
     let registered = restart(&mut Cluster::new(1), &[]);
     for findings in all_findings() {
         let had: Vec<u128> = (1..=findings.len() as u128).collect();
-        // A broker or a controller of version 0.4.0 leaves no ids in the metadata.
-        for served_data_dirs in [paths(&had), paths(&[])] {
-            let broker_epoch = BrokerEpoch::new(7 + (1 << 20));
-            let broker = BrokerState { served_epoch: SERVED, served_data_dirs, broker_epoch, ..registered.clone() };
-            for added in [Found::Nothing, Found::EmptyDirectory, Found::FormerDataDir, Found::Newer] {
-                check(&broker, &findings, added);
-            }
+        let served_data_dirs = paths(&had);
+        let broker_epoch = BrokerEpoch::new(7 + (1 << 20));
+        let broker = BrokerState { served_epoch: SERVED, served_data_dirs, broker_epoch, ..registered.clone() };
+        for added in [Found::Nothing, Found::EmptyDirectory, Found::FormerDataDir, Found::Newer] {
+            check(&broker, &findings, added);
         }
     }
+}
+
+#[test]
+fn data_dirs_are_not_complete_if_the_metadata_has_no_ids() {
+    let broker = BrokerState { served_epoch: SERVED, ..restart(&mut Cluster::new(1), &[]) };
+    assert!(!DataDirsFound::new(&broker, &Found::Unchanged.data_dirs(1)).are_complete);
 }

@@ -4,18 +4,9 @@ use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::{AdminCommand, CopyFound, DataDirsFound, Election, LogPresence, ReplicaReport};
 use highwater_types::*;
 
-/// All three replicas are in the ISR when all brokers lose power.
-fn after_power_loss(configs: &[(&str, &str)]) -> Cluster {
-    let mut cluster = Cluster::with_topic(3, configs);
-    for id in [3, 2, 1] {
-        cluster.fence(id);
-    }
-    cluster
-}
-
 #[test]
 fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
     cluster.restart_in_doubt(1);
     let p = cluster.partition();
@@ -23,8 +14,11 @@ fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
         (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
         (None, &ids(&[2]), &ids(&[1]), &ids(&[1]))
     );
-    assert!(cluster.image.awaited_log_ends(b(1)).is_empty(), "2 is still eligible");
+    cluster.report_end(1, 0, 80);
+    cluster.time_out();
+    assert_eq!(cluster.leader(), None, "2 is still eligible");
     cluster.restart_unclean(2);
+    cluster.report_end(2, 0, 100);
     let p = cluster.partition();
     assert_eq!(
         (p.leader, &p.isr, &replicas_with(p, |condition| condition.doubtful)),
@@ -43,14 +37,14 @@ fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
 
 #[test]
 fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the_policy() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     cluster.restart_in_doubt(1);
     cluster.restart_unclean(3);
     cluster.register(2, None, true).unwrap();
     cluster.report_copy(2, false, false, true);
     assert_eq!(cluster.partition().last_known_elr, ids(&[1, 2]));
     cluster.report_end(1, 0, 80);
-    cluster.report_end(3, 0, 200);
+    cluster.report_end(3, 0, 20);
     assert_eq!(cluster.leader(), None, "2 may have more, and is not there yet");
     cluster.unfence(2);
     assert_eq!(cluster.leader(), None, "2 has not said where it ends");
@@ -61,19 +55,20 @@ fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the
         (Some(b(2)), &ids(&[2]), &ids(&[]), &ids(&[1]))
     );
     let report = p.unclean.as_ref().unwrap();
-    assert_eq!(report.others.len(), 2, "3 was behind, and what it has is not what was committed");
+    assert_eq!(report.others.len(), 2);
     assert!(p.recovering && report.chosen.log_end_offset == Offset::new(100), "and it says so");
 }
 
 #[test]
 fn a_corrupt_replica_in_doubt_does_not_lead_if_one_that_was_not_eligible_has_more() {
-    for (end_of_3, leader) in [(20, Some(1)), (22, None)] {
-        let mut cluster = after_power_loss(&[]);
+    for (end_of_3, leader) in [(18, Some(1)), (22, Some(3))] {
+        let mut cluster = Cluster::after_outage(&[]);
         cluster.register(1, None, true).unwrap();
         cluster.report_copy(1, true, false, true);
         cluster.unfence(1);
         cluster.restart_lost(2);
         cluster.report_end(1, 0, 20);
+        cluster.report_end(2, -1, 0);
         assert_eq!(cluster.leader(), None, "3 may have more, and is not there yet");
         cluster.restart_unclean(3);
         cluster.report_end(3, 0, end_of_3);
@@ -83,47 +78,39 @@ fn a_corrupt_replica_in_doubt_does_not_lead_if_one_that_was_not_eligible_has_mor
 
 #[test]
 fn a_leader_epoch_that_never_existed_does_not_win_an_election() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     cluster.restart_in_doubt(1);
     cluster.restart_in_doubt(2);
     let newest = cluster.partition().leader_epoch.get();
     cluster.report_end(1, newest + (1 << 24), 50);
     cluster.report_end(2, newest, 40);
+    cluster.time_out();
     assert_eq!(cluster.leader(), Some(2));
 }
 
 #[test]
 fn an_election_among_replicas_in_doubt_waits_for_a_missing_data_dir_but_not_for_a_removed_log() {
-    let mut cluster = after_power_loss(&[]);
-    cluster.restart_in_doubt(1);
-    cluster.register(2, None, false).unwrap();
-    cluster.report_end(1, 0, 5);
-    assert_eq!(cluster.leader(), None, "the disk of broker 2 may only not be mounted");
-
-    let mut cluster = after_power_loss(&[]);
-    cluster.restart_in_doubt(1);
-    cluster.restart_lost(2);
-    cluster.report_end(1, 0, 5);
-    assert_eq!(cluster.leader(), Some(1));
-}
-
-#[test]
-fn with_durability_replicated_doubt_does_not_allow_an_unclean_election() {
-    let mut cluster = after_power_loss(&[("durability", "replicated")]);
-    (1..=3).for_each(|id| cluster.restart_in_doubt(id));
-    let p = cluster.partition();
-    assert_eq!(
-        (p.leader, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
-        (None, &ids(&[1, 2]), &ids(&[]))
-    );
-    assert!(cluster.image.awaited_log_ends(b(1)).is_empty(), "the policy is none");
+    for (presence, leader) in [(LogPresence::Missing, None), (LogPresence::Gone, Some(1))] {
+        let mut cluster = Cluster::after_outage(&[]);
+        cluster.restart_in_doubt(1);
+        cluster.register(2, None, true).unwrap();
+        cluster.report_replica(2, ReplicaReport { presence, ..ReplicaReport::default() });
+        cluster.unfence(2);
+        cluster.restart_unclean(3);
+        cluster.report_end(1, 0, 5);
+        cluster.report_end(2, -1, 0);
+        cluster.report_end(3, 0, 2);
+        assert_eq!(cluster.leader(), leader, "{presence:?}");
+        cluster.time_out();
+        assert_eq!(cluster.leader(), Some(1), "{presence:?}");
+    }
 }
 
 #[test]
 fn a_repeated_report_of_doubt_does_not_remove_a_replica_from_the_isr() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     cluster.restart_in_doubt(1);
-    cluster.restart_unclean(2);
+    cluster.restart_clean(2);
     cluster.set_isr(&[1, 2]);
     // The broker repeats the report, because it has not seen its effect in the metadata yet.
     cluster.report_copy(1, false, false, true);
@@ -179,28 +166,35 @@ fn a_corrupt_replica_is_not_elected_while_an_intact_one_may_come_back() {
         assert_eq!(cluster.leader(), None, "policy {policy}");
         cluster.register(1, None, true).unwrap();
         cluster.unfence(1);
+        cluster.report_end(2, 0, 5);
+        cluster.report_end(1, 0, 5);
         assert_eq!(cluster.leader(), Some(1), "policy {policy}");
     }
 }
 
 #[test]
-fn an_intact_replica_wins_an_unclean_election_against_a_corrupt_one_whose_log_goes_further() {
-    let mut cluster = Cluster::with_topic(3, &[("min.insync.replicas", "1"), ("unclean.leader.election", "proactive")]);
-    cluster.set_isr(&[1]);
-    cluster.report_copy(2, true, false, false);
-    cluster.fence(1);
-    cluster.report_end(2, 0, 9);
-    cluster.report_end(3, 0, 5);
-    assert_eq!(cluster.leader(), Some(3));
+fn an_intact_candidate_wins_an_unclean_election_against_a_corrupt_one_whose_log_goes_further() {
+    let mut cluster = Cluster::after_outage(&[("durability", "replicated")]);
+    cluster.restart_unclean(1);
+    cluster.restart_unclean(2);
+    cluster.report_unusable(1, true, false);
+    cluster.report_log(1, 0, 0..9, 5);
+    cluster.report_end(2, 0, 5);
+    assert_eq!((cluster.leader(), cluster.partition().recovering), (Some(2), true));
 }
 
 #[test]
 fn a_corrupt_copy_is_elected_before_one_in_doubt() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     cluster.restart_in_doubt(1);
     cluster.register(2, None, true).unwrap();
     cluster.report_copy(2, true, false, false);
     cluster.unfence(2);
+    cluster.restart_unclean(3);
+    // No stored high watermark shows that broker 1 has lost committed records.
+    cluster.report_log(1, 0, 0..70, 60);
+    cluster.report_log(2, 0, 0..100, 60);
+    cluster.report_end(3, 0, 20);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[2])));
     // Broker 2 leads for now. Once broker 1 has caught up, it is elected, and broker 2 can heal.
     let proposal = cluster.proposal(&[1, 2]);
@@ -214,10 +208,11 @@ fn an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
         let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
         let mut cluster = Cluster::with_topic(3, &configs);
         cluster.set_isr(&[1]);
-        // All replicas are corrupt. Broker 1, the only one with every record, does not come back.
+        // Broker 1, the only one with every record, does not come back.
         cluster.report_copy(1, true, false, false);
         cluster.report_unopened(2);
-        cluster.report_copy(3, true, false, false);
+        // Only an operator elects a corrupt replica while a candidate is away.
+        cluster.report_copy(3, is_asked, false, false);
         cluster.fence(1);
         if is_asked {
             let partitions = [cluster.topic_partition()].into();
@@ -232,11 +227,14 @@ fn an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
 #[test]
 fn an_election_waits_for_a_log_of_the_last_known_elr_that_can_t_be_opened() {
     for policy in ["none", "balanced"] {
-        let mut cluster = after_power_loss(&[("unclean.leader.election", policy)]);
+        let mut cluster = Cluster::after_outage(&[("unclean.leader.election", policy)]);
         cluster.restart_in_doubt(1);
         cluster.restart_in_doubt(2);
         cluster.report_unopened(2);
         cluster.report_end(1, 0, 5);
+        cluster.restart_unclean(3);
+        cluster.report_end(3, 0, 2);
+        cluster.time_out();
         assert_eq!(cluster.leader(), None, "policy {policy}: 2 may have more");
         cluster.report_copy(2, false, false, false);
         cluster.report_end(2, 0, 7);
@@ -246,7 +244,7 @@ fn an_election_waits_for_a_log_of_the_last_known_elr_that_can_t_be_opened() {
 
 #[test]
 fn an_empty_replica_does_not_win_a_balanced_election_against_the_last_log_if_that_is_corrupt() {
-    let mut cluster = after_power_loss(&[("unclean.leader.election", "balanced")]);
+    let mut cluster = Cluster::after_outage(&[("unclean.leader.election", "balanced")]);
     cluster.restart_lost(3);
     cluster.restart_lost(1);
     cluster.restart_in_doubt(2);
@@ -260,9 +258,9 @@ fn an_empty_replica_does_not_win_a_balanced_election_against_the_last_log_if_tha
 
 #[test]
 fn a_log_that_can_t_be_opened_is_not_elected_before_its_recovery() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     for id in [1, 2] {
-        cluster.register(id, None, true).unwrap();
+        cluster.register(id, Some(cluster.epoch(id)), true).unwrap();
         cluster.report_unopened(id);
         cluster.unfence(id);
     }
@@ -305,7 +303,7 @@ fn a_doubtful_replica_whose_disk_is_missing_for_a_while_stays_doubtful() {
 
 #[test]
 fn a_balanced_election_waits_for_a_broker_that_is_starting_on_a_backup() {
-    let mut cluster = after_power_loss(&[("unclean.leader.election", "balanced")]);
+    let mut cluster = Cluster::after_outage(&[("unclean.leader.election", "balanced")]);
     cluster.restart_in_doubt(1);
     cluster.register(2, None, true).unwrap();
     cluster.report_data_dir(2, true);
@@ -318,19 +316,21 @@ fn a_balanced_election_waits_for_a_broker_that_is_starting_on_a_backup() {
 
 #[test]
 fn a_log_in_doubt_is_no_copy_when_its_data_dir_returns() {
-    let mut cluster = after_power_loss(&[]);
+    let mut cluster = Cluster::after_outage(&[]);
     cluster.register(1, None, true).unwrap();
     cluster.report_data_dir(1, true);
     cluster.register(1, None, true).unwrap();
     let returned = ReplicaReport { presence: LogPresence::Returned, doubtful: true, ..ReplicaReport::default() };
     cluster.report_replica(1, returned);
     cluster.unfence(1);
+    cluster.report_end(1, 0, 5);
+    cluster.time_out();
     assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[2])));
 }
 
 #[test]
 fn the_earlier_disk_of_an_uncleanly_elected_replica_is_no_copy() {
-    let mut cluster = after_power_loss(&[("unclean.leader.election", "proactive")]);
+    let mut cluster = Cluster::after_outage(&[("unclean.leader.election", "proactive")]);
     let first_run = cluster.epoch(3);
     cluster.register(3, None, false).unwrap();
     cluster.report_data_dir(3, true);
@@ -353,25 +353,34 @@ fn the_earlier_disk_of_an_uncleanly_elected_replica_is_no_copy() {
 
 #[test]
 fn a_disk_that_was_missing_in_an_unclean_election_returns_as_a_copy_only_after_its_replica_was_in_sync() {
-    let mut cluster = after_power_loss(&[("unclean.leader.election", "proactive")]);
+    let mut cluster = Cluster::after_outage(&[("unclean.leader.election", "proactive")]);
     let restart = |cluster: &mut Cluster, is_missing| {
         cluster.fence(2);
         cluster.register(2, None, true).unwrap();
         cluster.report_data_dir(2, is_missing);
+    };
+    let wins_cleanly = |mut cluster: Cluster| {
+        cluster.fence(3);
+        cluster.restart_lost(3);
+        cluster.unfence(2);
+        let earlier = cluster.partition().unclean.clone();
+        cluster.report_end(2, 0, 70);
+        cluster.report_end(3, -1, 0);
+        cluster.leader() == Some(2) && cluster.partition().unclean == earlier
     };
     restart(&mut cluster, true);
     cluster.unfence(3);
     cluster.report_end(3, 0, 70);
     assert_eq!((cluster.leader(), cluster.partition().possibly_diverged_replicas()), (Some(3), ids(&[1, 2])));
     restart(&mut cluster, false);
-    assert_eq!(cluster.partition().elr, ids(&[]));
+    assert!(!wins_cleanly(cluster.clone()));
 
     cluster.unfence(2);
     cluster.set_isr(&[2, 3]);
     assert_eq!(cluster.partition().possibly_diverged_replicas(), ids(&[1]));
     restart(&mut cluster, true);
     restart(&mut cluster, false);
-    assert_eq!(cluster.partition().elr, ids(&[2]));
+    assert!(wins_cleanly(cluster));
 }
 
 /// The next process may have either disk. If it has the mount point again, nothing shows it that its log is the wrong one.
@@ -388,15 +397,13 @@ fn a_return_outlasts_its_process_only_if_that_was_unfenced() {
         cluster.fence(2);
         cluster.register(2, None, true).unwrap();
         cluster.report_data_dir(2, false);
-        assert_eq!(cluster.partition().elr, ids(&[2]));
+        assert_eq!(cluster.partition().lost_storage(b(2)), None);
         if is_unfenced {
             cluster.unfence(2);
             cluster.fence(2);
         }
         cluster.register(2, None, true).unwrap();
-        let state = cluster.partition();
-        let expected = if is_unfenced { (ids(&[2]), ids(&[]), None) } else { (ids(&[]), ids(&[2]), lost) };
-        assert_eq!((state.elr.clone(), state.last_known_elr.clone(), state.lost_storage(b(2))), expected);
+        assert_eq!(cluster.partition().lost_storage(b(2)), if is_unfenced { None } else { lost });
     }
 }
 

@@ -1,12 +1,52 @@
 //! Feature levels, and what else lets this build run beside a later release.
 
 use highwater_metadata::*;
-use highwater_types::{ErrorCode, FeatureLevel};
+use highwater_types::{ControllerId, ErrorCode, FeatureLevel, HostPort};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, b};
 
 const NEXT: FeatureLevel = FeatureLevel::new(FeatureLevel::SUPPORTED.get() + 1);
+const PREVIOUS: FeatureLevel = FeatureLevel::new(FeatureLevel::INITIAL.get() - 1);
+
+/// Lets a node with both roles state another level, as it does after a restart with another release.
+fn set_node_level(cluster: &mut Cluster, node: u32, level: FeatureLevel) {
+    cluster.image.brokers.get_mut(&b(node)).unwrap().feature_level = level;
+    let id = ControllerId::new(node.into());
+    cluster.image.controllers.insert(id, ControllerState { id, endpoint: HostPort::new("host", 9093) });
+    cluster.controller_levels.insert(id, level);
+}
+
+/// The cluster begins one level below the records of this build, so a new topic stands for a new feature.
+#[test]
+fn a_rolling_upgrade_allows_a_new_feature_after_the_last_node_and_then_no_rollback() {
+    let mut cluster = Cluster::new(3);
+    cluster.image.feature_level = PREVIOUS;
+    (1..=3).for_each(|node| set_node_level(&mut cluster, node, PREVIOUS));
+    for node in 1..=3 {
+        let rejected = cluster.place("t", 1, 3).unwrap_err();
+        let CommandError::UpgradeNeeded { nodes, .. } = &rejected else { panic!("{rejected}") };
+        let brokers = (node..=3).map(|id| format!("broker {id}"));
+        let controllers = (node..=3).map(|id| format!("controller {id}"));
+        assert_eq!(*nodes, brokers.chain(controllers).collect::<Vec<_>>());
+        set_node_level(&mut cluster, node, FeatureLevel::INITIAL);
+    }
+    cluster.place("t", 1, 3).unwrap();
+    assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL);
+
+    let rolled_back = Registration { feature_level: PREVIOUS, ..cluster.registration(3, None, true) };
+    let rejected = cluster.run(&NodeCommand::RegisterBroker(rolled_back)).unwrap_err();
+    assert!(matches!(rejected, CommandError::BrokerTooOld { .. }), "{rejected}");
+}
+
+#[test]
+fn neither_a_snapshot_nor_a_record_takes_a_cluster_below_the_initial_level() {
+    let mut cluster = Cluster::new(1);
+    cluster.image.feature_level = PREVIOUS;
+    let mut image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+    image.replay(&Record::FeatureRaised { level: PREVIOUS }).unwrap();
+    assert_eq!(image.feature_level, FeatureLevel::INITIAL);
+}
 
 #[test]
 fn a_broker_below_the_level_of_the_cluster_is_rejected() {

@@ -1,10 +1,10 @@
-//! Group configs, and the feature level that queues need.
+//! Group configs.
 
 use highwater_metadata::*;
 use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig, ShareOrdering};
-use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, FeatureLevel, GroupId};
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, GroupId};
 
-use crate::cluster::{Cluster, b, ids, strings};
+use crate::cluster::{Cluster, ids, strings};
 
 const ORDERED: (&str, &str) = ("share.ordering", "key");
 const BACKOFF: &str = "share.redelivery.backoff.ms";
@@ -58,7 +58,6 @@ fn a_dead_letter_topic_must_exist_and_accept_dead_letters_when_it_is_set() {
     {
         cluster.create(name, vec![ids(&[1])], configs).unwrap();
     }
-    assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL, "older builds ignore the topic config");
     let set = |topic| alter("g", &[(DEAD_LETTER_TOPIC_KEY, topic)], &[]);
     for (topic, reason) in [
         ("dlq.none", "does not exist"),
@@ -89,31 +88,13 @@ fn the_number_of_groups_with_configs_is_limited() {
 }
 
 #[test]
-fn the_first_group_config_or_queue_raises_the_level_once_no_broker_is_too_old() {
-    for command in [alter("g", &[ORDERED], &[]), AdminCommand::EnableQueues] {
-        let mut cluster = Cluster::new(1);
-        let older = Registration { feature_level: FeatureLevel::INITIAL, ..cluster.registration(2, None, false) };
-        cluster.run(&NodeCommand::RegisterBroker(older)).unwrap();
-        let rejected = cluster.run(&command).unwrap_err();
-        assert!(matches!(rejected, CommandError::UpgradeNeeded { .. }), "{rejected}");
-
-        cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
-        let records = decide(&cluster.image, &command, 1).unwrap().records;
-        assert_eq!(records[0], Record::FeatureRaised { level: FeatureLevel::QUEUES });
-        cluster.run(&command).unwrap();
-        assert_eq!(decide(&cluster.image, &command, 1).unwrap().records, []);
-    }
-}
-
-#[test]
-fn a_command_that_changes_nothing_does_not_raise_the_level() {
+fn validating_a_config_or_unsetting_a_missing_one_stores_nothing() {
     let mut cluster = Cluster::new(1);
     let set = strings(&[ORDERED]);
     let unset = Default::default();
     cluster.run(&AdminCommand::AlterGroupConfigs { group: group("g"), set, unset, validate_only: true }).unwrap();
     cluster.run(&alter("g", &[], &[ORDERED.0])).unwrap();
-    assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL);
     let snapshot = String::from_utf8(cluster.image.to_json()).unwrap();
-    assert!(!snapshot.contains("group_configs"), "the snapshot is as an older build writes it");
+    assert!(!snapshot.contains("group_configs"));
     assert_eq!(ClusterImage::from_json(snapshot.as_bytes()).unwrap(), cluster.image);
 }

@@ -55,6 +55,7 @@ pub enum Step {
     DefaultMinInsync(u8),
     ElectPreferred,
     ElectUnclean,
+    TimeOut,
     /// Moves some partitions to `replicas` brokers, beginning with `first`. With 0 replicas, cancels their moves.
     Move {
         partitions: u8,
@@ -115,6 +116,7 @@ pub fn step() -> impl Strategy<Value = Step> {
         1 => (1u8..4).prop_map(Step::DefaultMinInsync),
         1 => Just(Step::ElectPreferred),
         1 => Just(Step::ElectUnclean),
+        1 => Just(Step::TimeOut),
         4 => (any::<u8>(), broker(), 0u32..4)
             .prop_map(|(partitions, first, replicas)| Step::Move { partitions, first, replicas }),
         2 => (broker(), any::<bool>()).prop_map(|(broker, drained)| Step::Drain(broker, drained)),
@@ -162,7 +164,6 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             feature_level: FeatureLevel::SUPPORTED,
             rack: Some((broker % 2).to_string()),
             clean_shutdown: clean,
-            kept_page_cache: None,
             previous_broker_epoch: if clean { epoch(broker) } else { BrokerEpoch::NONE },
             data_dir_lock: same_lock.then(|| format!("lock of {broker}")),
             data_dirs: Default::default(),
@@ -213,6 +214,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                     partition_epoch,
                     new_isr: state.replicas.iter().filter(wanted).map(member).collect(),
                     recovered,
+                    inherited_epoch: None,
                 }],
             }
             .into()
@@ -250,6 +252,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
         Step::ElectUnclean => {
             AdminCommand::ElectLeaders { election: Election::Unclean, partitions: BTreeSet::new() }.into()
         }
+        Step::TimeOut => NodeCommand::TimeOutElections { partitions: image.elections_awaiting_timeout() }.into(),
         Step::Move { partitions, first, replicas } => {
             let target = || (0..replicas).map(|turn| b((first + turn) % 5)).collect();
             let of = image.partitions().enumerate().filter(|(i, _)| partitions >> (i % 8) & 1 == 1);
@@ -280,9 +283,10 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                 .map(|(partition, state)| PartitionLogEnd {
                     partition,
                     last_epoch: LeaderEpoch::new(last),
+                    log_start_offset: Offset::new(end / 4),
+                    high_watermark: Offset::new(end / 2),
                     log_end_offset: Offset::new(end),
-                    emptied_in: None,
-                    read_in: Some(state.leader_epoch),
+                    read_in: state.leader_epoch,
                 })
                 .collect(),
         }
@@ -321,8 +325,7 @@ fn check(image: &ClusterImage) {
         let newcomers = replicas_with(p, |condition| condition.new_since.is_some());
         let has_condition = |id: &BrokerId| p.condition(*id) != ReplicaCondition::default();
         assert!((0..8).map(b).filter(has_condition).all(|id| p.replicas.contains(&id)), "{p:?}");
-        let may_be_new = |id: &BrokerId| p.adding.contains(id) || (image.restorations > 0 && p.replicas.contains(id));
-        assert!(newcomers.iter().all(|id| may_be_new(id) && !p.isr.contains(id)), "{p:?}");
+        assert!(newcomers.iter().all(|id| p.adding.contains(id) && !p.isr.contains(id)), "{p:?}");
         assert!(p.leader.is_none() || p.log_search.is_none(), "{p:?}");
         assert!(p.replicas.ends_with(&p.removing) && !p.original_replicas().is_empty(), "{p:?}");
         assert_eq!(
@@ -365,6 +368,9 @@ fn check(image: &ClusterImage) {
 /// Checks what may change for a broker or a partition by one command.
 fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
     assert!(after.version >= before.version);
+    if matches!(command, Node(NodeCommand::TimeOutElections { .. })) {
+        assert_eq!(after.elections_awaiting_timeout(), []);
+    }
     assert!(after.next_broker_epoch.0 >= before.next_broker_epoch.0);
     for (id, old) in &before.brokers {
         let Some(new) = after.brokers.get(id) else {
@@ -408,27 +414,25 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
             assert!(new.replicas.iter().all(|id| new.isr.contains(id) || !old.adding.contains(id)), "{old:?} {new:?}");
             assert!(new.isr.len() >= min, "{old:?} {new:?}");
         }
-        // A replica becomes a copy only by joining the ISR, or if its broker gets the disk back on which it was one.
+        // A replica becomes a copy only by joining the ISR, or by winning a comparison of the logs.
+        let candidates: Vec<BrokerId> = old.isr.iter().copied().chain(old.candidates()).collect();
+        let has_reported = |id: BrokerId| {
+            old.log_ends.iter().any(|end| end.broker == id)
+                || matches!(command, Node(NodeCommand::ReportLogEnds { broker, .. }) if *broker == id)
+        };
+        let was_compared = candidates.iter().filter(|id| has_reported(**id)).count() >= candidates.len().min(2);
         for joined in new.elr.iter().chain(&new.isr) {
             let was = old.isr.contains(joined) || old.elr.contains(joined);
-            let is_back = old.last_known_elr.contains(joined)
-                && old.lost_storage(*joined).is_some()
-                && report_of(*joined).is_some_and(|report| report.presence == LogPresence::Returned);
-            let may = was || was_unclean || is_back || matches!(command, Node(NodeCommand::AlterPartitions { .. }));
-            assert!(may, "{old:?} {new:?}");
+            let has_won = has_reported(*joined) && (was_unclean || (was_compared && candidates.contains(joined)));
+            assert!(was || has_won || matches!(command, Node(NodeCommand::AlterPartitions { .. })), "{old:?} {new:?}");
         }
         assert!(!was_unclean || (new.recovering && new.elr.is_empty()));
         let policy = after.topic(tp.topic).unwrap().config().unclean_election;
         let was_asked = old.unclean_asked
             || matches!(command, Admin(AdminCommand::ElectLeaders { election: Election::Unclean, .. }));
-        let copies = old.isr.iter().chain(&old.elr).chain(&old.last_known_elr);
-        let only_doubtful_left = copies.clone().all(|id| {
-            let speaks = matches!(command, Node(NodeCommand::RegisterBroker(r)) if r.broker == *id)
-                || matches!(command, Node(NodeCommand::ReportReplicas { broker, .. }) if broker == id);
-            old.condition(*id).doubtful || old.lost_storage(*id).is_some() || speaks
-        });
-        let may_come =
-            was_asked || policy != UncleanElection::None || new.original_replicas().len() == 1 || only_doubtful_left;
+        let is_timeout = matches!(command, Node(NodeCommand::TimeOutElections { .. }));
+        let are_all_back = candidates.iter().all(|id| has_reported(*id) || !new.replicas.contains(id));
+        let may_come = was_asked || policy == UncleanElection::Proactive || is_timeout || are_all_back;
         assert!(!was_unclean || may_come, "{old:?} {new:?}");
         assert!(!new.unclean_asked || was_asked, "nobody has asked for it: {old:?} {new:?}");
     }
@@ -491,7 +495,7 @@ proptest! {
             let differing = Changes::between(&before, &image);
             prop_assert!(differing.topics.is_subset(&changes.topics) && differing.brokers.is_subset(&changes.brokers));
             // Deciding the same command again changes nothing, if the command describes a state. (Doubt is an
-            // exception: it counts only for members of the ELR, and a corrupt replica may have got there by the first
+            // exception: it counts only for candidates, and a corrupt replica may have become one by the first
             // command.)
             let doubts = matches!(&asked, Node(NodeCommand::ReportReplicas { replicas, .. })
                 if replicas.iter().any(|(_, report)| report.doubtful));

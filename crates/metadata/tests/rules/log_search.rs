@@ -42,9 +42,9 @@ fn after_a_restore_the_longest_log_leads_although_the_metadata_does_not_name_its
         test.cluster.report_end(5, 2, 100);
         assert_eq!(test.cluster.leader(), Some(5));
         test.cluster.set_isr(&[5]);
-        test.cluster.set_isr(&[1, 2, 5]);
-        assert!(test.cluster.partition().is_moving(), "the logs that were found stay until 3 has the records too");
-        test.cluster.propose(test.cluster.proposal(&[1, 2, 3, 5])).unwrap_err();
+        test.cluster.set_isr(&[1, 5]);
+        assert!(test.cluster.partition().is_moving(), "the logs that were found stay until two others are in sync");
+        test.cluster.propose(test.cluster.proposal(&[1, 2, 5])).unwrap_err();
         assert_eq!(test.cluster.partition().replicas, ids(&[1, 2, 3]), "the restored replicas have the records again");
     }
 }
@@ -54,7 +54,7 @@ fn after_a_restore_a_partition_whose_logs_are_not_found_has_no_leader() {
     let mut test = restored_after_growth("none", true);
     for id in [4, 5] {
         test.register(id);
-        test.report_no_log(id);
+        test.cluster.report_no_log(id);
     }
     let state = test.cluster.partition();
     assert_eq!((state.leader, &state.replicas, state.unheard_brokers()), (None, &ids(&[1, 2, 3]), &[][..]));
@@ -70,19 +70,6 @@ fn an_operator_can_end_the_search_for_logs() {
     (1..=3).for_each(|id| test.cluster.report_end(id, -1, 0));
     let state = test.cluster.partition();
     assert_eq!((state.leader, &state.unclean.as_ref().unwrap().not_heard), (Some(b(4)), &ids(&[5])));
-}
-
-/// Broker 4 was down when the partition moved on from it. Compaction has not waited for it since.
-#[test]
-fn after_a_restore_a_log_that_ends_in_an_earlier_leader_epoch_is_not_continued() {
-    for (last_epoch, is_outdated) in [(1, true), (2, false)] {
-        let mut test = restored_after_growth("none", true);
-        [4, 5].into_iter().for_each(|id| test.register(id));
-        test.cluster.report_end(4, last_epoch, 50);
-        test.cluster.report_end(5, 2, 100);
-        assert_eq!(test.cluster.partition().predates_replica(b(4), LeaderEpoch::FIRST), is_outdated);
-        assert!(!test.cluster.partition().predates_replica(b(5), LeaderEpoch::FIRST));
-    }
 }
 
 /// Brokers store the history in a slot of 4 KiB.

@@ -6,7 +6,7 @@ use highwater_metadata::{
     AdminCommand, CommandError, Mirror, MirrorCommand, MirrorState, MirrorUpdate, MissedRecords, NodeCommand, Record,
     SourceTopic, TopicMirror, TopicState, Writer,
 };
-use highwater_types::{FeatureLevel, GroupId, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicName};
+use highwater_types::{GroupId, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicName};
 
 use crate::cluster::{Cluster, strings};
 
@@ -96,7 +96,6 @@ impl Cluster {
 #[test]
 fn a_mirrored_topic_follows_the_source_and_not_the_operator_until_it_is_promoted() {
     let mut cluster = Cluster::mirroring();
-    assert_eq!(cluster.image.feature_level, FeatureLevel::MIRRORS);
     assert_eq!(cluster.state().first_epoch, LeaderEpoch::new(5 + (1 << 20)));
     assert_eq!(cluster.orders().config().retention_ms, None);
     assert!(cluster.alter_orders(&[("retention.ms", "5")], 0).is_err() && cluster.alter_orders(&[], 3).is_err());

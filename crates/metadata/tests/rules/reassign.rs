@@ -358,6 +358,7 @@ fn the_only_full_copy_leads_again_after_an_unclean_stop_and_not_the_new_replica(
         cluster.report_end(2, -1, 0);
         assert_eq!(cluster.leader(), None, "{policy}");
         cluster.restart_unclean(1);
+        cluster.report_end(2, -1, 0);
         cluster.report_end(1, 0, 10);
         assert_eq!(cluster.leader(), Some(1), "{policy}");
         assert!(cluster.partition().recovering && cluster.partition().is_moving());
@@ -378,6 +379,7 @@ fn a_new_replica_with_lost_storage_does_not_keep_the_only_full_copy_from_leading
     assert!(cluster.partition().lost_storage(b(2)).is_some());
     cluster.fence(1);
     cluster.restart_unclean(1);
+    cluster.report_end(2, -1, 0);
     cluster.report_end(1, 0, 10);
     assert_eq!(cluster.leader(), Some(1));
 }

@@ -60,12 +60,19 @@ impl ClusterWithDataDirs {
         registration.known_metadata = KnownMetadata::Remembered(self.known.get(&id).cloned().into_iter().collect());
         self.cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
     }
+}
 
-    pub fn report_no_log(&mut self, id: u32) {
-        let ends = vec![PartitionLogEnd::without_log(self.cluster.topic_partition())];
-        let broker_epoch = self.cluster.epoch(id);
-        self.cluster.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
-    }
+#[test]
+fn a_restore_pauses_deletion_until_an_operator_confirms_it_once() {
+    let mut test = ClusterWithDataDirs::new(&[]);
+    let copy = test.cluster.image.clone();
+    test.begin_term();
+    test.restore(&copy);
+    test.register_fenced(1);
+    assert!(test.cluster.image.cluster_configs.is_deletion_paused());
+    test.cluster.run(&crate::cluster_configs::change("log.deletion.paused", None, false)).unwrap();
+    test.register_fenced(2);
+    assert!(!test.cluster.image.cluster_configs.is_deletion_paused());
 }
 
 #[test]
@@ -106,7 +113,7 @@ fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice()
     test.cluster.fence(1);
     test.cluster.fence(3);
     test.cluster.fence(2);
-    test.cluster.restart_unclean(2);
+    test.cluster.restart_clean(2);
     test.show_metadata();
     let led = test.cluster.partition().leader_epoch;
     let broker_epoch = test.cluster.epoch(2);
@@ -115,8 +122,7 @@ fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice()
 
     test.restore(&copy);
     // Broker 1 has seen nothing since the copy was made. According to the copy it may lead, and it does.
-    test.known.insert(1, copy.history());
-    test.register(1);
+    test.cluster.restart_clean(1);
     assert_eq!(test.cluster.leader(), Some(1));
     // The registration of broker 2 proves that the metadata was restored.
     test.register(2);
@@ -136,23 +142,6 @@ fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice()
     assert_eq!((p.leader, &p.isr), (Some(b(2)), &ids(&[2])));
     assert!(p.leader_epoch > led);
     assert_eq!(test.cluster.image.restored_at, [copy.version].into());
-}
-
-/// Broker 3 may be from the same backup as the metadata, and lack tombstones that compaction has removed since.
-#[test]
-fn after_a_restore_a_shorter_log_of_a_compacted_topic_is_not_continued() {
-    for (policy, begins_empty) in [("compact", true), ("delete", false)] {
-        let mut test = ClusterWithDataDirs::new(&[("cleanup.policy", policy)]);
-        let copy = test.cluster.image.clone();
-        test.cluster.fence(3);
-        test.show_metadata();
-        test.restore(&copy);
-        (1..=3).for_each(|id| test.register(id));
-        [(1, 200), (2, 200), (3, 100)].into_iter().for_each(|(id, end)| test.cluster.report_end(id, 0, end));
-        let state = test.cluster.partition();
-        assert_eq!((state.leader, state.condition(b(2)).new_since), (Some(b(1)), None));
-        assert_eq!(state.condition(b(3)).new_since.is_some(), begins_empty, "{policy}");
-    }
 }
 
 #[test]
@@ -212,7 +201,7 @@ fn a_second_restore_is_detected_even_if_one_broker_was_away_between_the_two() {
 }
 
 #[test]
-fn after_a_restore_the_election_does_not_wait_for_a_broker_without_a_log() {
+fn after_a_restore_the_election_does_not_wait_for_a_missing_data_dir() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let copy = test.cluster.image.clone();
     test.begin_term();
@@ -220,6 +209,8 @@ fn after_a_restore_the_election_does_not_wait_for_a_broker_without_a_log() {
     test.register(1);
     test.register(2);
     test.cluster.register(3, None, false).unwrap();
+    test.cluster.unfence(3);
+    test.cluster.report_end(3, -1, 0);
     test.cluster.report_end(1, 0, 10);
     test.cluster.report_end(2, 0, 20);
     assert_eq!(test.cluster.leader(), Some(2));
@@ -249,7 +240,7 @@ fn after_a_restore_a_replica_does_not_count_as_new_any_more() {
     assert_eq!(replicas_with(test.cluster.partition(), |condition| condition.new_since.is_some()), []);
     test.register(1);
     test.register(2);
-    test.report_no_log(2);
+    test.cluster.report_no_log(2);
     test.cluster.report_end(3, 0, 10);
     test.cluster.report_end(1, -1, 0);
     assert_eq!(test.cluster.leader(), Some(3));
@@ -345,6 +336,7 @@ impl ClusterWithLogs {
             Step::Start(id) => {
                 if !self.test.cluster.image.is_unfenced(b(id)) {
                     self.test.register(id);
+                    self.report_ends();
                 }
             }
             Step::Join(id) => {

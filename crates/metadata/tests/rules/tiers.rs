@@ -1,7 +1,7 @@
 //! Commits of tiers, the configs that enable them, and purges.
 
 use highwater_metadata::*;
-use highwater_types::{BrokerEpoch, FeatureLevel, LeaderEpoch, Offset, ProducerId, TimestampMs};
+use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, ProducerId, TimestampMs};
 
 use crate::cluster::{Cluster, b};
 
@@ -57,7 +57,6 @@ impl Cluster {
 #[test]
 fn an_object_must_build_on_the_newest_one_and_the_start_only_grows() {
     let mut cluster = Cluster::with_topic(3, &[ON]);
-    assert_eq!(cluster.image.feature_level, FeatureLevel::TIERS);
     assert!(cluster.commit_tier(0, uploaded(None, 10)));
     assert!(cluster.commit_tier(0, uploaded(None, 10)), "a retry");
     assert!(!cluster.commit_tier(0, uploaded(None, 20)));
@@ -133,7 +132,7 @@ fn a_tier_in_doubt_changes_only_by_a_listing() {
 }
 
 #[test]
-fn disabling_needs_consent_and_enabling_again_waits_for_the_purge() {
+fn disabling_needs_an_empty_tier_and_enabling_again_waits_for_the_purge() {
     let mut cluster = Cluster::with_topic(1, &[ON]);
     let topic = cluster.topic_partition().topic;
     let delayed = cluster.tier_commit(0, uploaded(None, 10));
@@ -141,7 +140,11 @@ fn disabling_needs_consent_and_enabling_again_waits_for_the_purge() {
     for rejected in [OFF, ("cleanup.policy", "compact"), ("backup.enable", "true")] {
         assert!(matches!(cluster.alter(&[rejected], 0), Err(CommandError::InvalidConfig { .. })), "{rejected:?}");
     }
-    cluster.alter(&[OFF, ("remote.log.delete.on.disable", "true")], 0).unwrap();
+    assert!(cluster.commit_tier(9, NewestObject::Unchanged));
+    let forced = cluster.alter(&[OFF, ("remote.log.delete.on.disable", "true")], 0);
+    assert!(matches!(forced, Err(CommandError::InvalidConfig { .. })), "offset 9 has not expired");
+    assert!(cluster.commit_tier(10, NewestObject::Unchanged));
+    cluster.alter(&[OFF], 0).unwrap();
     assert!(cluster.alter(&[ON], 0).is_err());
     let since = cluster.image.tiers.purges[&topic].since;
     cluster.run(&NodeCommand::AdvancePurge { topic, since, is_complete: true }).unwrap();
@@ -162,6 +165,7 @@ fn a_partition_that_is_added_after_a_restore_of_the_metadata_is_in_doubt() {
         cluster.alter(&[], 2).unwrap();
         let (tp, added) = cluster.image.partitions().last().unwrap();
         assert_eq!(cluster.image.tier(tp).unwrap().is_in_doubt(added.leader_epoch), restorations > 0);
+        assert_eq!(cluster.alter(&[OFF], 0).is_err(), restorations > 0, "the bucket may have its records");
     }
 }
 
@@ -171,12 +175,9 @@ fn tiering_cannot_leave_snapshots_behind() {
     assert!(cluster.alter(&[("backup.enable", "false"), ON], 0).is_err());
 }
 
-/// Returns a cluster with a tiered topic, whose metadata was restored. `has_catalogs`: it had written a catalog before.
-fn restored(has_catalogs: bool) -> Cluster {
+/// Returns a cluster with a tiered topic, whose metadata was restored.
+fn restored() -> Cluster {
     let mut cluster = Cluster::with_topic(1, &[ON]);
-    if has_catalogs {
-        cluster.run(&NodeCommand::BeginBackups).unwrap();
-    }
     let at = cluster.image.version;
     let next_broker_epoch = BrokerEpoch::new(0);
     let next_producer_id = ProducerId::new(0);
@@ -185,76 +186,9 @@ fn restored(has_catalogs: bool) -> Cluster {
     cluster
 }
 
-fn recover(cluster: &mut Cluster, configs: &[(&str, &str)]) -> Result<CommandResponse, CommandError> {
-    let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-    let recovery = ConfigRecovery::Changed { topic: cluster.topic_partition().topic, configs };
-    cluster.run(&NodeCommand::RecoverConfigs { recovery })
-}
-
-#[test]
-fn a_catalog_replaces_the_retention_configs_that_nobody_has_changed_since_the_restore() {
-    let config = |cluster: &Cluster| cluster.image.topics[&cluster.topic_partition().topic].config();
-    let mut cluster = restored(true);
-    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
-    cluster.alter(&[("segment.ms", "7")], 0).unwrap();
-    recover(&mut cluster, &[ON, ("retention.ms", "-1"), ("segment.ms", "8")]).unwrap();
-    assert_eq!((config(&cluster).retention_ms, config(&cluster).segment_ms), (None, 7));
-    assert_eq!(cluster.image.backups.old_configs, None);
-
-    let mut cluster = restored(true);
-    cluster.alter(&[("retention.ms", "7")], 0).unwrap();
-    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
-    recover(&mut cluster, &[ON, ("retention.ms", "-1"), ("retention.bytes", "9")]).unwrap();
-    assert_eq!((config(&cluster).retention_ms, config(&cluster).retention_bytes), (Some(7), Some(9)));
-
-    let mut cluster = restored(true);
-    cluster.alter(&[OFF, ("cleanup.policy", "compact"), ("remote.log.delete.on.disable", "true")], 0).unwrap();
-    recover(&mut cluster, &[ON]).unwrap();
-    assert!(!config(&cluster).tier.is_enabled);
-}
-
-#[test]
-fn a_catalog_repeats_changes_that_took_several_steps() {
-    let mut cluster = restored(true);
-    assert!(cluster.commit_tier(0, uploaded(None, 10)));
-    recover(&mut cluster, &[("cleanup.policy", "compact"), ("backup.enable", "true")]).unwrap();
-    assert_eq!((cluster.image.tier(cluster.topic_partition()), cluster.image.tiers.purges.len()), (None, 0));
-}
-
-#[test]
-fn a_topic_gets_the_configs_of_the_newest_catalog_that_has_it() {
-    let cluster = restored(true);
-    let topic = cluster.topic_partition().topic;
-    let with_retention = |ms: &str| {
-        let mut catalog = Catalog::new(&cluster.image, 1, false);
-        catalog.topics[0].configs.insert("retention.ms".to_owned(), ms.to_owned());
-        catalog
-    };
-    let without_topic = || Catalog { topics: Vec::new(), ..with_retention("1") };
-    let recoveries =
-        Catalog::recover_configs(&[without_topic(), with_retention("2"), with_retention("3")], &cluster.image);
-    let [ConfigRecovery::Changed { configs, .. }] = &recoveries[..] else { panic!("{recoveries:?}") };
-    assert_eq!(configs["retention.ms"], "2");
-    assert_eq!(
-        Catalog::recover_configs(&[without_topic()], &cluster.image),
-        [ConfigRecovery::Unchanged([topic].into())]
-    );
-}
-
-#[test]
-fn configs_are_not_old_without_a_catalog_or_once_they_are_confirmed() {
-    assert_eq!(restored(false).image.backups.old_configs, None);
-    let mut cluster = restored(true);
-    let recovery = ConfigRecovery::Unchanged([cluster.topic_partition().topic].into());
-    let command = Command::from(NodeCommand::RecoverConfigs { recovery: recovery.clone() });
-    assert_eq!(Command::from_json(&command.to_json()).unwrap(), command);
-    cluster.run(&NodeCommand::RecoverConfigs { recovery }).unwrap();
-    assert_eq!(cluster.image.backups.old_configs, None);
-}
-
 #[test]
 fn disabling_a_tier_in_doubt_needs_consent() {
-    let mut cluster = restored(false);
+    let mut cluster = restored();
     cluster.alter(&[], 2).unwrap();
     assert!(cluster.alter(&[OFF], 0).is_err(), "the bucket may have objects that the metadata lacks");
 }

@@ -10,7 +10,7 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use highwater_record::Record;
-use highwater_replica::partition::{Partition, PartitionError};
+use highwater_replica::partition::{MirrorHandle, PartitionError};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TimestampMs};
 use siphasher::sip::SipHasher13;
 
@@ -68,7 +68,7 @@ fn digest(record: &Record) -> u64 {
 }
 
 impl Tail {
-    async fn read(partition: &Partition, log_start: Offset, log_end: Offset) -> Result<Self, PartitionError> {
+    async fn read(partition: &MirrorHandle, log_start: Offset, log_end: Offset) -> Result<Self, PartitionError> {
         let mut tail = Self::default();
         let mut before = log_end;
         for _ in 0..EMPTY_BATCHES_MAX {
@@ -95,7 +95,7 @@ impl Tail {
 pub(crate) async fn check(
     source: &Source,
     at: &SourcePartition,
-    partition: &Partition,
+    partition: &MirrorHandle,
     first_mirrored_epoch: LeaderEpoch,
     is_compacted: bool,
 ) -> Result<Checked, Failure> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, TopicMirror, TopicState};
 use highwater_record::Batch;
-use highwater_replica::partition::{MirrorPosition, Partition};
+use highwater_replica::partition::{MirrorHandle, MirrorPosition};
 use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ pub(super) enum Phase {
 
 /// See the [module](self).
 pub(super) struct Cursor {
-    pub partition: Arc<Partition>,
+    pub partition: MirrorHandle,
     pub topic: Arc<TopicState>,
     pub leader_epoch: LeaderEpoch,
     /// `None`: the partition's leader at the source is not known.
@@ -74,7 +74,7 @@ fn is_ambiguous(image: &ClusterImage, adopts: bool, id: ProducerId) -> bool {
 
 impl Cursor {
     pub fn new(
-        partition: Arc<Partition>,
+        partition: MirrorHandle,
         topic: Arc<TopicState>,
         leader_epoch: LeaderEpoch,
         ticket: u64,

@@ -129,8 +129,7 @@ impl Copier {
         }
         if let Some(rate) = self.rate_max() {
             let earliest = Instant::now().checked_sub(RETRY_PAUSE).unwrap_or_else(Instant::now);
-            self.rate_used_until =
-                self.rate_used_until.max(earliest) + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+            self.pacer.charge(bytes, rate, earliest);
         }
         bytes > 0
     }

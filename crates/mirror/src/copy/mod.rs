@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use highwater_env::Pacer;
 use highwater_kafka_client::{Connection, Metadata};
 use highwater_metadata::{ClusterImage, MirrorUpdate, MissedRecords, Writer};
 use highwater_replica::partition::MirrorPosition;
@@ -73,8 +74,8 @@ struct Copier {
     /// When the metadata is requested next. `None`: a request is in flight.
     refresh_at: Option<Instant>,
     refreshed_at: Option<Instant>,
-    /// The time until which the bytes that were fetched so far use up the rate limit.
-    rate_used_until: Instant,
+    /// Keeps the fetches within the mirror's rate limit.
+    pacer: Pacer,
     checks: usize,
     /// Counts tickets and fetches.
     counter: u64,
@@ -100,7 +101,7 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
         metadata: None,
         refresh_at: Some(now),
         refreshed_at: None,
-        rate_used_until: now,
+        pacer: Pacer::default(),
         checks: 0,
         counter: 0,
         requests: FuturesUnordered::new(),
@@ -117,7 +118,7 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
                 let rate_before = copier.rate_max();
                 copier.image = Arc::clone(&images.borrow_and_update());
                 if copier.rate_max() != rate_before {
-                    copier.rate_used_until = Instant::now();
+                    copier.pacer = Pacer::default();
                 }
                 copier.assign();
             }
@@ -152,12 +153,13 @@ impl Copier {
                 let (Writer::Mirror, Ok(partition)) = (state.writer(led.leader_epoch), partitions.find(tp)) else {
                     continue;
                 };
-                let kept = old.remove(&tp).filter(|cursor| {
-                    cursor.leader_epoch == led.leader_epoch && Arc::ptr_eq(&cursor.partition, &partition)
-                });
+                let kept = old
+                    .remove(&tp)
+                    .filter(|cursor| cursor.leader_epoch == led.leader_epoch && cursor.partition.is_for(&partition));
                 let mut cursor = kept.unwrap_or_else(|| {
                     has_new = true;
-                    Cursor::new(partition, Arc::clone(topic), led.leader_epoch, self.next_number(), mirror.broker.now())
+                    let handle = partition.for_mirror();
+                    Cursor::new(handle, Arc::clone(topic), led.leader_epoch, self.next_number(), mirror.broker.now())
                 });
                 cursor.topic = Arc::clone(topic);
                 progress.insert(tp, Arc::clone(&cursor.progress));
@@ -201,7 +203,7 @@ impl Copier {
         let fetch_at = match self.links.get(&broker) {
             Some(Link::Failed { until }) if now < *until => return Some(*until),
             Some(Link::Idle { connection, not_before }) if connection.is_usable() => {
-                Some(*not_before.max(&self.rate_used_until))
+                Some(self.pacer.ready_at().max(*not_before))
             }
             Some(Link::Fetching) => None,
             Some(Link::Opening) => return None,
@@ -275,7 +277,7 @@ impl Copier {
 
     fn start_check(&mut self, tp: TopicPartition) {
         let (cursor, at, mirror) = self.begin_check(tp);
-        let partition = Arc::clone(&cursor.partition);
+        let partition = cursor.partition.clone();
         let ticket = cursor.ticket;
         let first_epoch = cursor.mirror().first_epoch;
         let is_compacted = cursor.is_compacted();
@@ -346,7 +348,7 @@ impl Copier {
             return;
         };
         cursor.is_deleting = true;
-        let partition = Arc::clone(&cursor.partition);
+        let partition = cursor.partition.clone();
         self.requests.push(Box::pin(async move {
             // After a failure, the next response leads here again.
             let _ = partition.delete_mirrored(before).await;

@@ -131,7 +131,7 @@ impl Plan {
         let batch = Batch::from_bytes_unchecked_crc(stamped.split().freeze());
         let batch =
             batch.map_err(|error| Failure::Retry(format!("the source's batch at offset {end} is corrupt: {error}")))?;
-        self.has_gap |= batch.header().record_count <= batch.header().last_offset_delta;
+        self.has_gap |= batch.header().lacks_records();
         self.batches.push(batch);
         Ok(true)
     }

@@ -58,8 +58,13 @@ impl Mirrored {
         test.replay(highwater_metadata::Record::ProducerIdsAllocated { next: ProducerId::new((5 << 40) + 1000) });
         let tp = test.create_mirrored_topic(&[ME], &[("cleanup.policy", policy)]).await;
         let now = TimestampMs::new(0);
-        let mut cursor =
-            Cursor::new(test.partition(tp), Arc::clone(&test.image.topics[&tp.topic]), MIRROR_EPOCH, 0, now);
+        let mut cursor = Cursor::new(
+            test.partition(tp).for_mirror(),
+            Arc::clone(&test.image.topics[&tp.topic]),
+            MIRROR_EPOCH,
+            0,
+            now,
+        );
         cursor.phase = Phase::Copying;
         Self { test, cursor, now, adopts: false }
     }

@@ -179,7 +179,7 @@ pub(crate) async fn check_adoption(
     for (topic, tp) in adopted {
         let compare = async {
             let at = SourcePartition::find(&metadata, &topic.name, tp.partition)?;
-            let partition = broker.api.partitions.find(tp)?;
+            let partition = broker.api.partitions.find(tp)?.for_mirror();
             if partition.producers()?.iter().any(|producer| producer.transaction_start.is_some()) {
                 return Err(Failure::Retry("it has an open transaction; try again after its end".to_owned()));
             }

@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use highwater_kafka_client::Connection;
 use highwater_record::Batch;
-use highwater_replica::partition::{Partition, PartitionError, partition_error};
-use highwater_types::{
-    ErrorCode, IsolationLevel, LeaderEpoch, Offset, OffsetAt, ProducerId, RequestError, TopicPartition,
-};
+use highwater_replica::partition::{MirrorHandle, PartitionError, partition_error};
+use highwater_types::{ErrorCode, IsolationLevel, Offset, OffsetAt, ProducerId, RequestError, TopicPartition};
 use highwater_views::MirrorVerification;
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -84,11 +82,11 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
     let source = &mirror.source;
     let image = mirror.image();
     let topic = image.topic(tp.topic).ok_or(PartitionError::UnknownTopicId(tp.topic))?;
-    let local = mirror.broker.api.partitions.find(tp)?;
+    let local = mirror.broker.api.partitions.find(tp)?.for_mirror();
     let config = topic.config();
     let is_compacted = config.cleanup_policy.compacts() || config.was_compacted;
     let offset = async |at, isolation| {
-        Ok::<_, PartitionError>(local.find_offset(LeaderEpoch::NONE, at, isolation).await?.offset.unwrap_or_default())
+        Ok::<_, PartitionError>(local.find_offset(at, isolation).await?.offset.unwrap_or_default())
     };
     // The local offsets come first. The source has had each of them, so it can't be behind unless it has lost records.
     let cut = local.cut_offset();
@@ -144,7 +142,7 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
 /// Batches, with the producers and first offsets of the aborted transactions among them.
 type Read = (Vec<Batch>, Vec<(ProducerId, Offset)>);
 
-async fn read_local(partition: &Partition, from: Offset) -> Result<Read, PartitionError> {
+async fn read_local(partition: &MirrorHandle, from: Offset) -> Result<Read, PartitionError> {
     let read = local_log::read(partition, from, READ_BYTES, IsolationLevel::ReadCommitted).await?;
     if read.batches.is_empty() { Err(PartitionError::OffsetNotAvailable) } else { Ok((read.batches, read.aborted)) }
 }

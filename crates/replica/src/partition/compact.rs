@@ -31,7 +31,7 @@ impl Partition {
     }
 
     /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass. The metadata must have
-    /// been [confirmed](crate::Partitions::confirm_metadata) since the plan.
+    /// been [confirmed](crate::Partitions::confirm_deletion) since the plan.
     pub(crate) fn begin_compaction(&self, plan: &CompactionPlan) -> Option<(CompactionJob, CompactionLimits)> {
         let mut state = self.lock();
         if !state.may_compact() || state.config != plan.config {
@@ -91,7 +91,7 @@ impl Partition {
 
 impl LockedState {
     fn may_compact(&self) -> bool {
-        !self.awaits_configs && !self.snapshot.pauses_compaction()
+        !self.snapshot.pauses_compaction()
     }
 
     fn are_all_in_sync(&self) -> bool {

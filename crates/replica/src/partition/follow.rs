@@ -8,7 +8,7 @@ use highwater_record::Batch;
 use highwater_replication_core::{
     EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse,
 };
-use highwater_storage::{ReadError, ReadPlan};
+use highwater_storage::{LogError, ReadError, ReadPlan};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
@@ -82,6 +82,8 @@ impl Partition {
                 state.note_acknowledgement(fetch.follower, had);
             }
             state.apply_effects(self, outcome.effects, wakeups);
+            // A safety check may have taken the log out.
+            state.log.get()?;
             state.complete_deletes();
             let high_watermark = state.high_watermark();
             Ok(AcknowledgedFetch { high_watermark, log_start, log_end, diverging: outcome.diverging })
@@ -168,20 +170,23 @@ impl Partition {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Err(state.not_leader_error(self.context.me, response.position.leader_epoch));
             };
+            let needed_new_log = follower.needs_new_log();
             let effects = if state.config.may_be_compacted() {
-                let mut headers = batches.iter().map(Batch::header);
-                let lacks_records = headers.any(|header| header.record_count <= header.last_offset_delta);
+                let lacks_records = batches.iter().any(|batch| batch.header().lacks_records());
                 follower.on_compacted_response(response, lacks_records, log_offsets(log), log.epochs())
             } else {
                 follower.on_response(response, log_offsets(log), log.epochs())
             };
+            if follower.needs_new_log() && !needed_new_log {
+                wakeups.report_unusable();
+            }
             let mut deleted_batches = Cow::Borrowed(deleted_batches);
             if let [FollowerEffect::TruncateTo(offset)] = effects[..] {
                 let why = if response.diverging.is_some() {
                     "its last records are not in the leader's log"
                 } else {
                     deleted_batches = Cow::Owned(log.batches_before(offset));
-                    "it is an unfinished copy, and this leader may have compacted more than the previous one"
+                    "the leader has compacted records that this replica has yet to fetch"
                 };
                 tracing::info!(partition = %self.tp, %offset, end = %log.end_offset(), "truncating the log: {why}");
             }
@@ -247,13 +252,16 @@ impl LockedState {
             AppliedResponse { appended: false, truncated: false, is_being_synced: false, log_end: log.end_offset() };
         let mut adopted = None;
         let mut start_moved = false;
+        let mut unrepairable_at = None;
         for effect in effects {
             let done = match *effect {
                 FollowerEffect::TruncateTo(offset) => {
                     applied.truncated = true;
-                    log.truncate_to(offset)
-                        .map(|()| log.adopt_deleted_batches(deleted_batches))
-                        .map_err(PartitionError::from)
+                    let truncated = log.truncate_to(offset);
+                    if let Err(LogError::TruncatesIntoCorruption(from)) = truncated {
+                        unrepairable_at = Some(from);
+                    }
+                    truncated.map(|()| log.adopt_deleted_batches(deleted_batches)).map_err(PartitionError::from)
                 }
                 FollowerEffect::RestartAt(offset) => {
                     applied.truncated = true;
@@ -280,6 +288,10 @@ impl LockedState {
                 if let Some(follower) = self.role.follower_mut() {
                     follower.clamp_high_watermark(ends);
                 }
+                if let Some(offset) = unrepairable_at {
+                    // The rest of that range is in no other log, so no peer can heal it.
+                    self.log.note_unrepairable(offset);
+                }
                 if !matches!(error.code(), ErrorCode::DiskFull) {
                     wakeups.report_unusable();
                 }
@@ -293,6 +305,9 @@ impl LockedState {
         if applied.truncated {
             if let Some(follower) = self.role.follower_mut() {
                 follower.clamp_high_watermark(log_offsets(log));
+            }
+            if log.has_lost_state() {
+                wakeups.report_unusable();
             }
             self.waiting.fail_all(wakeups);
         }
@@ -354,9 +369,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_restart_tells_an_unfinished_copy_from_a_log_that_has_fallen_behind() {
+    async fn a_restarted_replica_begins_again_only_if_it_lacks_committed_records() {
         for (high_watermark, end) in [(9, 0), (2, 3)] {
-            let (test, tp) = begin_copy(high_watermark).await;
+            let (test, tp) = begin_copy(2).await;
             let mut image = test.image.clone();
             let disk = test.shut_down(11).await;
             let mut state = image.partition(tp).unwrap().clone();
@@ -366,17 +381,14 @@ mod tests {
             image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
             let test = TestReplicas::start_with(disk, image, &settings(ME)).await;
             assert_eq!(test.log_end(tp), 2);
-            assert_eq!(send(&test, tp, None, 9), end);
+            assert_eq!(send(&test, tp, None, high_watermark), end);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_replica_keeps_records_that_make_it_eligible_or_that_its_leader_may_have_lost() {
-        let changes: [fn(&mut PartitionState); 3] = [
-            |state| state.isr.push(broker(ME)),
-            |state| state.elr.push(broker(ME)),
-            |state| state.update_condition(broker(3), |condition| condition.availability = Availability::Unusable),
-        ];
+    async fn a_replica_keeps_records_that_make_it_eligible() {
+        let changes: [fn(&mut PartitionState); 2] =
+            [|state| state.isr.push(broker(ME)), |state| state.elr.push(broker(ME))];
         for change in changes {
             let (mut test, tp) = begin_copy(9).await;
             test.change(tp, |state| {
@@ -387,5 +399,39 @@ mod tests {
             .await;
             assert_eq!(send(&test, tp, None, 9), 3);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_asks_for_a_new_log_instead_of_truncating_corrupt_records_that_the_leader_has() {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(1, &[2, 3, ME], &[]).await, 0);
+        let value = "x".repeat(100_000);
+        assert_eq!([(); 2].map(|()| send(&test, tp, Some(&value), 0)), [1, 2]);
+        let segment = test.disk.files().into_iter().find(|file| file.extension().is_some_and(|e| e == "log")).unwrap();
+        // The base offset of each batch.
+        for byte in [6, batch(&[&value]).len() as u64 + 6] {
+            test.disk.flip_bit(&segment, byte, 0).unwrap();
+        }
+        test.change(tp, |state| state.leader = Some(broker(3))).await;
+        let (_, fetch) = test.partition(tp).follower_fetch(BrokerEpoch::new(11)).unwrap();
+        let response = LeaderResponse {
+            position: (&fetch).into(),
+            high_watermark: Offset::new(1),
+            log_start_offset: Offset::ZERO,
+            diverging: Some(EpochEnd { epoch: LeaderEpoch::new(0), end: Offset::new(1) }),
+            records: None,
+        };
+        assert!(test.partition(tp).on_leader_response(&response, &[], &[]).is_err());
+        let reports = test.partitions.replica_reports(&test.partitions.faults());
+        assert_eq!((test.log_end(tp), reports[&tp].availability), (2, Availability::Unrepairable));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_asks_for_a_new_log_if_its_leader_has_the_only_other_copy() {
+        let (mut test, tp) = begin_copy(9).await;
+        test.change(tp, |state| (state.leader, state.isr) = (Some(broker(3)), vec![broker(3)])).await;
+        assert_eq!(send(&test, tp, None, 9), 2);
+        let reports = test.partitions.replica_reports(&test.partitions.faults());
+        assert_eq!(reports[&tp].availability, Availability::Unrepairable);
     }
 }

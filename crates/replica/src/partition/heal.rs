@@ -4,8 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_storage::{CorruptRange, FileRead, GiveUpError, GiveUpJob, HealJob, Healed, Log, LogError, Pruned};
-use highwater_types::{BrokerId, LeaderEpoch, Offset, UncleanElection};
+use highwater_replication_core::Follower;
+use highwater_storage::{CorruptRange, FileRead, GiveUpError, GiveUpJob, HealError, HealJob, Healed, Log, LogError};
+use highwater_tier::Tier;
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition, UncleanElection};
 
 use super::{Partition, PartitionError};
 
@@ -20,25 +22,42 @@ pub(crate) struct HealPlan {
     pub(crate) is_last_resort: bool,
 }
 
-impl Partition {
+/// The access of the repair task to a partition. It can replace corrupt and unreadable records, and nothing else.
+pub struct RepairHandle {
+    partition: Arc<Partition>,
+}
+
+impl RepairHandle {
+    pub(crate) fn tp(&self) -> TopicPartition {
+        self.partition.tp
+    }
+
+    /// See [`Partition::corruption_in_tier`].
+    pub(crate) fn corruption_in_tier(&self) -> Option<(CorruptRange, Tier)> {
+        self.partition.corruption_in_tier()
+    }
+
     /// Returns the first corrupt range that ends after `after`. `None` if there is none, or if the partition has no leader.
     pub(crate) fn next_corruption_to_heal(&self, after: Offset) -> Option<HealPlan> {
-        let state = self.lock();
+        let state = self.partition.lock();
         let range = *state.log.open()?.corrupt_ranges().iter().find(|range| range.end > after)?;
         let view = state.role.view()?;
         let leader = view.leader?;
         let is_last_resort = view.unusable.contains(&leader);
         let followers = view.replicas.iter().copied().filter(|broker| is_last_resort && *broker != leader);
-        let peers = std::iter::once(leader).chain(followers).filter(|broker| *broker != self.context.me).collect();
+        let peers =
+            std::iter::once(leader).chain(followers).filter(|broker| *broker != self.partition.context.me).collect();
         Some(HealPlan { range, peers, leader_epoch: view.leader_epoch, is_last_resort })
     }
 
     /// Returns the first corrupt range of a leader's log, with the leader epoch and the current time. `None` if the
-    /// topic's policy for unclean elections forbids to go on without lost records.
+    /// topic's policy for unclean elections forbids to go on without lost records, and until the metadata shows this
+    /// leader as unusable: former replicas learn only from the metadata that they must keep their logs.
     pub fn corruption_to_give_up(&self) -> Option<(CorruptRange, LeaderEpoch, Duration)> {
-        let state = self.lock();
+        let state = self.partition.lock();
         let leader = state.role.leader().filter(|_| state.config.unclean_election != UncleanElection::None)?;
-        Some((state.log.open()?.corruption()?, leader.leader_epoch(), self.context.clock.now()))
+        state.role.view().filter(|view| view.unusable.contains(&self.partition.context.me))?;
+        Some((state.log.open()?.corruption()?, leader.leader_epoch(), self.partition.context.clock.now()))
     }
 
     /// Returns whether no replica can repair a corrupt range: this broker leads in `epoch`, and every other replica has
@@ -63,7 +82,7 @@ impl Partition {
         noted: Duration,
         lacking: &[BrokerId],
     ) -> bool {
-        let state = self.lock();
+        let state = self.partition.lock();
         let waits_for_disks = state.config.unclean_election != UncleanElection::Proactive;
         let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch);
         leader.is_some_and(|leader| leader.is_only_copy_from(range.start, noted, lacking, waits_for_disks))
@@ -71,15 +90,101 @@ impl Partition {
 
     /// See [`highwater_storage::Log::begin_give_up`]. Returns `None` if the log is not open.
     pub(crate) fn begin_give_up(&self, range: CorruptRange) -> Option<Result<GiveUpJob, GiveUpError>> {
-        Some(self.lock().log.open()?.begin_give_up(range))
+        Some(self.partition.lock().log.open()?.begin_give_up(range))
     }
 
     /// See [`highwater_storage::Log::correct_corruption`].
     pub(crate) fn correct_corruption(&self, noted: CorruptRange, found: &[CorruptRange]) -> std::io::Result<()> {
-        self.with_state(|state, wakeups| {
+        self.partition.with_state(|state, wakeups| {
             wakeups.report_unusable();
             state.log.open_mut().map_or(Ok(()), |log| log.correct_corruption(noted, found))
         })
+    }
+
+    /// Makes the first unreadable segment readable, if there is one: see [`highwater_storage::SalvageJob`]. Unreadable
+    /// blocks are discarded only once this replica has left the ISR, and an intact one leads.
+    pub(crate) async fn salvage(&self) -> Result<(), LogError> {
+        if self.partition.lock().log.open().and_then(Log::unreadable).is_none() {
+            return Ok(());
+        }
+        let _files = self.partition.lock_files().await;
+        let (job, may_discard) = {
+            let mut state = self.partition.lock();
+            let may_discard = state.role.view().is_some_and(|view| {
+                !view.isr.contains(&self.partition.context.me)
+                    && view.leader.is_some_and(|leader| !view.unusable.contains(&leader))
+            });
+            (state.log.open_mut().ok_or(LogError::Closed)?.begin_salvage()?, may_discard)
+        };
+        let Some(job) = job else { return Ok(()) };
+        let salvaged = job.run(may_discard).await.inspect_err(|_| self.abandon_heal()).map_err(LogError::Io)?;
+        self.partition.with_state(|state, wakeups| {
+            state.log.open_mut().ok_or(LogError::Closed)?.finish_salvage(salvaged);
+            wakeups.report_unusable();
+            Ok(())
+        })
+    }
+
+    /// Lets `run` replace a corrupt range. Returns the part of the range that it has replaced.
+    pub(crate) async fn write_range<F: Future<Output = Result<Healed, HealError>>>(
+        &self,
+        range: CorruptRange,
+        run: impl FnOnce(HealJob) -> F,
+    ) -> Result<CorruptRange, String> {
+        let _files = self.partition.lock_files().await;
+        let job = self.begin_heal(range).map_err(|error| error.to_string())?;
+        match run(job).await {
+            Ok(healed) => {
+                let replaced = healed.range();
+                if self.finish_heal(healed) { Ok(replaced) } else { Err("the log was truncated meanwhile".to_owned()) }
+            }
+            Err(error) => {
+                self.abandon_heal();
+                if let HealError::BeginsEarlier { range, at } = error {
+                    self.partition.note_corruption(CorruptRange { start: at, end: range.start });
+                }
+                if let HealError::NotIdentical(range) = error {
+                    self.note_unrepairable(range);
+                }
+                Err(error.to_string())
+            }
+        }
+    }
+
+    fn begin_heal(&self, range: CorruptRange) -> Result<HealJob, PartitionError> {
+        self.partition.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
+    }
+
+    /// Notes that a peer's batches for `range` are not the lost ones, so that the controllers are told.
+    fn note_unrepairable(&self, range: CorruptRange) {
+        self.partition.with_state(|state, wakeups| {
+            state.log.note_unrepairable(range.start);
+            wakeups.report_unusable();
+        });
+    }
+
+    /// Takes the result of a repair. Returns false if the range was truncated meanwhile.
+    fn finish_heal(&self, healed: Healed) -> bool {
+        self.partition.with_state(|state, wakeups| {
+            let Some(log) = state.log.open_mut() else { return false };
+            let mattered = log.finish_heal(healed);
+            if mattered {
+                wakeups.report_unusable();
+            }
+            mattered
+        })
+    }
+
+    fn abandon_heal(&self) {
+        if let Some(log) = self.partition.lock().log.open_mut() {
+            log.abandon_heal();
+        }
+    }
+}
+
+impl Partition {
+    pub fn repair_handle(self: &Arc<Self>) -> RepairHandle {
+        RepairHandle { partition: Arc::clone(self) }
     }
 
     /// Plans a read of the log's files that verifies committed records in `offsets`, in any role. Returns `None` if
@@ -94,58 +199,6 @@ impl Partition {
         let from = offsets.start.max(log.start_offset());
         let below = offsets.end.min(log.end_offset());
         (from < below.min(state.high_watermark())).then(|| log.read_file(from, below, max_bytes, true))
-    }
-
-    /// See [`highwater_storage::Log::begin_heal`].
-    pub(crate) fn begin_heal(&self, range: CorruptRange) -> Result<HealJob, PartitionError> {
-        self.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
-    }
-
-    /// Makes the first unreadable segment readable, if there is one: see [`highwater_storage::SalvageJob`]. Unreadable
-    /// blocks are discarded only once this replica has left the ISR, and an intact one leads.
-    pub(crate) async fn salvage(self: &Arc<Self>) -> Result<(), LogError> {
-        if self.lock().log.open().and_then(Log::unreadable).is_none() {
-            return Ok(());
-        }
-        let _files = self.lock_files().await;
-        let (job, may_discard) = {
-            let mut state = self.lock();
-            let may_discard = state.role.view().is_some_and(|view| {
-                !view.isr.contains(&self.context.me)
-                    && view.leader.is_some_and(|leader| !view.unusable.contains(&leader))
-            });
-            (state.log.open_mut().ok_or(LogError::Closed)?.begin_salvage()?, may_discard)
-        };
-        let Some(job) = job else { return Ok(()) };
-        let salvaged = job.run(may_discard).await.inspect_err(|_| self.abandon_heal()).map_err(LogError::Io)?;
-        self.with_state(|state, wakeups| {
-            state.log.open_mut().ok_or(LogError::Closed)?.finish_salvage(salvaged);
-            wakeups.report_unusable();
-            Ok(())
-        })
-    }
-
-    /// See [`highwater_storage::Log::swap_pruned`].
-    pub(crate) fn swap_pruned(&self, pruned: Pruned) -> Result<bool, LogError> {
-        self.lock().log.open_mut().ok_or(LogError::Closed)?.swap_pruned(pruned)
-    }
-
-    /// Takes the result of a repair. Returns false if the range was truncated meanwhile.
-    pub(crate) fn finish_heal(&self, healed: Healed) -> bool {
-        self.with_state(|state, wakeups| {
-            let Some(log) = state.log.open_mut() else { return false };
-            let mattered = log.finish_heal(healed);
-            if mattered {
-                wakeups.report_unusable();
-            }
-            mattered
-        })
-    }
-
-    pub(crate) fn abandon_heal(&self) {
-        if let Some(log) = self.lock().log.open_mut() {
-            log.abandon_heal();
-        }
     }
 
     /// Notes that the controller does not count this log as a full copy (any more), so that the doubt need not be
@@ -166,19 +219,20 @@ impl Partition {
         let unreadable =
             || log.unreadable().map(|range| format!("the disk can't read the segment with {range}").into());
         let incomplete = || log.lost_files().cloned();
-        let steps_back = || state.step_back_reason(self).map(Arc::from);
-        let uncreated =
-            || log.lacks_for_files().map(|what| format!("the log's files can't be created: no free {what}").into());
+        let steps_back = || state.step_back_reason(self);
+        let stalled = state.role.follower().filter(|follower| follower.needs_new_log());
+        let outdated = || stalled.map(|_| "the leader has compacted records that this replica has yet to fetch".into());
         offline
             .or_else(incomplete)
             .or_else(|| log.failure())
             .or_else(corrupt)
             .or_else(unreadable)
-            .or_else(uncreated)
+            .or_else(outdated)
+            .or_else(|| log.has_lost_state().then(|| "the log has lost leader epochs or producer states".into()))
             .or_else(steps_back)
     }
 
-    /// Returns whether the log has failed although its data dir works: it has run out of file descriptors.
+    /// Returns whether the log has failed although its data dir works: a read has failed, or file descriptors ran out.
     pub(crate) fn needs_recovery(&self) -> bool {
         let state = self.lock();
         state.log.open().is_some_and(|log| log.failure().is_some() && log.config().status.offline_reason().is_none())
@@ -190,6 +244,18 @@ impl Partition {
         let mut state = self.lock();
         let why = state.log.open().filter(|log| !log.is_syncing()).and_then(Log::failure);
         why.and_then(|why| state.log.take(why)).is_some()
+    }
+
+    /// Notes that a read error has kept the log from being opened, so that the replica asks for a new one.
+    pub(crate) fn note_unreadable(&self) {
+        self.lock().log.is_unreadable = true;
+    }
+
+    /// Returns whether the replica asks for a new log, because its own is
+    /// [unrepairable](highwater_metadata::Availability::Unrepairable) or unreadable.
+    pub fn is_unrepairable(&self) -> bool {
+        let state = self.lock();
+        state.log.is_unrepairable() || state.role.follower().is_some_and(Follower::needs_new_log)
     }
 
     /// Returns whether the log can't be opened.

@@ -1,5 +1,5 @@
 //! Asserts in debug builds that the role, the log and the waiting requests of a partition agree whenever its lock is
-//! free. The log and the roles check their own invariants.
+//! free. The log and the roles check their own invariants. [`super::safety`] has the checks of all builds.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
@@ -85,21 +85,10 @@ impl LockedState {
     }
 
     fn check_log(&self, tp: TopicPartition, log: &Log) {
-        let start = log.start_offset();
         let end = log.end_offset();
-        let high_watermark = self.high_watermark();
         let awaited = self.waiting.last_awaited();
-        invariant!(
-            start <= high_watermark && high_watermark <= end,
-            "{tp} has the offsets {start}..{end}, and its role has the high watermark {high_watermark}"
-        );
         invariant!(awaited <= Some(end), "{tp} ends at {end}, and a producer waits for {awaited:?}");
-        if let Some(leader) = self.role.leader() {
-            let latest = log.epochs().latest();
-            invariant!(
-                leader.log_end() == end && latest <= Some(leader.leader_epoch()),
-                "{tp} ends at {end} in leader epoch {latest:?}, and has {leader:?}"
-            );
-        }
+        let positions = self.check_positions(log);
+        invariant!(positions.is_ok(), "{tp}: {positions:?}");
     }
 }

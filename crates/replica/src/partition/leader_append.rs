@@ -2,7 +2,7 @@
 
 use highwater_metadata::Writer;
 use highwater_record::Batch;
-use highwater_replication_core::Leader;
+use highwater_replication_core::{AckOutcome, Leader};
 use highwater_storage::{AppendError, Appended};
 use highwater_types::LeaderEpoch;
 use highwater_types::mutation::{self, Mutation};
@@ -48,8 +48,8 @@ impl LockedState {
     ///
     /// **Invariants**
     /// - After an error the log ends where it ended before. So every check comes before step 2, and no step after it
-    ///   can fail. Only if the write itself failed may some of the records be on the disk: the error says then that the
-    ///   outcome is unknown. Only of mirrored batches may the log keep the first ones.
+    ///   can fail. Only if the write itself or a safety check failed may records be on the disk: the error says then
+    ///   that the outcome is unknown. Only of mirrored batches may the log keep the first ones.
     /// - The `Leader` knows the log's end whenever the lock is free. Otherwise a follower could acknowledge records
     ///   that the `Leader` has never heard of.
     /// - The caller holds the partition's lock from before its own checks until it has queued its waiter. So no other
@@ -108,6 +108,9 @@ impl LockedState {
             wakeups.request_flush();
         }
         self.apply_effects(partition, effects, wakeups);
+        if self.log.violation().is_some() {
+            return Err(PartitionError::NotAcknowledged(AckOutcome::LeadershipLost));
+        }
         appended
     }
 }

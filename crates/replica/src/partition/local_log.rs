@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_storage::{Log, LogFiles, SyncJob};
+use highwater_types::invariant::Violation;
 use highwater_types::{LeaderEpoch, Offset};
 use tokio::sync::oneshot;
 
@@ -26,6 +27,14 @@ pub(super) struct LocalLog {
     is_to_be_moved: bool,
     /// Set while the log is out of the partition, because it changes its data dir, and after that has failed.
     moving: Option<MovingLog>,
+    /// A corrupt offset for which a peer's batch was not identical to the lost one.
+    unrepairable_at: Option<Offset>,
+    /// A read error has kept the log from being opened.
+    pub(super) is_unreadable: bool,
+    /// The safety check that has failed. The log is not used again in this process.
+    violation: Option<Violation>,
+    /// The log after a violation. It is only flushed, which completes its files and unpins the journal.
+    halted: Option<Box<Log>>,
 }
 
 #[derive(Default)]
@@ -104,9 +113,27 @@ impl LocalLog {
         self.open().map_or_else(|| self.moving.as_ref()?.latest_epoch, |log| log.epochs().latest())
     }
 
+    /// Returns the log, if it is open or [halted](Self::halt).
+    pub fn syncable(&mut self) -> Option<&mut Log> {
+        if let Storage::Open(log) = &mut self.storage { Some(log) } else { self.halted.as_deref_mut() }
+    }
+
+    /// Takes the open log out for good. The next sync creates its files, if it has only a placeholder.
+    pub fn halt(&mut self, violation: Violation) {
+        self.halted = self.take(violation.to_string().into());
+        self.violation = Some(violation);
+        if let Some(log) = &mut self.halted {
+            log.request_flush();
+        }
+    }
+
+    pub fn violation(&self) -> Option<&Violation> {
+        self.violation.as_ref()
+    }
+
     /// Calls `begin`, unless the log must not begin a sync now.
     pub fn begin_sync(&mut self, begin: fn(&mut Log) -> Option<SyncJob>) -> Option<SyncJob> {
-        if self.is_to_be_moved { None } else { begin(self.open_mut()?) }
+        if self.is_to_be_moved { None } else { begin(self.syncable()?) }
     }
 
     /// Returns a receiver that resolves when the running sync has ended. `None` if no sync is running.
@@ -148,10 +175,23 @@ impl LocalLog {
         self.open().is_some_and(|log| {
             self.files_checked_at.unwrap_or(Offset::ZERO) == log.end_offset()
                 && !self.file_was_missing
+                && !log.has_lost_state()
                 && !log.is_failed()
                 && log.corruption().is_none()
                 && !log.has_deferred_work()
         })
+    }
+
+    pub fn note_unrepairable(&mut self, offset: Offset) {
+        self.unrepairable_at = Some(offset);
+    }
+
+    /// Returns whether only a new copy repairs the log: it is unreadable, it has lost state, or the offset that was
+    /// [noted](Self::note_unrepairable) last is still corrupt.
+    pub fn is_unrepairable(&self) -> bool {
+        let Some(log) = self.open() else { return self.is_unreadable };
+        let is_corrupt = |offset| log.corrupt_ranges().iter().any(|range| range.contains(offset));
+        log.has_lost_state() || self.unrepairable_at.is_some_and(is_corrupt)
     }
 
     pub fn note_missing_file(&mut self) {
@@ -207,6 +247,7 @@ impl LocalLog {
 
     /// Syncs everything and closes the log. Blocks.
     pub fn close(&mut self, high_watermark: Offset) -> Result<(), PartitionError> {
+        self.halted = None;
         match std::mem::take(&mut self.storage) {
             Storage::Open(mut log) => log.flush_and_close(high_watermark).map_err(PartitionError::from),
             Storage::Unusable(why) => Err(PartitionError::Unusable(why)),
@@ -216,6 +257,7 @@ impl LocalLog {
 
     /// Closes the log without a sync, because it is deleted.
     pub fn discard(&mut self) {
+        self.halted = None;
         self.storage = Storage::Closed;
     }
 }

@@ -9,11 +9,15 @@ use highwater_coordination::ProducerIdentity;
 use highwater_metadata::{TopicMirror, Writer};
 use highwater_record::{Batch, EndTransactionMarker, TransactionResult};
 use highwater_replication_core::EpochEnd;
-use highwater_types::{LeaderEpoch, Offset, ProducerId};
+use highwater_storage::ProducerDescription;
+use highwater_types::{IsolationLevel, LeaderEpoch, Offset, OffsetAt, ProducerId, TopicPartition};
 
 use super::fetch::last_stable;
 use super::leader_append::{LeaderRecords, check_min_isr};
-use super::{Acks, EndedBy, FetchFrom, LockedState, Partition, PartitionError, TransactionEnd};
+use super::{
+    Acks, EndedBy, FetchFrom, FoundOffset, LeaderPositions, LockedState, Partition, PartitionError, PartitionRead,
+    ReadBounds, TransactionEnd,
+};
 
 /// The mirror pauses a partition that has this many bytes above its high watermark, so that its followers stay in sync.
 const UNCOMMITTED_BYTES_MAX: u64 = 4 << 20;
@@ -33,16 +37,60 @@ pub struct MirrorPosition {
     pub is_backlogged: bool,
 }
 
+/// A mirror's access to a partition: it reads like a consumer, and is the only way to change a mirrored log.
+#[derive(Clone)]
+pub struct MirrorHandle(Arc<Partition>);
+
 impl Partition {
+    pub fn for_mirror(self: &Arc<Self>) -> MirrorHandle {
+        MirrorHandle(Arc::clone(self))
+    }
+}
+
+impl MirrorHandle {
+    pub fn tp(&self) -> TopicPartition {
+        self.0.tp()
+    }
+
+    /// Returns whether this is a handle of `partition`, and not of a replica that it has replaced.
+    pub fn is_for(&self, partition: &Arc<Partition>) -> bool {
+        Arc::ptr_eq(&self.0, partition)
+    }
+
+    /// See [`Partition::leader_positions`].
+    pub fn leader_positions(&self) -> Result<LeaderPositions, PartitionError> {
+        self.0.leader_positions()
+    }
+
+    /// See [`Partition::fetch`].
+    pub fn fetch(&self, from: &FetchFrom, bounds: ReadBounds<'_>) -> Result<PartitionRead, PartitionError> {
+        self.0.fetch(from, bounds, None)
+    }
+
+    /// See [`Partition::find_offset`].
+    pub async fn find_offset(&self, at: OffsetAt, isolation: IsolationLevel) -> Result<FoundOffset, PartitionError> {
+        self.0.find_offset(LeaderEpoch::NONE, at, isolation).await
+    }
+
+    /// See [`Partition::producers`].
+    pub fn producers(&self) -> Result<Vec<ProducerDescription>, PartitionError> {
+        self.0.producers()
+    }
+
+    /// Like [`Partition::delete_records`], for records that the source has deleted, whatever `cleanup.policy` says.
+    pub async fn delete_mirrored(&self, before: Offset) -> Result<Offset, PartitionError> {
+        self.0.delete_for(Writer::Mirror, Some(before)).await
+    }
+
     /// Fails unless this broker leads the partition in `epoch`, and could append mirrored records now.
     pub fn mirror_position(&self, epoch: LeaderEpoch) -> Result<MirrorPosition, PartitionError> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.check_writer(Writer::Mirror)?;
         let log_start = state.log_start();
         let uploaded = state.uploaded_end();
-        let (leader, log) = state.as_leader(self.context.me, epoch)?;
+        let (leader, log) = state.as_leader(self.0.context.me, epoch)?;
         check_min_isr(leader)?;
-        log.check_appendable().map_err(|error| self.append_rejected(error))?;
+        log.check_appendable().map_err(|error| self.0.append_rejected(error))?;
         let high_watermark = leader.high_watermark();
         let log_end = log.end_offset();
         let waits = |from: Offset, to: Offset, max| from < to && log.estimate_bytes(from, to) > max;
@@ -56,17 +104,17 @@ impl Partition {
     pub fn append_mirrored(&self, epoch: LeaderEpoch, batches: &[Batch]) -> Result<(), PartitionError> {
         let records = LeaderRecords::Mirrored(batches);
         let appended =
-            self.with_state(|state, wakeups| state.append_as_leader(self, epoch, Acks::All, records, wakeups))?;
+            self.0.with_state(|state, wakeups| state.append_as_leader(&self.0, epoch, Acks::All, records, wakeups))?;
         let count = batches.iter().map(|batch| u64::try_from(batch.header().record_count).unwrap_or(0)).sum();
-        self.counters.appended(appended.bytes, count);
-        self.client_bytes.add(appended.bytes);
+        self.0.counters.appended(appended.bytes, count);
+        self.0.client_bytes.add(appended.bytes);
         Ok(())
     }
 
     /// Returns the offset from which clients have written to a promoted partition that this broker leads. If the local log
     /// has no mirrored records any more, returns its start.
     pub fn cut_offset(&self) -> Option<Offset> {
-        self.lock().cut_offset()
+        self.0.lock().cut_offset()
     }
 
     /// Aborts the transactions that were open at the source when the partition was promoted. No coordinator here would
@@ -74,7 +122,7 @@ impl Partition {
     pub async fn abort_mirrored_transactions(&self, is_own: impl Fn(ProducerId) -> bool) -> Result<(), PartitionError> {
         let mut producers = self.producers()?;
         {
-            let state = self.lock();
+            let state = self.0.lock();
             state.check_writer(Writer::Clients)?;
             let Some(promotion) = state.mirror.as_deref().and_then(TopicMirror::promotion_epoch) else { return Ok(()) };
             let epochs = state.log.get()?.epochs();
@@ -87,7 +135,7 @@ impl Partition {
             let producer = ProducerIdentity { id: open.producer_id, epoch: open.epoch };
             let marker =
                 EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch: open.coordinator_epoch };
-            self.write_marker(&TransactionEnd { producer, marker, by: EndedBy::Administrator }).await?;
+            self.0.write_marker(&TransactionEnd { producer, marker, by: EndedBy::Administrator }).await?;
         }
         Ok(())
     }
@@ -164,10 +212,9 @@ mod tests {
     use bytes::Bytes;
     use highwater_metadata::{MirrorState, Record};
     use highwater_record::{split, stamp};
-    use highwater_types::{ErrorCode, IsolationLevel, ProducerEpoch, TopicPartition};
+    use highwater_types::{ErrorCode, ProducerEpoch};
 
     use super::*;
-    use crate::partition::ReadBounds;
     use crate::testing::{ME, MIRROR_EPOCH, TestReplicas, batch, eventually, producer_batch};
 
     fn mirrored(batch: Bytes, offset: i64) -> Vec<Batch> {
@@ -182,7 +229,7 @@ mod tests {
         test.replay(Record::TopicMirrorChanged { topic: tp.topic, mirror });
         test.apply().await;
         let early = test.append(tp, Acks::All, None, batch(&["early"])).await.unwrap_err();
-        assert!(early.code().is_retriable() && test.partition(tp).mirror_position(MIRROR_EPOCH).is_err());
+        assert!(early.code().is_retriable() && test.partition(tp).for_mirror().mirror_position(MIRROR_EPOCH).is_err());
         test.change(tp, |state| state.leader_epoch = MIRROR_EPOCH.next()).await;
     }
 
@@ -192,7 +239,7 @@ mod tests {
         let tp = test.create_mirrored_topic(&[ME], &[("retention.ms", "1"), ("segment.ms", "1")]).await;
         let partition = test.partition(tp);
         let source_batch = || producer_batch((7, 0), 0, &["a", "b"], true);
-        partition.append_mirrored(MIRROR_EPOCH, &mirrored(source_batch(), 0)).unwrap();
+        partition.for_mirror().append_mirrored(MIRROR_EPOCH, &mirrored(source_batch(), 0)).unwrap();
         eventually(|| test.high_watermark(tp) == 2).await;
 
         for rejected in [batch(&["c"]), source_batch()] {
@@ -209,7 +256,7 @@ mod tests {
         for _ in 0..2 {
             partition.apply_retention(highwater_types::TimestampMs::new(i64::MAX / 2));
         }
-        let position = partition.mirror_position(MIRROR_EPOCH).unwrap();
+        let position = partition.for_mirror().mirror_position(MIRROR_EPOCH).unwrap();
         assert_eq!((position.log_start, position.log_end), (Offset::ZERO, Offset::new(2)));
     }
 
@@ -225,7 +272,7 @@ mod tests {
             };
             test.replay(Record::TopicMirrorChanged { topic: tp.topic, mirror });
             test.apply().await;
-            partition.append_mirrored(MIRROR_EPOCH, &mirrored(batch(&["a"]), offset)).unwrap();
+            partition.for_mirror().append_mirrored(MIRROR_EPOCH, &mirrored(batch(&["a"]), offset)).unwrap();
             let plan =
                 partition.lock().log.open().unwrap().read(Offset::new(offset), Offset::new(offset + 1), 1 << 20, true);
             assert_eq!(plan.unwrap().cached_bytes().is_some(), has_caught_up);
@@ -237,7 +284,10 @@ mod tests {
         let mut test = TestReplicas::start().await;
         let tp = test.create_mirrored_topic(&[ME], &[]).await;
         let partition = test.partition(tp);
-        partition.append_mirrored(MIRROR_EPOCH, &mirrored(producer_batch((7, 0), 0, &["a", "b"], true), 0)).unwrap();
+        partition
+            .for_mirror()
+            .append_mirrored(MIRROR_EPOCH, &mirrored(producer_batch((7, 0), 0, &["a", "b"], true), 0))
+            .unwrap();
         let source_epoch = LeaderEpoch::new(3);
         let fetch = |offset| {
             let from = FetchFrom {
@@ -257,9 +307,9 @@ mod tests {
         assert_eq!(partition.epoch_end(LeaderEpoch::NONE, source_epoch).unwrap().unwrap().end, Offset::MAX);
 
         promote(&mut test, tp).await;
-        assert!(partition.append_mirrored(MIRROR_EPOCH.next(), &mirrored(batch(&["late"]), 2)).is_err());
+        assert!(partition.for_mirror().append_mirrored(MIRROR_EPOCH.next(), &mirrored(batch(&["late"]), 2)).is_err());
         test.append(tp, Acks::All, None, batch(&["c"])).await.unwrap();
-        partition.abort_mirrored_transactions(|_| true).await.unwrap();
+        partition.for_mirror().abort_mirrored_transactions(|_| true).await.unwrap();
         assert_eq!((fetch(2), fetch(3)), (Ok(4), Err(ErrorCode::LogTruncated)));
         let end = partition.epoch_end(LeaderEpoch::NONE, source_epoch).unwrap();
         assert_eq!(end, Some(EpochEnd { epoch: source_epoch, end: Offset::new(2) }));

@@ -42,6 +42,7 @@ mod rejected_batches;
 mod retention;
 mod role;
 mod role_state;
+mod safety;
 mod snapshot;
 mod stall;
 mod subscription;
@@ -82,14 +83,15 @@ pub use fetch_waiters::{FetchWaiter, FetchWatch};
 pub use files::MISSING_FILE_PAUSE;
 pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
 pub(crate) use heal::HealPlan;
+pub use heal::RepairHandle;
 pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
-pub use mirror::MirrorPosition;
+pub use mirror::{MirrorHandle, MirrorPosition};
 pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
 pub(crate) use role::Assignment;
 pub use snapshot::SnapshotReader;
 pub use subscription::{ChangedPartitions, PartitionChange, Subscription};
-pub(crate) use tier::{Activity, Preparation, TierTerm, TierView, UploadPlan};
+pub(crate) use tier::{Activity, Preparation, TierHandle, TierTerm, TierView, UploadPlan};
 pub use verifications::{InTransaction, TransactionGuard, Verification, Verifier};
 
 use crate::clock::Clock;
@@ -178,9 +180,8 @@ struct LockedState {
     waiting: WaitingRequests,
     log: LocalLog,
     config: Arc<TopicConfig>,
-    /// The metadata was restored from an older copy, and the bucket may have newer configs. Until they are known, neither
-    /// retention nor compaction removes records.
-    awaits_configs: bool,
+    /// The metadata was restored from an older copy, and the topic may have been tiered after that copy was made.
+    may_have_lost_tier: bool,
     /// First records of transactions, until the transaction's coordinator has confirmed that the partition takes part.
     awaiting_verification: Verifications<ToAppend>,
     written_markers: marker::WrittenMarkers,
@@ -240,7 +241,7 @@ impl Partition {
                 waiting: WaitingRequests::default(),
                 log,
                 config,
-                awaits_configs: false,
+                may_have_lost_tier: false,
                 awaiting_verification: Verifications::default(),
                 written_markers: marker::WrittenMarkers::default(),
                 rejected_batches: RejectedBatches::default(),
@@ -286,10 +287,13 @@ impl Partition {
         StateGuard::lock(self)
     }
 
-    /// Runs `work` under the lock. Wakes the tasks that `work` has collected after the lock is released.
+    /// Runs `work` and the [safety checks](safety) under the lock. Wakes the collected tasks after its release.
     fn with_state<T>(&self, work: impl FnOnce(&mut LockedState, &mut DeferredWakeups) -> T) -> T {
         let mut wakeups = DeferredWakeups::default();
-        let result = work(&mut self.lock(), &mut wakeups);
+        let mut state = self.lock();
+        let result = work(&mut state, &mut wakeups);
+        state.halt_if_unsafe(self, &mut wakeups);
+        drop(state);
         wakeups.run(self);
         result
     }
@@ -416,6 +420,9 @@ impl LockedState {
     /// Carries out what the leader's state machine decided: sends an ISR proposal, and completes the requests that a
     /// higher high watermark allows.
     fn apply_effects(&mut self, partition: &Partition, effects: Effects, wakeups: &mut DeferredWakeups) {
+        if self.halt_if_unsafe(partition, wakeups) {
+            return;
+        }
         let Effects { high_watermark, propose_isr } = effects;
         if let Some(proposal) = propose_isr {
             let proposal = IsrProposal { partition: partition.tp, proposal };

@@ -208,13 +208,7 @@ impl Partition {
         self.delete_for(Writer::Clients, before).await
     }
 
-    /// Does the same as [`delete_records`](Self::delete_records) for records that the source of a mirrored partition has
-    /// deleted, whatever `cleanup.policy` says.
-    pub async fn delete_mirrored(&self, before: Offset) -> Result<Offset, PartitionError> {
-        self.delete_for(Writer::Mirror, Some(before)).await
-    }
-
-    async fn delete_for(&self, writer: Writer, before: Option<Offset>) -> Result<Offset, PartitionError> {
+    pub(super) async fn delete_for(&self, writer: Writer, before: Option<Offset>) -> Result<Offset, PartitionError> {
         let (start, done) = match self.begin_delete(writer, before)? {
             Deletion::Replicated(start, done) => (start, done),
             Deletion::Tiered(commit) => {

@@ -33,7 +33,7 @@ impl Partition {
     }
 
     /// Deletes the planned segments, unless the configs have changed. The metadata must have been
-    /// [confirmed](crate::Partitions::confirm_metadata) since the plan.
+    /// [confirmed](crate::Partitions::confirm_deletion) since the plan.
     pub(crate) fn delete_expired(&self, plan: &RetentionPlan) {
         self.with_state(|state, wakeups| {
             let Some(below) = state.deletable_below(self).filter(|_| state.config == plan.config) else { return };

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use highwater_metadata::{PartitionLogEnd, TopicMirror};
-use highwater_replication_core::{AliveBrokers, Follower, Leader, LeaderConfig, PartitionView, last_epoch};
+use highwater_replication_core::{
+    AliveBrokers, Follower, InheritedLog, Leader, LeaderConfig, PartitionView, last_epoch,
+};
 use highwater_storage::{AppendError, LogConfig, PageCacheUse};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicConfig};
@@ -27,10 +29,12 @@ pub(crate) struct Assignment {
     pub alive: AliveBrokers,
     /// `None`: the topic is not tiered.
     pub tier: Option<TierView>,
+    /// See [`highwater_metadata::PartitionState::compared_start`].
+    pub compared_start: Option<Offset>,
     /// The end of the snapshot from which the partition is being restored.
     pub snapshot_end: Option<Offset>,
-    /// See [`highwater_metadata::Backups::has_old_configs`].
-    pub has_old_configs: bool,
+    /// See [`highwater_metadata::ClusterImage::may_have_lost_tiers`].
+    pub may_have_lost_tier: bool,
     /// `None`: the topic has never been mirrored.
     pub mirror: Option<Arc<TopicMirror>>,
 }
@@ -71,13 +75,18 @@ impl Partition {
         (view.leader == Some(self.context.me) && latest > view.leader_epoch).then_some(latest)
     }
 
-    /// Returns where this replica's log ends, for an unclean election. `None` while it leads or follows, because the
-    /// end may still move.
+    /// Returns where this replica's log ends, for an election. `None` while it leads or follows, because the end may
+    /// still move.
     pub(crate) fn log_end_to_report(&self) -> Option<PartitionLogEnd> {
         let state = self.lock();
         let log = state.log.open().filter(|_| state.role.is_none())?;
-        let last_epoch = last_epoch(log.epochs(), log_offsets(log));
-        Some(PartitionLogEnd::new(self.tp, last_epoch, log.end_offset(), log.epochs().latest()))
+        let offsets = log_offsets(log);
+        // A log that has lost its checkpoint starts at 0 with a corrupt range, and its high watermark is a guess.
+        let may_be_guessed = log.corruption().is_some_and(|range| range.start == Offset::ZERO);
+        let high_watermark =
+            if may_be_guessed { offsets.start } else { log.checkpointed_hw().clamp(offsets.start, offsets.end) };
+        let last_epoch = last_epoch(log.epochs(), offsets);
+        Some(PartitionLogEnd::new(self.tp, last_epoch, offsets.start..offsets.end, high_watermark))
     }
 }
 
@@ -88,7 +97,7 @@ impl LockedState {
         assignment: &Assignment,
         wakeups: &mut DeferredWakeups,
     ) {
-        self.awaits_configs = assignment.has_old_configs && partition.context.tiering.is_some();
+        self.may_have_lost_tier = assignment.may_have_lost_tier && partition.context.tiering.is_some();
         self.set_tier(assignment.tier.as_ref());
         self.snapshot.assign(assignment);
         self.mirror.clone_from(&assignment.mirror);
@@ -135,6 +144,14 @@ impl LockedState {
             return;
         };
         if leader_id == partition.context.me {
+            // The controllers let a replica lead that they know to be unusable only if no better one exists.
+            if let Some(log) = self.log.open_mut().filter(|log| log.has_lost_state())
+                && view.unusable.contains(&leader_id)
+                && log.accept_lost_state().is_ok()
+            {
+                wakeups.report_unusable();
+                wakeups.request_flush();
+            }
             let Some(leader) = self.role.leader_mut().filter(|leader| leader.leader_epoch() == view.leader_epoch)
             else {
                 return self.become_leader(partition, assignment, leader_config, wakeups);
@@ -173,6 +190,13 @@ impl LockedState {
         self.set_leader_cache_bytes(partition);
         let Some(log) = self.log.open_mut() else { return };
         log.set_page_cache_use(PageCacheUse::Keep);
+        if let Some(start) = assignment.compared_start.filter(|start| *start > log.start_offset()) {
+            if let Err(error) = log.advance_start(start) {
+                tracing::warn!(partition = %partition.tp, %error, "can't adopt another replica's log start offset");
+            }
+            wakeups.request_flush();
+        }
+        let high_watermark = high_watermark.max(log.start_offset());
         match log.begin_epoch(view.leader_epoch) {
             // The disk is full. The first append will write down the epoch, which starts there in any case.
             Ok(()) | Err(AppendError::DiskFull) => {}
@@ -189,8 +213,9 @@ impl LockedState {
             wakeups.request_flush();
         }
         let ends = log_offsets(log);
+        let inherited = InheritedLog { offsets: ends, high_watermark, last_epoch: last_epoch(log.epochs(), ends) };
         let context = &partition.context;
-        let (leader, effects) = Leader::new(context.me, view, config, ends, high_watermark, alive, context.clock.now());
+        let (leader, effects) = Leader::new(context.me, view, config, inherited, alive, context.clock.now());
         tracing::debug!(
             partition = %partition.tp, epoch = %view.leader_epoch, end = %ends.end,
             "this broker leads the partition"

@@ -5,6 +5,7 @@
 //! other replicas can take writes without it: a slow replica is better than none, and a full one can say why it
 //! rejects writes.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -33,19 +34,26 @@ impl Partition {
 
 impl LockedState {
     /// Returns why this replica should give up its roles, or `None` if it should not.
-    pub(super) fn step_back_reason(&self, partition: &Partition) -> Option<&'static str> {
+    pub(super) fn step_back_reason(&self, partition: &Partition) -> Option<Arc<str>> {
         if self.leaves_full_disk(partition) {
-            return Some("the disk is full");
+            let uncreated = |what| format!("the log's files can't be created: no free {what}").into();
+            return Some(self.lacks_for_files().map_or_else(|| "the disk is full".into(), uncreated));
         }
         let is_needed = self.role.stays_online(partition.context.clock.now());
-        partition.stall_reason().filter(|_| !is_needed && self.is_spared(partition))
+        partition.stall_reason().filter(|_| !is_needed && self.is_spared(partition)).map(Arc::from)
     }
 
+    fn lacks_for_files(&self) -> Option<&'static str> {
+        self.log.open()?.lacks_for_files()
+    }
+
+    /// A log whose files can't be created is treated like one on a full disk. It is intact, so a comparison of the logs
+    /// must not pass it over.
     fn leaves_full_disk(&self, partition: &Partition) -> bool {
         let can_leave = |view: &PartitionView| {
             view.can_leave_while_full(partition.context.me, self.config.min_insync_effective(view.replication_factor))
         };
-        partition.dir().status().is_short_of_space()
+        (partition.dir().status().is_short_of_space() || self.lacks_for_files().is_some())
             && (self.role.has_left_full_disk() || self.role.view().is_some_and(can_leave))
     }
 
@@ -80,5 +88,22 @@ impl LockedState {
     fn is_spared(&self, partition: &Partition) -> bool {
         let min_insync = |view: &PartitionView| self.config.min_insync_effective(view.replication_factor);
         self.role.view().is_some_and(|view| view.can_spare(partition.context.me, min_insync(view)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, partition_of};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_log_whose_files_cant_be_created_is_usable_while_nobody_leads() {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(200, &[ME, 2, 3], &[]).await, 0);
+        test.disk.set_open_files_max(test.disk.open_files() + 1);
+        assert!(test.append(tp, Acks::Leader, None, batch(&[&"x".repeat(100_000)])).await.is_err());
+        assert!(test.partition(tp).unusable_because().unwrap().contains("no free file descriptors"));
+        test.change(tp, |state| (state.leader, state.isr) = (None, Vec::new())).await;
+        assert_eq!(test.partition(tp).unusable_because(), None);
     }
 }

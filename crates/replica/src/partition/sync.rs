@@ -30,7 +30,7 @@ impl Flushable for Partition {
         self.with_state(|state, wakeups| {
             state.log.on_sync_ended();
             // If the partition was deleted meanwhile, the log is closed, and the result of the sync does not matter.
-            let Some(log) = state.log.open_mut() else { return };
+            let Some(log) = state.log.syncable() else { return };
             if let Err(error) = result {
                 log.fail_sync(job, &error);
                 return wakeups.report_unusable();
@@ -98,7 +98,7 @@ impl Partition {
     /// Has the log's segments fsynced, so that the log does not pin the journal any more.
     pub(crate) fn flush(&self) {
         self.with_state(|state, wakeups| {
-            if let Some(log) = state.log.open_mut() {
+            if let Some(log) = state.log.syncable() {
                 log.request_flush();
                 wakeups.request_flush();
             }

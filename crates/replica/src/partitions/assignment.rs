@@ -24,14 +24,17 @@ pub(super) fn assignment(
     config: Arc<TopicConfig>,
     alive: AliveBrokers,
 ) -> Assignment {
+    let tier = TierView::new(image, tp);
     Assignment {
         view: partition_view(state),
         config,
         internal: is_internal_topic(topic.name.as_str()),
         alive,
-        tier: TierView::new(image, tp),
+        // The metadata has the log start offset of a tiered partition.
+        compared_start: state.compared_start.filter(|_| tier.is_none()),
+        tier,
         snapshot_end: image.source_snapshot(tp).map(|snapshot| snapshot.end),
-        has_old_configs: image.backups.has_old_configs(tp.topic),
+        may_have_lost_tier: image.may_have_lost_tiers() && !is_internal_topic(topic.name.as_str()),
         mirror: topic.mirror.clone(),
     }
 }
@@ -50,5 +53,7 @@ fn partition_view(state: &PartitionState) -> PartitionView {
         leader_epoch: state.leader_epoch,
         partition_epoch: state.partition_epoch,
         recovering: state.recovering,
+        unclean_epoch: state.unclean.as_ref().map(|report| report.leader_epoch),
+        has_abandoned_epochs: state.abandoned_epochs.as_ref().is_some_and(|epochs| epochs.end == state.leader_epoch),
     }
 }

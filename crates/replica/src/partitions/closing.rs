@@ -30,7 +30,6 @@ impl Partitions {
         }
         for dir in &self.dirs {
             self.close_dir(dir, &map, broker_epoch).await;
-            dir.data_dir.distrust_page_cache_if_offline();
             dir.data_dir.release();
         }
     }
@@ -54,10 +53,7 @@ impl Partitions {
         let closed: Vec<_> = stream::iter(closes).buffer_unordered(CLOSED_AT_ONCE_MAX).collect().await;
         let dir = Arc::clone(data_dir);
         if let Err(error) = run_step(data_dir, move || dir.remove_journal()).await {
-            tracing::warn!(
-                error,
-                "the journal stays: the next start reads it, and older versions may reject this data dir"
-            );
+            tracing::warn!(error, "the journal stays: the next start reads it");
         }
         if closed.iter().any(Result::is_err) || broker_epoch == BrokerEpoch::NONE {
             return;

@@ -11,14 +11,12 @@ use highwater_metadata::{
     BrokerState, ClusterImage, CopyFound, DataDirFound, DataDirsFound, LogPresence, LostStorage, PartitionState,
     ReplicaReport, last_possibly_served,
 };
-use highwater_storage::{CreatedLogs, DataDir, DataDirError, ServiceRun, run_on};
-use highwater_types::mutation::{self, Mutation};
+use highwater_storage::{DataDir, DataDirError, run_on};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::closing::close_in_order;
 use super::local_replica::{LocalReplica, Work};
-use super::never_created::LogHistory;
 use super::open::FoundLog;
 use super::{Partitions, ReplicaFaults};
 use crate::partition::Partition;
@@ -33,8 +31,6 @@ pub(super) struct FoundAtStart {
     /// Partitions with a directory in a second data dir, and the index of that data dir. These directories are not
     /// open.
     pub(super) second_directories: Vec<(TopicPartition, usize)>,
-    /// A log contradicts a page cache that has outlived the previous process.
-    pub(super) may_have_lost_writes: bool,
 }
 
 impl Partitions {
@@ -46,19 +42,13 @@ impl Partitions {
         let found_dirs = self.find_data_dirs(me);
         let dirs = DataDirsFound::new(me, &found_dirs);
         self.choose_among_two(image, dirs, &found_dirs, &mut found).await;
-        let lists = self.dirs.iter().map(|dir| dir.data_dir.take_created_logs()).zip(&found_dirs);
-        let in_use = lists.filter(|(_, dir)| dir.last_run == me.served_epoch);
-        let history = LogHistory::new(dirs, in_use.map(|(list, _)| list));
-        let mut copies: BTreeMap<TopicPartition, CopyFound> = self
+        let copies: BTreeMap<TopicPartition, CopyFound> = self
             .all()
             .iter()
             .map(|(tp, partition)| (*tp, self.copy_found(partition, &found_dirs, &found.logs)))
             .collect();
-        self.judge_copies(image, dirs, &copies, &history);
-        for tp in self.lost() {
-            copies.entry(tp).or_insert(CopyFound::Nothing);
-        }
-        self.note_run(dirs.served_max, history.next_list(me.broker_epoch, copies)).await;
+        self.judge_copies(image, dirs, &copies);
+        self.note_run(me.broker_epoch, dirs.served_max).await;
     }
 
     /// Describes each data dir, in the order of the settings. Logs them, and those that the broker `me` lacks.
@@ -67,14 +57,14 @@ impl Partitions {
         let mut found = Vec::new();
         for dir in self.data_dirs() {
             let id = dir.id();
-            let ServiceRun { broker_epoch: last_run, data_dirs } = dir.last_in_use(served_max);
+            let last_run = dir.last_in_use(served_max);
             let state = match last_run {
                 BrokerEpoch::NONE => "new",
                 _ if last_run < me.served_epoch => "from an earlier run",
                 _ => "up to date",
             };
             tracing::info!(path = %dir.path().display(), %id, state, "using a data dir");
-            found.push(DataDirFound { id, last_run, was_only_one: data_dirs == 1 });
+            found.push(DataDirFound { id, last_run });
         }
         for (id, path) in me.missing_data_dirs(&found) {
             tracing::warn!(
@@ -87,20 +77,12 @@ impl Partitions {
     }
 
     /// Compares each copy that the metadata assigns to this broker with what is on its disks, and notes what to report.
-    fn judge_copies(
-        &self,
-        image: &ClusterImage,
-        dirs: DataDirsFound,
-        copies: &BTreeMap<TopicPartition, CopyFound>,
-        history: &LogHistory,
-    ) {
+    fn judge_copies(&self, image: &ClusterImage, dirs: DataDirsFound, copies: &BTreeMap<TopicPartition, CopyFound>) {
         let me = self.context.me;
         for (tp, state) in image.partitions_of(me) {
             let copy = copies.get(&tp).copied().unwrap_or(CopyFound::Nothing);
             let presence = dirs.judge(me, state, copy);
-            let was_never_created =
-                presence.is_lost() && state.lost_storage(me).is_none() && history.never_had(tp, copy);
-            if presence != LogPresence::AsKnown && !was_never_created {
+            if presence != LogPresence::AsKnown {
                 self.update_local(tp, |replica| replica.presence = presence);
             }
         }
@@ -109,9 +91,9 @@ impl Partitions {
             reach::mark(Mark::CopyLostAtStart);
             tracing::error!(
                 partitions = lost.len(), %first, may_return = !dirs.are_complete,
-                "the data dirs lack records that this broker had when it was last online. It does not lead these \
-                 partitions, and fetches them from other replicas. If a disk is not mounted, or an older copy of a \
-                 data dir was put back, stop the broker and put the right one in its place"
+                "the data dirs lack logs that this broker was assigned when it was last online, so it fetches them \
+                 from other replicas. That is harmless if it stopped while their topic was being created. If a disk is \
+                 not mounted, or a data dir was restored from a backup, stop the broker and put the right one in place"
             );
         }
         let returned = self.returned();
@@ -134,16 +116,12 @@ impl Partitions {
         }
     }
 
-    /// Writes the current run and its list of logs into every data dir that is online.
-    async fn note_run(&self, served: BrokerEpoch, list: CreatedLogs) {
-        let list = Arc::new(list);
-        let run = ServiceRun { broker_epoch: list.run, data_dirs: self.dirs.len() as u32 };
+    /// Writes the current run into every data dir that is online.
+    async fn note_run(&self, run: BrokerEpoch, served: BrokerEpoch) {
         for data_dir in self.data_dirs().filter(|dir| dir.status().offline_reason().is_none()) {
             let dir = Arc::clone(data_dir);
             let path = data_dir.path().to_owned();
-            let list = Arc::clone(&list);
-            let note = move || dir.begin_run(run, served).and_then(|()| dir.begin_created_logs(&list));
-            let noted = run_on(&**data_dir.disk(), note).await;
+            let noted = run_on(&**data_dir.disk(), move || dir.begin_run(run, served)).await;
             let noted = noted.unwrap_or_else(|source| Err(DataDirError::Io { path, source }));
             if let Err(error) = noted {
                 data_dir.status().take_offline(&error.to_string());
@@ -189,24 +167,9 @@ impl Partitions {
         self.dirs.iter().position(|dir| Arc::ptr_eq(&dir.data_dir, data_dir))
     }
 
-    /// Returns whether this broker's log of a partition is from an older disk. `created_in` is the run that created it.
-    ///
-    /// Until the controllers have this broker's report, only the report says so. The log must not be continued in that
-    /// time either, because its fetches would let it join the ISR.
-    pub(super) fn is_from_older_disk(&self, tp: TopicPartition, created_in: BrokerEpoch, image: &ClusterImage) -> bool {
-        if mutation::is_on(Mutation::OldDiskContinuesItsLog) {
-            return false;
-        }
-        let (Some(me), Some(state)) = (image.broker(self.context.me), image.partition(tp)) else { return false };
-        let presence = self.read_local(tp, |replica| replica.presence);
-        let is_being_reported = me.fenced && presence.is_lost() && created_in < me.broker_epoch;
-        is_being_reported || (state.predates_loss(me.id, created_in) && presence != LogPresence::Returned)
-    }
-
     /// Removes from the reports what the controllers know already, as `image` shows.
     ///
-    /// A doubtful replica outside the ELR does not count as a full copy any more, unless its data dir has just returned.
-    /// It becomes one by catching up and joining the ISR.
+    /// A doubt matters only for a candidate of an election. Any other replica has to join the ISR before it counts.
     pub(super) fn drop_reported_copies(&self, image: &ClusterImage) {
         let me = self.context.me;
         let map = self.all();
@@ -216,7 +179,7 @@ impl Partitions {
             if state.is_none_or(|state| is_known(replica.presence, me, state)) {
                 replica.presence = LogPresence::AsKnown;
             }
-            let counts = |state: &PartitionState| state.elr.contains(&me) || replica.presence == LogPresence::Returned;
+            let counts = |state: &PartitionState| state.is_candidate(me) && !state.condition(me).doubtful;
             match map.get(&tp).zip(state).filter(|_| replica.is_doubtful) {
                 Some((_, state)) if counts(state) => return,
                 Some((partition, _)) => no_longer_counted.push(partition),
@@ -261,8 +224,8 @@ impl Partitions {
         self.reported_where(|replica| replica.presence == LogPresence::Returned)
     }
 
-    /// Returns the partitions whose log here may lack acknowledged records, and which the controllers still count as
-    /// full copies.
+    /// Returns the partitions whose log here may lack acknowledged records, as far as the controllers have yet to
+    /// learn that.
     pub fn doubtful(&self) -> BTreeSet<TopicPartition> {
         self.reported_where(|replica| replica.is_doubtful)
     }
@@ -292,3 +255,6 @@ async fn set_aside(data_dir: &Arc<DataDir>, tp: TopicPartition) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

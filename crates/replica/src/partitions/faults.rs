@@ -27,7 +27,12 @@ impl ReplicaFaults {
 
     fn add(&mut self, partition: &Partition) {
         if partition.unusable_because().is_some() {
-            let availability = if partition.is_unopened() { Availability::Unopened } else { Availability::Unusable };
+            let availability = match (partition.is_unopened(), partition.is_unrepairable()) {
+                (true, true) => Availability::Unreadable,
+                (true, false) => Availability::Unopened,
+                (false, true) => Availability::Unrepairable,
+                (false, false) => Availability::Unusable,
+            };
             self.unavailable.insert(partition.tp(), availability);
         }
         self.later_epochs.extend(partition.later_epoch().map(|epoch| (partition.tp(), epoch)));

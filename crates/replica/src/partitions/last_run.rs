@@ -82,8 +82,6 @@ pub struct LastRun {
     pub cluster_id: Option<String>,
     /// The broker epoch of the previous run, if it has closed all data dirs in order.
     pub clean_shutdown: Option<BrokerEpoch>,
-    /// The broker epoch of the previous run, if all data dirs still have everything that it wrote, even without an fsync.
-    pub kept_page_cache: Option<BrokerEpoch>,
     /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
     /// has ended.
     pub data_dir_lock: Option<String>,
@@ -96,14 +94,11 @@ impl LastRun {
     pub(super) fn read(opened: &[(Arc<DataDir>, OpenedDataDir)]) -> Self {
         // The run counts as clean only if all data dirs were closed in order, in the same run. New data dirs are left
         // out: if records are missing there, they are reported as lost.
-        let of_all = |run: fn(&OpenedDataDir) -> Option<BrokerEpoch>| {
-            let mut runs = opened.iter().filter(|(_, found)| !found.created).map(|(_, found)| run(found));
-            runs.next()?.filter(|first| runs.all(|other| other == Some(*first)))
-        };
+        let mut runs = opened.iter().filter(|(_, found)| !found.created).map(|(_, found)| found.was_clean);
+        let clean_shutdown = runs.next().flatten().filter(|first| runs.all(|other| other == Some(*first)));
         Self {
             cluster_id: opened.iter().find_map(|(dir, _)| dir.cluster_id()),
-            clean_shutdown: of_all(|found| found.was_clean),
-            kept_page_cache: of_all(|found| found.kept_page_cache),
+            clean_shutdown,
             data_dir_lock: opened.first().and_then(|(dir, _)| dir.lock_identity()),
             known_metadata: Vec::new(),
         }
@@ -114,14 +109,12 @@ impl LastRun {
 mod tests {
     use highwater_env::Env;
     use highwater_settings::BrokerSettings;
-    use highwater_storage::ServiceRun;
     use highwater_storage::sim::{Crash, SimDisk};
     use highwater_types::DataDirId;
 
     use super::*;
     use crate::Replicas;
-    use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, broker, eventually, partition_of, settings};
+    use crate::testing::{ME, broker, settings};
 
     const RUN: BrokerEpoch = BrokerEpoch::new(5);
 
@@ -137,7 +130,7 @@ mod tests {
     fn leave_data_dir(disk: &SimDisk, path: &str, cluster: &str, broker_epoch: BrokerEpoch, is_clean: bool) {
         let (dir, _) = DataDir::open(disk.mount(), path.as_ref(), broker(ME), DataDirId::from_u128(7), 0).unwrap();
         dir.bind_cluster(cluster).unwrap();
-        dir.begin_run(ServiceRun { broker_epoch, data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+        dir.begin_run(broker_epoch, BrokerEpoch::NONE).unwrap();
         if is_clean {
             dir.write_clean_marker(broker_epoch).unwrap();
         }
@@ -182,25 +175,5 @@ mod tests {
     async fn a_data_dir_that_is_listed_twice_is_not_blamed_on_another_process() {
         let error = start(&SimDisk::new(1), &["/data", "/data"]).await.unwrap_err();
         assert!(matches!(error, DataDirsError::ListedTwice { .. }), "{error}");
-    }
-
-    #[tokio::test]
-    async fn a_corrupt_end_of_a_log_contradicts_a_kept_page_cache() {
-        for (is_corrupt, expected) in [(false, Some(BrokerEpoch::new(11))), (true, None)] {
-            let mut test = TestReplicas::start().await;
-            let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
-            // The first record is synced with the new log. The second is only in the page cache.
-            for value in ["a", "b"] {
-                test.append(tp, Acks::All, None, batch(&[value])).await.unwrap();
-                eventually(|| test.partition(tp).positions().unwrap().0.durable.get() == 1).await;
-            }
-            let segment = test.partition(tp).dir().partition_path(tp).join("00000000000000000000.log");
-            let image = test.image.clone();
-            let disk = test.kill().await;
-            if is_corrupt {
-                disk.flip_bit(&segment, 2 * batch(&["a"]).len() as u64 - 2, 0).unwrap();
-            }
-            assert_eq!(TestReplicas::start_with(disk, image, &settings(ME)).await.last_run.kept_page_cache, expected);
-        }
     }
 }

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | `Absent` | A newer image interrupts the creation of many logs | `Postponed`, until the next image |
 //! | `Absent`, `Failed` | The log is opened or created, or that fails | `Open`, `Failed` |
-//! | `Open` | The log runs out of file descriptors, or its move to another data dir fails | `Failed` |
+//! | `Open` | A change fails for lack of descriptors or by a read error, or a move fails | `Failed` |
 //! | `Open`, `Failed` | The broker ceases to be a replica | `Absent`, and then `Kept` or `Removing` unless the topic was deleted |
 //! | `Open`, `Failed` | The log is outdated | `Removing` |
 //! | `Kept` | The log is not needed any more | `Removing` |
@@ -70,8 +70,6 @@ pub(super) struct LocalReplica {
     pub(super) presence: LogPresence,
     /// The log may lack records that it has acknowledged, and the controllers may still count it as a full copy.
     pub(super) is_doubtful: bool,
-    /// The broker has told the controllers that its page cache was kept, and has not been able to open this log yet.
-    pub(super) is_unchecked: bool,
     /// A move between data dirs has failed half way, so either may have the log that counts. No log may be opened. The
     /// next start of the broker keeps the one that was moved, and would delete a newer one.
     pub(super) is_undecided: bool,

@@ -6,7 +6,6 @@
 //! - An outdated log never fetches. A new log takes its place, and only after the old directory is gone.
 //! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
 //!   deleted once the leader has confirmed that it has the records. If the broker stops before that, it stays renamed.
-//!   If the leader is lost before its first record, a log from an older disk is put back, so that an unclean election counts it.
 //!
 //! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
 //! compares it with the metadata again, and removes it then.
@@ -15,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Fate, LeaderCopy, PartitionState, RetiredLog, Retirement};
+use highwater_metadata::{ClusterImage, Fate, LeaderCopy, RetiredLog, Retirement};
 use highwater_storage::{DataDir, DataDirError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
@@ -38,8 +37,6 @@ pub(super) enum Disposal {
     SetAside,
     /// The directory is renamed, and deleted once the leader has confirmed that it has the records.
     Replace(RetiredLog),
-    /// The log is empty. It is deleted, and the log that it has replaced is put back.
-    Revert,
 }
 
 /// The renamed directory of an outdated log, until the leader has confirmed that it has the records.
@@ -47,20 +44,6 @@ pub(super) struct ReplacedLog {
     pub(super) log: RetiredLog,
     pub(super) dir: Arc<DataDir>,
     pub(super) path: PathBuf,
-}
-
-impl ReplacedLog {
-    async fn put_back(self) {
-        let partition = self.log.partition;
-        let path = self.path.display();
-        match self.dir.put_back(partition, self.path.clone()).await {
-            Ok(()) => {
-                reach::mark(Mark::SetAsideLogPutBack);
-                tracing::info!(%partition, %path, "the leader is gone, so the log that was set aside is put back")
-            }
-            Err(error) => tracing::warn!(%partition, %path, %error, "can't put back a log that was set aside"),
-        }
-    }
 }
 
 impl Disposal {
@@ -74,7 +57,9 @@ impl Disposal {
     }
 
     pub(super) fn of_outdated(partition: &Partition, image: &ClusterImage) -> Self {
-        let mut log = retired_log(partition, Retirement::Outdated);
+        // The topic decides, because a broker that has restarted may not know of the corruption any more.
+        let is_compacted = image.topic(partition.tp().topic).is_some_and(|topic| topic.config().may_be_compacted());
+        let mut log = retired_log(partition, if is_compacted { Retirement::Refetched } else { Retirement::Outdated });
         log.observe_leader(image);
         Self::of(log.fate(image, None)).unwrap_or(Self::Replace(log))
     }
@@ -95,23 +80,18 @@ pub(super) fn retired_log(partition: &Partition, cause: Retirement) -> RetiredLo
 
 impl Partitions {
     /// Returns whether this broker's log of the partition is outdated, and has to be replaced by an empty one now.
-    pub(super) fn must_begin_empty(&self, tp: TopicPartition, image: &ClusterImage) -> bool {
+    pub(super) fn must_begin_empty(&self, partition: &Partition, image: &ClusterImage) -> bool {
+        let tp = partition.tp();
         let me = self.context.me;
         let Some(state) = image.partition(tp) else { return false };
         let Some(origin) = self.read_local(tp, LocalReplica::origin) else { return false };
-        state.leader.is_some_and(|leader| leader != me)
-            && (state.predates_replica(me, origin.leader_epoch) || self.is_from_older_disk(tp, origin.run, image))
-    }
-
-    /// Returns whether the partition has lost its leader before the log that replaces one from an older disk got a record.
-    pub(super) fn must_revert(&self, partition: &Partition, state: &PartitionState) -> bool {
-        let me = self.context.me;
-        let is_in_same_dir = |old: &ReplacedLog| Arc::ptr_eq(&old.dir, &partition.dir());
-        state.leader.is_none()
-            && state.lost_storage(me).is_some()
-            && !state.elr.contains(&me)
-            && partition.positions().is_ok_and(|(offsets, _)| offsets.end == Offset::ZERO)
-            && self.read_local(partition.tp(), |replica| replica.replaced.iter().any(is_in_same_dir))
+        if state.leader.is_none_or(|leader| leader == me) {
+            return false;
+        }
+        // The extent needs the partition's lock, and few partitions have had an unclean election.
+        let is_outdated = state.predates_replica(me, origin.leader_epoch)
+            || (state.unclean.is_some() && state.outranks_elected_log(me, origin.leader_epoch, partition.extent()));
+        is_outdated && partition.violation().is_none()
     }
 
     /// Opens or creates the log of a replica. An outdated log is set aside: its directory is only there because the
@@ -126,7 +106,7 @@ impl Partitions {
         let open = || self.open_log(tp, dir, &assignment.config, assignment.view.leader_epoch);
         let is_left_over = dir.data_dir.has_partition(tp);
         let partition = open().await.partition;
-        if !is_left_over || !self.must_begin_empty(tp, image) {
+        if !is_left_over || !self.must_begin_empty(&partition, image) {
             return partition;
         }
         let disposal = if partition.extent().latest_epoch == LeaderEpoch::NONE && !partition.is_unopened() {
@@ -137,6 +117,17 @@ impl Partitions {
         reach::mark(Mark::LeftoverLogReplaced);
         self.remove_logs(vec![(partition, disposal)]);
         open().await.partition
+    }
+
+    /// Returns the logs that are set aside for good, of the partitions that have had an unclean election.
+    pub fn set_aside_after_elections(&self) -> Vec<(TopicPartition, PathBuf)> {
+        let image = self.image();
+        let mut logs: Vec<_> = self.data_dirs().flat_map(|dir| dir.set_aside_logs()).collect();
+        logs.retain(|(tp, path)| {
+            image.partition(*tp).is_some_and(|state| state.unclean.is_some())
+                && self.read_local(*tp, |replica| replica.replaced.iter().all(|old| old.path != *path))
+        });
+        logs
     }
 
     /// Deletes the renamed logs of deleted topics, also those that were set aside for good. Call it regularly.
@@ -194,14 +185,10 @@ impl Partitions {
                 close_in_order(&partition).await;
             }
             let Some(renamed) = remove_directory(&partition, disposal).await else { return };
-            let reverted = local.lock().update(tp, |replica| {
+            local.lock().update(tp, |replica| {
                 replica.replaced.extend(renamed);
-                (disposal == Disposal::Revert && !replica.replaced.is_empty()).then(|| replica.replaced.remove(0))
+                replica.end_removal();
             });
-            if let Some(log) = reverted {
-                log.put_back().await;
-            }
-            local.lock().update(tp, LocalReplica::end_removal);
             // If this broker is a replica, its new log can be opened now.
             context.unusable.notify_one();
         });
@@ -254,4 +241,64 @@ async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Resu
         );
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_metadata::{PartitionLogEnd, PartitionState, ReplicaLogEnd, UncleanReport};
+
+    use super::*;
+    use crate::partition::Acks;
+    use crate::testing::{ME, TestReplicas, batch, broker, eventually, partition_of};
+
+    /// Returns an unverified replica without a leader. Its log has two records, of which the first is committed.
+    async fn unverified_replica() -> (TestReplicas, TopicPartition) {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
+        for value in ["a", "b"] {
+            test.append(tp, Acks::Leader, None, batch(&[value])).await.unwrap();
+        }
+        test.acknowledge(tp, 2, 1);
+        let crash = |state: &mut PartitionState| {
+            state.leader = None;
+            state.last_known_elr = std::mem::take(&mut state.isr);
+        };
+        test.change(tp, crash).await;
+        (test, tp)
+    }
+
+    #[tokio::test]
+    async fn an_unverified_replica_reports_its_offsets_and_its_high_watermark() {
+        let (test, tp) = unverified_replica().await;
+        let end = PartitionLogEnd::new(tp, LeaderEpoch::FIRST, Offset::ZERO..Offset::new(2), Offset::new(1));
+        assert_eq!(test.partitions.awaited_log_ends(), [end.read_in(LeaderEpoch::FIRST.next())]);
+    }
+
+    #[tokio::test]
+    async fn only_a_better_log_is_set_aside_after_an_election_has_timed_out() {
+        for (elected_end, is_set_aside) in [(1, true), (2, false)] {
+            let (mut test, tp) = unverified_replica().await;
+            let before = test.partition(tp);
+            let chosen = ReplicaLogEnd {
+                broker: broker(2),
+                last_epoch: LeaderEpoch::FIRST,
+                log_start_offset: Offset::ZERO,
+                high_watermark: Offset::ZERO,
+                log_end_offset: Offset::new(elected_end),
+            };
+            let elect = |state: &mut PartitionState| {
+                let leader_epoch = state.leader_epoch.next();
+                let not_heard = vec![broker(ME)];
+                state.unclean =
+                    Some(UncleanReport { leader_epoch, chosen, others: Vec::new(), not_heard, timed_out: true });
+                state.leader = Some(broker(2));
+                state.isr = vec![broker(2)];
+                state.last_known_elr = vec![broker(ME)];
+                state.update_condition(broker(ME), |condition| condition.may_diverge = true);
+            };
+            test.change(tp, elect).await;
+            assert_ne!(Arc::ptr_eq(&before, &test.partition(tp)), is_set_aside);
+            eventually(|| test.partitions.set_aside_after_elections().len() == usize::from(is_set_aside)).await;
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
-use highwater_storage::{Fault, Log, LogOrigin, OpenError, is_shortage};
+use highwater_storage::{Log, LogOrigin, OpenError, is_shortage};
 use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::copies::FoundAtStart;
@@ -26,8 +26,6 @@ pub(super) struct OpenedLog {
 pub(super) struct FoundLog {
     /// The run that has created the log. `None`: not known.
     pub(super) created_in: Option<BrokerEpoch>,
-    /// The log had a fault that no crash of a process leaves: that only cuts a write short.
-    may_have_lost_writes: bool,
 }
 
 impl Partitions {
@@ -48,16 +46,7 @@ impl Partitions {
         if count > 0 {
             tracing::info!(partitions = count, "all logs on this broker's disks are open");
         }
-        let may_have_lost_writes = logs.values().any(|log| log.may_have_lost_writes);
-        FoundAtStart { logs, second_directories, may_have_lost_writes }
-    }
-
-    /// Notes that the broker relies on a kept page cache also for the logs that it could not open. An error of opening says
-    /// nothing about the page cache. But such a log is in doubt if it has a fault when it is opened later.
-    pub(super) fn note_unchecked_logs(&self) {
-        for partition in self.all().values().filter(|partition| partition.is_unopened()) {
-            self.update_local(partition.tp(), |replica| replica.is_unchecked = true);
-        }
+        FoundAtStart { logs, second_directories }
     }
 
     /// Opens a partition's log, or creates it in `leader_epoch`.
@@ -77,6 +66,7 @@ impl Partitions {
             return OpenedLog { partition: unusable(UNDECIDED), found: None };
         }
         let log_config = self.log_config.clone().with_topic(config);
+        let is_new = !dir.data_dir.has_partition(tp);
         // The new log's origin must be durable: it is the only evidence of a loss until the controllers know of it.
         let is_lost = self.read_local(tp, |replica| replica.presence.is_lost());
         let claimed = if is_lost { dir.data_dir.claim_durably(tp, leader_epoch).await } else { Ok(()) };
@@ -89,14 +79,7 @@ impl Partitions {
         match opened {
             Ok((log, report)) => {
                 log_recovery_report(tp, &report);
-                let found = FoundLog {
-                    created_in: report.origin.map(|origin| origin.run),
-                    may_have_lost_writes: report.good_after_cut
-                        || report.cut_because.as_ref().is_some_and(|fault| *fault != Fault::Cut),
-                };
-                self.update_local(tp, |replica| {
-                    replica.is_doubtful |= std::mem::take(&mut replica.is_unchecked) && found.may_have_lost_writes;
-                });
+                let found = FoundLog { created_in: report.origin.map(|origin| origin.run) };
                 OpenedLog { partition: self.partition_for(log, dir), found: (!report.created).then_some(found) }
             }
             Err(error) => {
@@ -108,8 +91,13 @@ impl Partitions {
                 let origin = dir.data_dir.origin(tp).or((!will_retry).then_some(LogOrigin::OLDEST));
                 self.update_local(tp, |replica| replica.on_open_failed(origin, will_retry));
                 let created_in = dir.data_dir.origin_at_start(tp).map(|origin| origin.run);
-                let found = FoundLog { created_in, may_have_lost_writes: false };
-                OpenedLog { partition: unusable(&error.to_string()), found: Some(found) }
+                let found = FoundLog { created_in };
+                let partition = unusable(&error.to_string());
+                // If even a new log is unreadable, the device has failed, and another one would not help.
+                if error.is_unreadable() && !is_new {
+                    partition.note_unreadable();
+                }
+                OpenedLog { partition, found: Some(found) }
             }
         }
     }
@@ -126,50 +114,5 @@ impl Partitions {
         let origin = log.origin().unwrap_or(LogOrigin::OLDEST);
         self.update_local(tp, |replica| replica.on_opened(origin, log.doubt().is_some()));
         Partition::new(tp, context, log, data_dir, flusher)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings};
-
-    /// Kills a broker with one log, whose second record is only in the page cache. Starts it while that log can't be read.
-    async fn start_with_unopened_log(is_corrupt: bool) -> (TestReplicas, TopicPartition) {
-        let mut test = TestReplicas::start().await;
-        let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
-        for value in ["a", "b"] {
-            test.append(tp, Acks::All, None, batch(&[value])).await.unwrap();
-            eventually(|| test.partition(tp).positions().unwrap().0.durable.get() == 1).await;
-        }
-        let segment = test.partition(tp).dir().partition_path(tp).join("00000000000000000000.log");
-        let image = test.image.clone();
-        let disk = test.kill().await;
-        if is_corrupt {
-            disk.flip_bit(&segment, 2 * batch(&["a"]).len() as u64 - 2, 0).unwrap();
-        }
-        disk.fail_reads(Some("leader-epochs"));
-        let test = TestReplicas::start_with(disk, image, &settings(ME)).await;
-        assert!(test.partition(tp).is_unopened());
-        (test, tp)
-    }
-
-    #[tokio::test]
-    async fn a_log_that_can_t_be_opened_does_not_contradict_a_kept_page_cache() {
-        let (test, _) = start_with_unopened_log(false).await;
-        assert_eq!(test.last_run.kept_page_cache, Some(BrokerEpoch::new(11)));
-    }
-
-    #[tokio::test]
-    async fn a_log_that_is_opened_later_is_in_doubt_if_its_end_is_corrupt() {
-        for is_corrupt in [false, true] {
-            let (test, tp) = start_with_unopened_log(is_corrupt).await;
-            test.disk.fail_reads(None);
-            test.partitions.update_local(tp, |replica| replica.on_failed(true));
-            test.partitions.reopen().await;
-            assert!(!test.partition(tp).is_unopened());
-            assert_eq!(test.partitions.doubtful().contains(&tp), is_corrupt);
-        }
     }
 }

@@ -1,14 +1,18 @@
 //! Opens logs again that could not be opened: for lack of disk space or file descriptors (T46), or because an earlier
-//! copy was being deleted. A log that ran out of file descriptors in the middle of a change is recovered in the same
-//! way, as after a crash of the process. Gives partitions their role again after their files were restored.
+//! copy was being deleted. A log that ran out of file descriptors or met a read error in the middle of a change is
+//! recovered in the same way, as after a crash of the process. Gives partitions their role again after their files were
+//! restored.
 
 use std::sync::Arc;
 
+use highwater_metadata::ClusterImage;
 use highwater_types::reach::{self, Mark};
 
 use super::Partitions;
 use super::assignment::assignment_of;
 use super::local_replica::Work;
+use super::moved::Disposal;
+use crate::partition::Partition;
 
 impl Partitions {
     /// Returns whether [`reopen`](Self::reopen) has something to do.
@@ -29,10 +33,9 @@ impl Partitions {
         let waiting = self.local.lock().partitions_needing(Work::Reopen);
         let image = self.image();
         let restored = self.local.lock().update_needing(Work::AssignRole, |_, replica| replica.set_needs_role(false));
-        for partition in restored.iter().filter_map(|tp| self.all().get(tp).cloned()) {
-            if let Some(assignment) = assignment_of(&image, partition.tp()) {
-                partition.assign(&assignment);
-            }
+        for tp in restored {
+            let Some(partition) = self.all().get(&tp).cloned() else { continue };
+            self.resume_role(partition, &image).await;
         }
         for tp in waiting {
             // The data dir of a failed log may have gone offline since.
@@ -58,6 +61,21 @@ impl Partitions {
             tracing::info!(partition = %tp, usable, "tried again to open the log of this partition");
             self.add_partitions(vec![partition]);
         }
+    }
+
+    /// Gives a partition its role after its log was out for a while. An election may have outdated the log meanwhile.
+    async fn resume_role(&self, partition: Arc<Partition>, image: &ClusterImage) {
+        let tp = partition.tp();
+        let Some(assignment) = assignment_of(image, tp) else { return };
+        if !self.must_begin_empty(&partition, image) {
+            return partition.assign(&assignment);
+        }
+        let Some(index) = self.index_of(&partition.dir()) else { return };
+        let disposal = Disposal::of_outdated(&partition, image);
+        self.remove_logs(vec![(partition, disposal)]);
+        let empty = self.open_replica(tp, &self.dirs[index], &assignment, image).await;
+        empty.assign(&assignment);
+        self.add_partitions(vec![empty]);
     }
 }
 

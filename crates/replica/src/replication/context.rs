@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_env::Entropy;
 use highwater_transport::{Budget, Peers};
-use highwater_types::{BrokerEpoch, BrokerId, FeatureLevel};
+use highwater_types::{BrokerEpoch, BrokerId};
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::ReplicaMetrics;
@@ -31,9 +31,6 @@ pub struct FollowerContext {
     pub broker_epoch: Box<dyn Fn() -> BrokerEpoch + Send + Sync>,
     /// The number of streams to each leader broker. 0 counts as 1.
     pub streams: u32,
-    /// Returns the highest feature level that a broker supports. The metadata must be at least as new as the image that
-    /// `partitions` is applying, which [`Partitions::image`] is not.
-    pub feature_level: Box<dyn Fn(BrokerId) -> FeatureLevel + Send + Sync>,
     /// Tells the controllers that a leader can't be reached, or that it can be again.
     pub set_unreachable: Box<dyn Fn(BrokerId, bool) + Send + Sync>,
 }

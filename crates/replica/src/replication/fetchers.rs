@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_types::{BrokerId, FeatureLevel, TopicPartition};
+use highwater_types::{BrokerId, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -11,9 +11,6 @@ use super::context::FollowerContext;
 use super::fetcher::{self, FetcherChange};
 use crate::partition::FollowChange;
 use crate::tasks::Tasks;
-
-/// Brokers that support this level tell the streams of a follower apart. On older ones, each stream ends the others.
-const SEVERAL_STREAMS_SINCE: FeatureLevel = FeatureLevel::CLUSTER_CONFIGS;
 
 /// Identifies a stream among those of this broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,10 +54,7 @@ pub(super) async fn run(
     let mut cut_off: BTreeMap<BrokerId, CutOffFetchers> = BTreeMap::new();
     while let Some(FollowChange { partition, leader }) = following.recv().await {
         let tp = partition.tp();
-        let stream = leader.map(|leader| StreamId {
-            leader,
-            number: stream_number(tp, context.streams, (context.feature_level)(leader)),
-        });
+        let stream = leader.map(|leader| StreamId { leader, number: stream_number(tp, context.streams) });
         let before = match stream {
             Some(stream) => streams.insert(tp, stream),
             None => streams.remove(&tp),
@@ -82,17 +76,14 @@ pub(super) async fn run(
     }
 }
 
-/// Returns which of `count` streams carries the partition from a leader that supports `level`.
+/// Returns which of `count` streams carries the partition.
 ///
 /// The number does not depend on other partitions. If a partition changed its stream, the leader could see it leave the
 /// old one after it has arrived on the new one, and would count the follower as gone. A remainder would not spread
 /// partitions: with three brokers, one of them leads partitions 0, 3, 6 and so on.
-fn stream_number(tp: TopicPartition, count: u32, level: FeatureLevel) -> u32 {
+fn stream_number(tp: TopicPartition, count: u32) -> u32 {
     /// 2^32 divided by the golden ratio. Its multiples are spread evenly.
     const SPREAD: u32 = 0x9e37_79b9;
-    if level < SEVERAL_STREAMS_SINCE {
-        return 0;
-    }
     let topic = tp.topic.as_bytes().iter().fold(0_u32, |hash, byte| hash.rotate_left(5) ^ u32::from(*byte));
     let hash = topic.wrapping_add(tp.partition.get()).wrapping_mul(SPREAD);
     ((u64::from(hash) * u64::from(count)) >> 32) as u32
@@ -110,8 +101,7 @@ mod tests {
             let mut sizes = vec![0; count.max(1) as usize];
             for index in 0..100 * count.max(1) {
                 let tp = TopicPartition::new(TopicId::from_u128(7), PartitionId::new(index * brokers));
-                sizes[stream_number(tp, count, FeatureLevel::SUPPORTED) as usize] += 1;
-                assert_eq!(stream_number(tp, count, FeatureLevel::TIERS), 0, "a leader of 0.4.0 gets one stream");
+                sizes[stream_number(tp, count) as usize] += 1;
             }
             assert!(sizes.iter().all(|size| (90..=110).contains(size)), "{brokers} brokers: {sizes:?}");
         }

@@ -8,25 +8,28 @@
 //! advance it until a follower is repaired and has joined the ISR. This is safe because a batch is written only if it
 //! has the leader epoch that this log knows for its offset, and then it is the batch that was there (KIP-101).
 //!
+//! A compacted log takes only the very bytes that it has lost. If a peer has others, the replica is reported as
+//! [unrepairable](highwater_metadata::Availability::Unrepairable), and the controllers let it fetch a new log.
+//!
 //! A leader's corrupt records may be missing or corrupt on all other replicas too. Nobody can read past them. If the
 //! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
-//! batches, and logs it ([`Partition::has_only_copy`]).
+//! batches, and logs it ([`RepairHandle::has_only_copy`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::LogLimiter;
-use highwater_record::split_prefix;
-use highwater_storage::{CorruptRange, GiveUpError, HealError, HealJob, Healed, PeerLog, PeerRead};
+use highwater_record::{Batch, split_prefix};
+use highwater_storage::{CorruptRange, GiveUpError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::FollowerContext;
-use super::peer_read::read_peer;
-use crate::partition::{HealPlan, Partition};
+use super::peer_read::{PeerRead, read_peer};
+use crate::partition::{HealPlan, RepairHandle};
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// After a failed attempt to give up a range or to salvage a segment, the next one waits this many times as long as the
@@ -63,6 +66,7 @@ async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver
         salvage_at.retain(|_, at| *at > Instant::now());
         for &tp in &unusable {
             let Ok(partition) = context.partitions.find(tp) else { continue };
+            let partition = partition.repair_handle();
             let began = Instant::now();
             if !salvage_at.contains_key(&tp)
                 && let Err(error) = partition.salvage().await
@@ -82,14 +86,14 @@ async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver
 
 /// Repairs corrupt records with those in the bucket. Returns whether the bucket should have the first range
 /// that is still corrupt, so that it must not be given up.
-async fn heal_from_tier(context: &FollowerContext, partition: &Arc<Partition>) -> bool {
+async fn heal_from_tier(context: &FollowerContext, partition: &RepairHandle) -> bool {
     while let Some((range, tier)) = partition.corruption_in_tier() {
         let Some(tiering) = context.partitions.tiering() else { return true };
         let heal = async {
             let read = tokio::time::timeout(LOOK_PERIOD, tiering.reader.read(&tier, range.start, usize::MAX)).await;
             let read = read.map_err(|_| "the bucket has not responded yet")?.map_err(|error| error.to_string())?;
             let batches = split_prefix(read.batches).map_err(|error| error.to_string())?;
-            write_range(partition, range, |job| job.run(batches)).await
+            write_fetched(context, partition, range, batches).await
         };
         let tp = partition.tp();
         match heal.await {
@@ -116,7 +120,7 @@ struct NotedCorruption {
 
 /// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no intact copy.
 async fn give_up_lost_range(
-    partition: &Arc<Partition>,
+    partition: &RepairHandle,
     unhealed: Option<Unhealed>,
     noted: &mut BTreeMap<TopicPartition, NotedCorruption>,
 ) {
@@ -161,7 +165,7 @@ async fn give_up_lost_range(
 /// Writes empty batches and transaction markers in the place of a corrupt range, up to `end`. Does nothing unless
 /// `may_give_up`, both before and after the log is searched for the markers, which can take minutes.
 async fn replace_lost_range(
-    partition: &Arc<Partition>,
+    partition: &RepairHandle,
     range: CorruptRange,
     end: Offset,
     may_give_up: impl Fn() -> bool,
@@ -181,7 +185,7 @@ async fn replace_lost_range(
     let replacement = result.map_err(|error| error.to_string())?;
     reach::mark(Mark::CorruptRecordsGivenUp);
     let batches = replacement.batches_before(end);
-    let range = write_range(partition, range, |job| job.run(batches)).await?;
+    let range = partition.write_range(range, |job| job.run(batches)).await?;
     tracing::error!(
         partition = %partition.tp(), %range,
         "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty batches"
@@ -214,7 +218,7 @@ struct Unhealed {
 }
 
 /// Repairs all corrupt ranges that other replicas have. Returns the first one that is left.
-async fn heal_from_peers(context: &FollowerContext, partition: &Arc<Partition>) -> Option<Unhealed> {
+async fn heal_from_peers(context: &FollowerContext, partition: &RepairHandle) -> Option<Unhealed> {
     let mut first = None;
     let mut after = Offset::ZERO;
     let mut failed = BTreeSet::new();
@@ -239,11 +243,11 @@ async fn heal_from_peers(context: &FollowerContext, partition: &Arc<Partition>) 
 /// respond, and adds to them, so that a dead one costs one timeout and not one for each range.
 async fn heal_range(
     context: &FollowerContext,
-    partition: &Arc<Partition>,
+    partition: &RepairHandle,
     plan: &HealPlan,
     failed: &mut BTreeSet<BrokerId>,
 ) -> Result<(), Unhealed> {
-    let HealPlan { range, leader_epoch, is_last_resort, .. } = *plan;
+    let HealPlan { range, leader_epoch, .. } = *plan;
     let tp = partition.tp();
     let mut unhealed =
         Unhealed { range, leader_epoch, lacking: Vec::new(), lacking_to: range.end, reasons: Vec::new() };
@@ -251,23 +255,17 @@ async fn heal_range(
         if failed.contains(&peer) || !context.partitions.image().is_unfenced(peer) {
             continue;
         }
-        let read = move |offset| async move {
-            // A comparison holds the lock of the log's files, for which a deletion waits.
-            partition.next_corruption_to_heal(Offset::ZERO).ok_or("the log needs no repair any more")?;
-            read_peer(context, tp, (peer, leader_epoch), offset, 0).await
-        };
-        let why = match read(range.start).await {
-            Ok(PeerRead::Batches(batches)) => {
-                let swap = |pruned| partition.swap_pruned(pruned);
-                let run = |job: HealJob| job.run_from_peer(batches, PeerLog { read, is_last_resort }, swap);
-                match write_range(partition, range, run).await {
-                    Ok(range) => {
-                        tracing::info!(partition = %tp, %range, %peer, "fetched corrupt records again from another replica");
-                        return Ok(());
-                    }
-                    Err(why) => why,
+        let why = match read_peer(context, tp, (peer, leader_epoch), range.start, 0).await {
+            Ok(PeerRead::Batches(batches)) => match write_fetched(context, partition, range, batches).await {
+                Ok(range) => {
+                    tracing::info!(
+                        partition = %tp, %range, %peer,
+                        "fetched corrupt records again from another replica"
+                    );
+                    return Ok(());
                 }
-            }
+                Err(why) => why,
+            },
             Ok(PeerRead::Corrupt { end } | PeerRead::Deleted { start: end }) => {
                 unhealed.lacking.push(peer);
                 unhealed.lacking_to = unhealed.lacking_to.min(end);
@@ -284,28 +282,16 @@ async fn heal_range(
     Err(unhealed)
 }
 
-/// Lets `run` replace a corrupt range. Returns the part of the range that it has replaced.
-async fn write_range<F: Future<Output = Result<Healed, HealError>>>(
-    partition: &Arc<Partition>,
+/// Replaces a corrupt range by batches from a peer or the bucket. Returns the part of the range that they replace.
+async fn write_fetched(
+    context: &FollowerContext,
+    partition: &RepairHandle,
     range: CorruptRange,
-    run: impl FnOnce(HealJob) -> F,
+    batches: Vec<Batch>,
 ) -> Result<CorruptRange, String> {
-    let _files = partition.lock_files().await;
-    let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
-    match run(job).await {
-        Ok(healed) => {
-            let replaced = healed.range();
-            if partition.finish_heal(healed) { Ok(replaced) } else { Err("the log was truncated meanwhile".to_owned()) }
-        }
-        Err(error) => {
-            partition.abandon_heal();
-            if let HealError::BeginsEarlier { range, at } = error {
-                partition.note_corruption(CorruptRange { start: at, end: range.start });
-            }
-            if let HealError::EarlierCorruption { earlier, .. } = error {
-                partition.note_corruption(earlier);
-            }
-            Err(error.to_string())
-        }
+    // The topic may have become a compacted one since this broker's metadata.
+    if batches.iter().any(|batch| batch.header().lacks_records()) && !context.partitions.confirm_metadata().await {
+        return Err("the controllers can't confirm the topic's cleanup.policy".to_owned());
     }
+    partition.write_range(range, |job| job.run_from_peer(batches)).await
 }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
-use highwater_record::split_prefix;
-use highwater_storage::PeerRead;
+use highwater_record::{Batch, split_prefix};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 use super::context::FollowerContext;
@@ -13,11 +12,22 @@ use super::context::FollowerContext;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_AT_ONCE: u32 = 4 << 20;
 
+/// The result of reading a peer's log at an offset.
+pub(super) enum PeerRead {
+    /// At least one batch. The first one has the offset, and the others follow without a gap.
+    Batches(Vec<Batch>),
+    /// The peer's log is corrupt from the offset up to `end`.
+    Corrupt { end: Offset },
+    /// The peer's log begins at `start`, after the offset.
+    Deleted { start: Offset },
+    /// The peer's log ends at or before the offset.
+    End,
+}
+
 /// Reads the log of `peer` at `offset`, also above its high watermark. Fails unless the peer is in `leader_epoch`.
 /// The peer waits up to `max_wait_ms` for records, such as those that it has to download from the bucket.
 ///
-/// A peer that runs 0.4.0 responds only as the leader. Its corruption is an error, because it does not say where that
-/// ends. Neither does any peer in the read that first finds it.
+/// The read that first finds corruption fails, because the peer does not know yet where the corrupt range ends.
 pub(super) async fn read_peer(
     context: &FollowerContext,
     tp: TopicPartition,

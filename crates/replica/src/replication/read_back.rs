@@ -1,18 +1,18 @@
 //! Reads a leader's copy of the records that this broker is about to delete (`partitions/read_backs.rs`).
 //!
-//! The reads are those of a repair, so a leader that runs 0.4.0 serves them too. It checks the CRC of each batch that
+//! The reads are those of a repair. The leader checks the CRC of each batch that
 //! it reads from a file, and notes the corruption that it finds. It reads the records before its local log from the
 //! bucket, so a lost object fails a read-back as it fails a consumer.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use highwater_env::Pacer;
 use highwater_metadata::LeaderCopy;
-use highwater_storage::PeerRead;
 use highwater_types::Offset;
+use tokio::time::Instant;
 
 use super::context::FollowerContext;
-use super::peer_read::read_peer;
+use super::peer_read::{PeerRead, read_peer};
 use crate::partitions::ReadBack;
 
 /// The time for which a leader waits for the bucket. The download continues after it, for the next attempt.
@@ -22,6 +22,7 @@ const DOWNLOAD_WAIT_MS: u32 = 2_000;
 /// them fail, the next confirmation of a leader starts the next attempt.
 pub(super) async fn run(context: Arc<FollowerContext>) {
     let read_backs = &context.partitions.read_backs;
+    let mut pacer = Pacer::default();
     let mut has_progressed = false;
     loop {
         if !std::mem::take(&mut has_progressed) {
@@ -29,13 +30,13 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
         }
         let running: Vec<ReadBack> = read_backs.running.lock().values().copied().collect();
         for read_back in running {
-            has_progressed |= advance(&context, read_back).await;
+            has_progressed |= advance(&context, read_back, &mut pacer).await;
         }
     }
 }
 
 /// Reads the next batches of a read-back, or ends it. Returns whether it has progressed, and has not ended.
-async fn advance(context: &FollowerContext, mut read_back: ReadBack) -> bool {
+async fn advance(context: &FollowerContext, mut read_back: ReadBack, pacer: &mut Pacer) -> bool {
     let partitions = &context.partitions;
     let ReadBack { log, leader, next: from, .. } = read_back;
     let tp = log.partition;
@@ -48,8 +49,8 @@ async fn advance(context: &FollowerContext, mut read_back: ReadBack) -> bool {
         Ok(Step::Verified { next, bytes }) => {
             read_back.next = next;
             partitions.read_backs.running.lock().insert(tp, read_back);
-            let seconds = bytes as f64 / partitions.read_backs.bytes_per_second_max as f64;
-            tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
+            pacer.charge(bytes as u64, partitions.read_backs.bytes_per_second_max, Instant::now());
+            pacer.ready().await;
         }
         Err(why) => tracing::warn!(
             partition = %tp, %leader, offset = %from, why,

@@ -33,7 +33,7 @@ pub(crate) async fn run(
         let mut failed = BTreeSet::new();
         while let Some(partition) = dirtiest(&partitions, clock.expiry_time(), keys_max, &failed) {
             let plan = partition.plan_compaction(clock.expiry_time(), keys_max);
-            if !partitions.confirm_metadata().await {
+            if !partitions.confirm_deletion().await {
                 break;
             }
             if !compact(&partition, &plan, &metrics, &throttles).await {

@@ -32,7 +32,7 @@ async fn delete_expired(partitions: &Partitions, now: TimestampMs) {
     partitions
         .for_each(|partition| plans.extend(partition.plan_retention(now).map(|plan| (partition.tp(), plan))))
         .await;
-    if plans.is_empty() || !partitions.confirm_metadata().await {
+    if plans.is_empty() || !partitions.confirm_deletion().await {
         return;
     }
     let mut turn = Turn::default();

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_env::Pacer;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{DataDir, ReadError, ReadPlan, ScrubProgress, is_out_of_descriptors, run_on};
 use highwater_types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
@@ -25,7 +26,7 @@ const READ_BYTES: usize = 1 << 20;
 /// A read counts with at least this size, because it costs a seek.
 const READ_BYTES_MIN: u64 = 64 << 10;
 /// A small data dir is not read more slowly than this.
-const BYTES_PER_SECOND_MIN: f64 = (1 << 20) as f64;
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// The pause after a read that may succeed when it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The number of times that a file is not found before it is skipped.
@@ -71,16 +72,17 @@ impl ScrubSchedule {
     }
 
     /// Returns the rate at which a pass over `bytes` takes half of the interval, as far as the limits allow.
-    fn bytes_per_second(self, bytes: u64) -> f64 {
+    fn bytes_per_second(self, bytes: u64) -> u64 {
         let needed = 2.0 * bytes as f64 / self.interval.as_secs_f64();
-        needed.max(BYTES_PER_SECOND_MIN).min(self.bytes_per_second_max as f64)
+        (needed as u64).max(BYTES_PER_SECOND_MIN).min(self.bytes_per_second_max)
     }
 }
 
 /// The state of a running pass.
 struct Pass {
     progress: ScrubProgress,
-    bytes_per_second: f64,
+    bytes_per_second: u64,
+    pacer: Pacer,
     saved_at: Instant,
 }
 
@@ -117,7 +119,8 @@ impl Scrubber {
         };
         self.partitions.for_each(note_log).await;
         let bytes_per_second = self.schedule.bytes_per_second(bytes);
-        let pass = running.insert(Pass { progress, bytes_per_second, saved_at: Instant::now() });
+        let pass =
+            running.insert(Pass { progress, bytes_per_second, pacer: Pacer::default(), saved_at: Instant::now() });
         self.save(pass).await;
         let mut turn = Turn::default();
         for tp in logs.into_iter().filter(|tp| *tp >= first) {
@@ -155,7 +158,9 @@ impl Scrubber {
                 Ok(records) => {
                     let Some(bytes) = records.cached_bytes().filter(|bytes| *bytes > 0) else { break };
                     self.metrics.scrubbed_bytes.add(bytes as u64);
-                    pause = Duration::from_secs_f64(READ_BYTES_MIN.max(bytes as u64) as f64 / pass.bytes_per_second);
+                    let now = Instant::now();
+                    pass.pacer.charge(READ_BYTES_MIN.max(bytes as u64), pass.bytes_per_second, now);
+                    pause = pass.pacer.ready_at() - now;
                     (from, suspected, retries) = (records.records_end(), None, 0);
                 }
                 // A truncation or a repair may have changed the file during the read. So only a second read is proof.
@@ -219,7 +224,7 @@ mod tests {
         let is_due = |time| schedule.due_pass(ended, at(time)).is_some();
         assert_eq!([WEEK / 2, WEEK, 2 * WEEK - PERIOD, 2 * WEEK].map(is_due), [true, false, false, true]);
         let rates = [0, 3_024_000_000_000, u64::MAX].map(|bytes| schedule.bytes_per_second(bytes));
-        assert_eq!(rates, [BYTES_PER_SECOND_MIN, 10e6, f64::from(64 << 20)]);
+        assert_eq!(rates, [BYTES_PER_SECOND_MIN, 10_000_000, 64 << 20]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -51,8 +51,6 @@ pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_
                 if offline.is_empty() {
                     on_all_offline(format!("{}: {reason}", dir.path().display()));
                 }
-                let disk = Arc::clone(dir.disk());
-                let _ = run_on(&*disk, move || dir.distrust_page_cache_if_offline()).await;
             }
             Some(()) = restores.next(), if !restores.is_empty() => {}
             _ = interval.tick() => {

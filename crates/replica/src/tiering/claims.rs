@@ -37,13 +37,12 @@ impl Tiering {
         !self.settings.read_only
             && !self.holds_deletions.load(Ordering::Relaxed)
             && image.backups.foreign_catalog().is_none()
+            && !image.cluster_configs.is_deletion_paused()
     }
 
     /// Returns whether this broker may delete objects of `topic`. Each deletion asks this first.
     pub async fn may_delete(&self, image: &ClusterImage, topic: TopicId) -> Result<bool, BucketError> {
-        Ok(self.deletes_objects(image)
-            && !image.backups.has_old_configs(topic)
-            && self.is_unclaimed(image, topic).await?)
+        Ok(self.deletes_objects(image) && self.is_unclaimed(image, topic).await?)
     }
 
     /// Returns whether no other cluster has claimed the objects of `topic`.

@@ -61,7 +61,7 @@ impl TierTask {
         if has_new_start || tier.deleted.kept.iter().any(|offsets| !kept.contains(offsets)) {
             let _turn = self.tiering.calls.acquire().await;
             // A restore may have begun to use these objects while this broker was isolated.
-            if !self.may_delete().await? || !self.replicas.partitions.confirm_metadata().await {
+            if !self.may_delete().await? || !self.replicas.partitions.confirm_deletion().await {
                 return Ok(());
             }
             kept = self.offsets_in_use(start);

@@ -1,7 +1,7 @@
 //! A broker's calls to the bucket for tiered partitions. `docs/internals/tier.md` has the design.
 //!
 //! Each tiered partition that the broker leads has one task (`task`), which ends with the leader epoch. The decisions
-//! that need the partition's lock are in `partition::tier`.
+//! that need the partition's lock are in `partition::tier`, behind a `TierHandle`.
 
 mod claims;
 mod deletion;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use highwater_env::{Entropy, KeyedLogLimiter};
+use highwater_env::{Entropy, KeyedLogLimiter, Pacer};
 use highwater_metadata::{TierCommit, TierObject};
 use highwater_metrics::Counter;
 use highwater_settings::TierSettings;
@@ -49,7 +49,7 @@ pub struct Tiering {
     uploads: Semaphore,
     calls: Semaphore,
     /// The scrubbers of all partitions read one after the other, so that they share one rate.
-    scrubs: Semaphore,
+    scrubs: tokio::sync::Mutex<Pacer>,
     /// Numbers the attempts to upload an object.
     attempts: AtomicU64,
     entropy: Arc<dyn Entropy>,
@@ -97,7 +97,7 @@ impl Tiering {
             metrics: TierMetrics::default(),
             uploads: Semaphore::new(UPLOADS_MAX),
             calls: Semaphore::new(CALLS_MAX),
-            scrubs: Semaphore::new(1),
+            scrubs: tokio::sync::Mutex::default(),
             attempts: AtomicU64::new(0),
             entropy,
             warnings: KeyedLogLimiter::new(WARNING_INTERVAL, 16),

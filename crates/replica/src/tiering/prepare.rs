@@ -16,7 +16,7 @@ impl TierTask {
         match step {
             Preparation::Restart => {
                 let producers = self.read_producers(&view).await?;
-                Ok(self.partition.restart_at_tier_end(self.term, view, &producers)?)
+                Ok(self.partition.restart_at_tier_end(view, &producers)?)
             }
             Preparation::List | Preparation::CloseGap(_) => {
                 let (start, object) = self.find_tier(&view).await?;
@@ -58,13 +58,13 @@ impl TierTask {
         let _turn = self.tiering.calls.acquire().await;
         let listing = list_directory(&*self.tiering.bucket, &self.directory).await?;
         // A leader that takes appends already can't move its log to a later start.
-        let start_max = self.partition.leader_positions().map_or(Offset::MAX, |positions| positions.high_watermark);
+        let start_max = self.partition.high_watermark().unwrap_or(Offset::MAX);
         let start = view.state.start.max(listing.start.min(start_max));
         let known = view.objects().map(|tier| tier.newest.key.attempt());
         for listed in listing.objects.iter().take_while(|listed| Some(listed.key.attempt()) > known) {
             let footer = match self.tiering.reader.footer(listed).await {
                 // The log gives out none of the object's offsets again. Its records are uploaded again, or reported as lost.
-                Err(error @ TierError::Corrupt { .. }) if self.partition.positions()?.0.end >= listed.key.end => {
+                Err(error @ TierError::Corrupt { .. }) if self.partition.local_offsets()?.end >= listed.key.end => {
                     tracing::warn!(partition = %self.term.partition, %error, "continuing the tier before a corrupt object");
                     continue;
                 }

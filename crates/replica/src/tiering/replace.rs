@@ -22,7 +22,7 @@ impl TierTask {
     pub(super) async fn replace_lost_object(&self, lost: &TierError) -> Result<(), StepError> {
         let (view, _) = self.partition.tier().ok_or(StepError::Outdated)?;
         let tier = view.objects().ok_or(StepError::Outdated)?;
-        let local_start = self.partition.positions()?.0.start;
+        let local_start = self.partition.local_offsets()?.start;
         let key = lost.object().filter(|key| local_start < key.end).ok_or_else(|| lost.clone())?;
         let (mut previous, is_confirmed) = self.object_before(&tier, key, lost).await?;
         let from = previous.as_ref().map_or(tier.start, |earlier| earlier.end());

@@ -58,17 +58,17 @@ impl TierTask {
         if (tier.start, bytes) == (view.state.start, view.state.bytes) {
             *checked =
                 Some(Checked { oldest: reader.oldest_written_at(&tier, now).await?, view, config, segments_beyond });
-        } else if self.replicas.partitions.confirm_metadata().await && self.is_current(&config) {
+        } else if self.replicas.partitions.confirm_deletion().await && self.is_current(&config) {
             // The commit is not repeated, because the configs may change meanwhile.
             self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;
         }
         Ok(())
     }
 
-    /// Returns whether the topic still has `config`, and may delete records by it.
+    /// Returns whether the topic still has `config`.
     fn is_current(&self, config: &TopicConfig) -> bool {
         let image = self.replicas.partitions.image();
         let topic = self.term.partition.topic;
-        !image.backups.has_old_configs(topic) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
+        image.topic(topic).is_some_and(|topic| topic.config() == *config)
     }
 }

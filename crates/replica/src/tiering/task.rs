@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Tiering;
-use crate::partition::{Activity, Partition, PartitionError, TierTerm};
+use crate::partition::{Activity, PartitionError, TierHandle, TierTerm};
 use crate::{Replicas, every};
 
 /// The interval at which a task looks for work.
@@ -34,7 +34,7 @@ const FOOTER_TIME: Duration = Duration::from_secs(2);
 pub(super) struct TierTask {
     pub tiering: Arc<Tiering>,
     pub replicas: Replicas,
-    pub partition: Arc<Partition>,
+    pub partition: TierHandle,
     pub term: TierTerm,
     pub topic: TopicName,
     pub directory: Directory,
@@ -75,7 +75,7 @@ impl From<BucketError> for StepError {
 
 /// Starts and ends the tasks of the tiered partitions that this broker leads.
 pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_per_second_max: u64) {
-    let mut running: BTreeMap<TopicPartition, (Arc<Partition>, TierTerm, DropGuard)> = BTreeMap::new();
+    let mut running: BTreeMap<TopicPartition, (TierHandle, DropGuard)> = BTreeMap::new();
     // A log that is opened again gets its role without a new image.
     let mut images = replicas.partitions.images();
     let mut interval = every(PERIOD);
@@ -85,18 +85,18 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_p
             Ok(()) = images.changed() => {}
             _ = interval.tick() => {}
         }
-        running.retain(|_, (partition, term, _)| partition.tier_term() == Some(*term));
+        running.retain(|_, (handle, _)| handle.is_current());
         let image = replicas.partitions.image();
         let all = replicas.partitions.all();
         for topic in image.tiers.topics.keys().filter_map(|id| image.topic(*id)) {
             for (tp, _) in topic.iter().filter(|(_, state)| state.leader == Some(replicas.partitions.me())) {
                 let Some(partition) = all.get(&tp).filter(|_| !running.contains_key(&tp)) else { continue };
-                let Some(term) = partition.tier_term() else { continue };
+                let Some(handle) = TierHandle::new(partition) else { continue };
                 let task = TierTask {
                     tiering: Arc::clone(&tiering),
                     replicas: replicas.clone(),
-                    partition: Arc::clone(partition),
-                    term,
+                    partition: handle.clone(),
+                    term: handle.term(),
                     topic: topic.name.clone(),
                     directory: Directory::new(&image.cluster_id, tp),
                     writing: Mutex::new(()),
@@ -107,7 +107,7 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_p
                 };
                 let end = CancellationToken::new();
                 let work = Box::pin(task.run());
-                running.insert(tp, (Arc::clone(partition), term, end.clone().drop_guard()));
+                running.insert(tp, (handle, end.clone().drop_guard()));
                 replicas.tasks.spawn(async move { _ = end.run_until_cancelled(work).await });
             }
         }
@@ -224,7 +224,7 @@ impl TierTask {
 
     async fn load_block(&self, offset: Offset) -> Result<Option<Arc<Footer>>, TierError> {
         self.load_epochs().await?;
-        let is_local = self.partition.positions().is_ok_and(|(log, _)| log.start <= offset);
+        let is_local = self.partition.local_offsets().is_ok_and(|log| log.start <= offset);
         match self.partition.tier().and_then(|(view, _)| view.objects()) {
             Some(tier) if tier.start <= offset && !is_local => self.tiering.reader.load(&tier, offset).await.map(Some),
             _ => Ok(None),

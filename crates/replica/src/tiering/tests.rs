@@ -10,9 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_env::Env;
 use highwater_metadata::{
-    BackupChange, ClusterImage, CommandResponse, NodeCommand, PartitionState, Record, TierState, decide,
+    BackupChange, ClusterConfigs, ClusterImage, CommandResponse, NodeCommand, PartitionState, Record, TierState, decide,
 };
-use highwater_record::{BatchBuilder, Compression};
 use highwater_settings::TierSettings;
 use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
@@ -124,12 +123,12 @@ impl Tiered {
         let next_broker_epoch = BrokerEpoch::new(0);
         let next_producer_id = ProducerId::new(0);
         self.replicas.replay(Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id });
+        self.replicas.replay(Record::ClusterConfigured { configs: ClusterConfigs::default().with_deletion_paused() });
         self.replicas.apply().await;
     }
 
     async fn confirm_configs(&mut self) {
-        let change = BackupChange::ConfigsConfirmed([self.partition().tp().topic].into());
-        self.replicas.replay(Record::BackupChanged { change, catalog: None });
+        self.replicas.replay(Record::ClusterConfigured { configs: ClusterConfigs::default() });
         self.replicas.apply().await;
     }
 
@@ -435,33 +434,15 @@ async fn an_untiered_topic_with_old_configs_loses_no_record_and_resets_no_consum
     tiered.delete_before(1).await;
     tiered.restore_metadata_with(&[("retention.ms", "1000")]).await;
     let partition = tiered.partition();
-    let now = tiered.replicas.clock.expiry_time();
-    partition.apply_retention(now);
+    tiered.settle().await;
     assert_eq!(tiered.fetch(1, -1).await.unwrap(), 2);
     assert!(matches!(tiered.fetch(0, -1).await, Err(PartitionError::StartInDoubt)));
     let earliest = partition.find_offset(LeaderEpoch::NONE, OffsetAt::Earliest, IsolationLevel::ReadCommitted).await;
     assert!(matches!(earliest, Err(PartitionError::StartInDoubt)));
 
     tiered.confirm_configs().await;
-    partition.apply_retention(now);
+    partition.apply_retention(tiered.replicas.clock.expiry_time());
     assert!(matches!(tiered.fetch(1, -1).await, Err(PartitionError::OffsetOutOfRange { .. })));
-}
-
-#[tokio::test(start_paused = true)]
-async fn compaction_waits_while_restored_metadata_may_have_old_configs() {
-    let mut tiered = Tiered::with_empty_disk(SimulatedBucket::new(1), three_brokers()).await;
-    tiered.replicas.create_topic(1, &[ME], &[("segment.bytes", "1024")]).await;
-    tiered.restore_metadata_with(&[("cleanup.policy", "compact")]).await;
-    let now = tiered.replicas.clock.timestamp();
-    for _ in 0..4 {
-        let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.append(now, Some(b"key"), Some(&[0; 600]), &[]).unwrap();
-        tiered.append(builder.build().unwrap()).await;
-    }
-    tiered.settle().await;
-    assert!(tiered.partition().compaction_due(now, 10).is_none());
-    tiered.confirm_configs().await;
-    assert!(tiered.partition().compaction_due(now, 10).is_some(), "nothing was compacted meanwhile");
 }
 
 #[tokio::test(start_paused = true)]

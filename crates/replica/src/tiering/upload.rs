@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use highwater_metadata::NewestObject;
 use highwater_record::{BatchHeader, EpochHistory, filler};
-use highwater_storage::ReadError;
 use highwater_tier::{
     Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter, TierError, UploadError,
 };
@@ -27,7 +26,7 @@ impl TierTask {
         if let Some(tier) = self.partition.tier().and_then(|(view, _)| view.objects()) {
             *last = Some(tier.newest);
         }
-        if let Some((step, view)) = self.partition.next_preparation(self.term) {
+        if let Some((step, view)) = self.partition.next_preparation() {
             return self.prepare(step, view).await.map(|()| true);
         }
         match self.upload_if_due(last).await {
@@ -50,7 +49,7 @@ impl TierTask {
     }
 
     async fn upload_if_due(&self, last: &mut Option<ObjectRef>) -> Result<bool, StepError> {
-        let plan = || self.partition.plan_upload(self.term);
+        let plan = || self.partition.plan_upload();
         let is_due = plan().is_some();
         self.load_epochs().await?;
         if !is_due {
@@ -120,7 +119,7 @@ impl TierTask {
             }
             writer = writer.append(batches, &aborted).await?;
             if writer.next_offset() >= plan.end {
-                let producers = self.partition.producers_for_upload(self.term, plan.end)?;
+                let producers = self.partition.producers_for_upload(plan.end)?;
                 return Ok(writer.finish(EndState { epochs, producers }).await?);
             }
             (batches, aborted) = self.read_block(plan, writer.next_offset()).await?;
@@ -131,13 +130,9 @@ impl TierTask {
     async fn read_block(&self, plan: &UploadPlan, from: Offset) -> Result<(Bytes, Vec<Aborted>), StepError> {
         let throttle = &self.replicas.throttles.uploads;
         throttle.begin(BLOCK_BYTES).await;
-        let (read, aborted) = self.partition.read_for_upload(self.term, (from, plan.end), BLOCK_BYTES)?;
+        let (read, aborted) = self.partition.read_for_upload((from, plan.end), BLOCK_BYTES)?;
         let mut pieces = read.read().await.map_err(|error| {
-            match error {
-                ReadError::Corrupt(range) => self.partition.note_corruption(range),
-                ReadError::Gone => self.partition.note_missing_file(),
-                _ => {}
-            }
+            self.partition.note_read_error(&error);
             PartitionError::from(error)
         })?;
         let batches: Bytes = if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() };

@@ -51,6 +51,9 @@ pub struct Proposal {
     pub partition_epoch: PartitionEpoch,
     /// Set by the leader of an unclean election: it is ready for others to join its ISR.
     pub recovered: bool,
+    /// The whole ISR has the [inherited log](super::InheritedLog), which ends in this epoch. The controller stores that
+    /// the epochs between it and `leader_epoch` are abandoned.
+    pub inherited_epoch: Option<LeaderEpoch>,
 }
 
 /// The outcome of a proposal.
@@ -182,7 +185,8 @@ impl Leader {
         let joins = |broker: BrokerId| !self.view.isr.contains(&broker) && self.may_join(broker);
         // This runs for every fetch. So it allocates only if there is something to propose.
         let changes = self.view.isr.iter().any(|b| !stays(*b)) || self.followers.keys().any(|b| joins(*b));
-        if !changes && !self.view.recovering && self.proposals.pending.is_empty() {
+        let inherited_epoch = self.inherited_epoch_to_propose();
+        if !changes && inherited_epoch.is_none() && !self.view.recovering && self.proposals.pending.is_empty() {
             return None;
         }
         let isr = self.view.isr.iter().copied().filter(|b| stays(*b));
@@ -198,6 +202,7 @@ impl Leader {
             leader_epoch: self.view.leader_epoch,
             partition_epoch: self.view.partition_epoch,
             recovered: self.view.recovering,
+            inherited_epoch,
         })
     }
 

@@ -6,6 +6,7 @@
 //! ends.
 
 mod config;
+mod inherited;
 mod invariants;
 mod isr;
 mod progress;
@@ -16,10 +17,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_record::EpochHistory;
+use highwater_types::invariant::Violation;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, PartitionEpoch};
 
 pub use config::LeaderConfig;
+pub use inherited::InheritedLog;
 pub use isr::{IsrMember, Proposal, ProposalOutcome, isr_error_outcome};
 pub use progress::ReplicaProgress;
 
@@ -60,6 +63,8 @@ pub struct Leader {
     high_watermark: Offset,
     /// The log's end when this leader began: its own records start here.
     epoch_start: Offset,
+    /// The leader epoch of the record before `epoch_start`.
+    inherited_epoch: LeaderEpoch,
     /// See [`Leader::set_tier`].
     tier: Option<Range<Offset>>,
     /// Every replica but this one.
@@ -67,20 +72,20 @@ pub struct Leader {
     alive: AliveBrokers,
     proposals: IsrProposals,
     now: Duration,
+    violation: Option<Violation>,
 }
 
 impl Leader {
-    /// Creates the leader for the leader epoch of `view`. `high_watermark` is the last one that this replica knew, as a
-    /// follower or from before a restart.
+    /// Creates the leader for the leader epoch of `view`.
     pub fn new(
         me: BrokerId,
         view: &PartitionView,
         config: LeaderConfig,
-        log: LogOffsets,
-        high_watermark: Offset,
+        inherited: InheritedLog,
         alive: &AliveBrokers,
         now: Duration,
     ) -> (Self, Effects) {
+        let InheritedLog { offsets: log, high_watermark, last_epoch } = inherited;
         let mut leader = Self {
             me,
             view: view.clone(),
@@ -88,11 +93,13 @@ impl Leader {
             log,
             high_watermark: high_watermark.clamp(log.start, log.end),
             epoch_start: log.end,
+            inherited_epoch: last_epoch,
             tier: None,
             followers: BTreeMap::new(),
             alive: Arc::clone(alive),
             proposals: IsrProposals::default(),
             now,
+            violation: None,
         };
         leader.track_replicas();
         let effects = leader.checked(Self::reevaluate);
@@ -117,7 +124,7 @@ impl Leader {
         self.checked(|leader| {
             leader.advance_clock(now);
             leader.log.durable = leader.log.durable.max(durable.min(leader.log.end));
-            leader.advance_high_watermark()
+            if leader.may_be_outranked() { leader.reevaluate_with(false) } else { leader.advance_high_watermark() }
         })
     }
 
@@ -463,7 +470,7 @@ impl Leader {
 
     fn advance_high_watermark(&mut self) -> Effects {
         let before = self.high_watermark;
-        if let Some(least) = self.least_acknowledged_offset() {
+        if let Some(least) = self.least_acknowledged_offset().filter(|least| self.may_commit(*least)) {
             self.high_watermark = before.max(least);
         }
         Effects { high_watermark: (self.high_watermark > before).then_some(self.high_watermark), propose_isr: None }

@@ -7,16 +7,19 @@ use super::leader::{b, e, history, o, view};
 use crate::FollowerEffect::{AdoptHighWatermark, AdvanceStart, Append, RestartAt, TruncateTo};
 use crate::*;
 
-fn log(start: i64, end: i64) -> LogOffsets {
+pub(super) fn log(start: i64, end: i64) -> LogOffsets {
     LogOffsets::new(o(start), o(end), o(end))
 }
 fn follower(log: LogOffsets, high_watermark: i64) -> Follower {
     Follower::new(b(2), &view(&[1, 2], 7), log, o(high_watermark))
 }
-fn position(end: i64, last_epoch: i32) -> FetchPosition {
+fn after_unclean_election(epoch: i32, log: LogOffsets, high_watermark: i64) -> Follower {
+    Follower::new(b(2), &PartitionView { unclean_epoch: Some(e(epoch)), ..view(&[1], 7) }, log, o(high_watermark))
+}
+pub(super) fn position(end: i64, last_epoch: i32) -> FetchPosition {
     FetchPosition { leader_epoch: e(5), fetch_offset: o(end), last_fetched_epoch: e(last_epoch) }
 }
-fn reply(high_watermark: i64) -> LeaderResponse {
+pub(super) fn reply(high_watermark: i64) -> LeaderResponse {
     LeaderResponse {
         position: position(50, 3),
         high_watermark: o(high_watermark),
@@ -136,7 +139,7 @@ fn a_full_truncation_moves_log_start_and_high_watermark_together() {
 
 #[test]
 fn a_log_with_nothing_in_common_restarts_at_the_start_of_the_leaders_log() {
-    let mut follower = follower(log(70, 120), 100);
+    let mut follower = after_unclean_election(5, log(70, 120), 100);
     let response = LeaderResponse { log_start_offset: o(30), ..diverging(1, 60) };
     let effects = follower.on_response(&response, log(70, 120), &history(&[(4, 70)]));
     assert_eq!(effects[0], RestartAt(o(30)));
@@ -155,12 +158,31 @@ fn a_log_that_starts_where_it_diverges_is_emptied_but_does_not_go_back_to_an_old
 
 #[test]
 fn a_truncation_below_the_high_watermark_lowers_it() {
-    // This can only happen after an unclean election.
-    let mut follower = follower(log(0, 120), 110);
+    let mut follower = after_unclean_election(5, log(0, 120), 110);
     let response = LeaderResponse { high_watermark: o(70), ..diverging(3, 80) };
     let effects = follower.on_response(&response, log(0, 120), &history(&[(3, 0), (4, 100)]));
     assert_eq!(effects, [TruncateTo(o(80))]);
     assert_eq!(follower.high_watermark(), o(80));
+}
+
+#[test]
+fn truncating_records_that_were_committed_since_the_last_unclean_election_is_a_violation() {
+    for mut follower in [follower(log(0, 120), 101), after_unclean_election(4, log(0, 120), 101)] {
+        assert_eq!(follower.on_response(&diverging(3, 100), log(0, 120), &history(&[(3, 0), (4, 100)])), []);
+        assert_eq!(follower.high_watermark(), o(101));
+        let violation = follower.violation().unwrap().to_string();
+        assert!(violation.contains("committed offsets 100 to 100"), "{violation}");
+    }
+}
+
+#[test]
+fn restarting_a_log_below_its_high_watermark_is_a_violation() {
+    for (start, reaction) in [(39, FollowerReaction::RetryLater), (40, FollowerReaction::RestartAt(o(40)))] {
+        let mut follower = follower(log(0, 50), 40);
+        let out_of_range = error(ErrorCode::OffsetOutOfRange, Some((o(start), o(start))));
+        assert_eq!(follower.on_error(&out_of_range, log(0, 50), &history(&[(3, 0)])), reaction);
+        assert_eq!((follower.violation().is_some(), follower.high_watermark()), (start < 40, o(40)));
+    }
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! High watermark, acknowledgements and divergence. Broker 1 leads replicas 1, 2 and 3 in leader epoch 5, from offset
-//! 100 on.
+//! 100 on. Its log ends in epoch 3, and the controller has stored that epoch 4 is abandoned.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,8 +47,15 @@ pub(super) fn view(isr: &[u32], partition_epoch: i32) -> PartitionView {
         missing: Vec::new(),
         possibly_diverged: Vec::new(),
         recovering: false,
+        unclean_epoch: None,
+        has_abandoned_epochs: true,
     }
 }
+/// A log that ends at offset 100 in epoch 3, and is known to be committed up to 80.
+pub(super) fn inherited(durable: i64) -> InheritedLog {
+    InheritedLog { offsets: LogOffsets::new(o(0), o(100), o(durable)), high_watermark: o(80), last_epoch: e(3) }
+}
+
 #[test]
 fn the_leader_has_the_only_copy_once_all_other_replicas_have_fetched_again_from_before_it() {
     let mut test = TestLeader::replicated(&[1], 2);
@@ -124,10 +132,9 @@ pub(super) struct TestLeader {
 
 impl TestLeader {
     pub(super) fn new(isr: &[u32], min_insync: usize, durability: Durability) -> Self {
-        let log = LogOffsets::new(o(0), o(100), o(100));
         let config = config(min_insync, durability);
         let (leader, effects) =
-            Leader::new(b(1), &view(isr, 7), config, log, o(80), &alive(&[1, 2, 3]), Duration::ZERO);
+            Leader::new(b(1), &view(isr, 7), config, inherited(100), &alive(&[1, 2, 3]), Duration::ZERO);
         assert!(effects.propose_isr.is_none());
         Self { leader, epochs: history(&[(1, 0), (3, 60), (5, 100)]), now: Duration::ZERO }
     }
@@ -230,7 +237,9 @@ fn with_durability_sync_only_records_on_disk_count_as_acknowledged() {
 #[test]
 fn a_durable_offset_beyond_the_log_end_counts_only_up_to_the_log_end() {
     let mut test = TestLeader::new(&[1, 2], 2, Durability::Sync);
-    assert_eq!(test.try_fetch(&TestLeader::fetch_at(2, 90, 1000)).unwrap().effects, high_watermark(90));
+    let _ = test.append(110);
+    let _ = test.leader.on_local_durable(o(110), test.now);
+    assert_eq!(test.try_fetch(&TestLeader::fetch_at(2, 104, 1000)).unwrap().effects, high_watermark(104));
 }
 
 #[test]
@@ -264,12 +273,12 @@ fn a_fetch_from_before_a_restart_acknowledges_nothing() {
 #[test]
 fn nothing_is_committed_by_a_run_that_the_metadata_does_not_show_yet() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
-    let restarted = FollowerFetch { broker_epoch: BrokerEpoch::new(40), ..TestLeader::fetch_at(2, 90, 90) };
+    let restarted = FollowerFetch { broker_epoch: BrokerEpoch::new(40), ..TestLeader::fetch_at(2, 100, 100) };
     assert_eq!(test.try_fetch(&restarted).unwrap().effects, no_effects());
 
     let alive = BTreeMap::from([(b(1), BrokerEpoch::new(11)), (b(2), restarted.broker_epoch)]);
     let config = *test.leader.config();
-    assert_eq!(test.leader.on_view(&view(&[1, 2], 9), config, &alive.into(), test.now), high_watermark(90));
+    assert_eq!(test.leader.on_view(&view(&[1, 2], 9), config, &alive.into(), test.now), high_watermark(100));
 }
 
 #[test]
@@ -415,14 +424,13 @@ fn a_fetch_from_a_broker_that_is_no_replica_is_rejected() {
 
 #[test]
 fn a_single_replica_commits_records_once_they_are_as_durable_as_promised() {
-    let alone = PartitionView { replicas: vec![b(1)], ..view(&[1], 7) };
-    let log = LogOffsets::new(o(0), o(100), o(90));
+    let alone = PartitionView { replicas: vec![b(1)], has_abandoned_epochs: false, ..view(&[1], 7) };
     let alive = alive(&[1]);
-    let make = |durability| Leader::new(b(1), &alone, config(1, durability), log, o(50), &alive, Duration::ZERO);
+    let make = |durability| Leader::new(b(1), &alone, config(1, durability), inherited(90), &alive, Duration::ZERO);
     let (_, effects) = make(Durability::Replicated);
     assert_eq!(effects, high_watermark(100));
     let (mut leader, effects) = make(Durability::Sync);
-    assert_eq!(effects, high_watermark(90));
+    assert_eq!(effects, no_effects());
     assert_eq!(leader.on_local_durable(o(100), Duration::ZERO), high_watermark(100));
 }
 
@@ -501,4 +509,15 @@ fn a_replica_on_a_full_disk_leaves_if_another_replica_leads_or_can_lead() {
     assert!(!led_by(Some(b(1)), &[1]).can_leave_while_full(b(1), 1), "nobody else has it");
     assert!(led_by(Some(b(2)), &[1, 2]).can_leave_while_full(b(1), 2), "it must not become the leader");
     assert!(!led_by(None, &[]).can_leave_while_full(b(1), 2), "it can serve reads");
+}
+
+#[test]
+fn a_log_that_shrinks_under_its_leader_is_a_violation() {
+    let mut test = TestLeader::replicated(&[1], 1);
+    let _ = test.append(110);
+    assert_eq!(test.leader.violation(), None);
+    let has_panicked = catch_unwind(AssertUnwindSafe(|| test.append(105))).is_err();
+    assert_eq!(has_panicked, cfg!(debug_assertions));
+    let violation = test.leader.violation().unwrap().to_string();
+    assert!(violation.contains("before.log.end <= log.end"), "{violation}");
 }

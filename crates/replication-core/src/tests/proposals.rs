@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use highwater_types::{BrokerEpoch, Durability, ErrorCode, PartitionEpoch};
 
-use super::leader::{LAG, TestLeader, alive, b, config, e, high_watermark, ms, no_effects, o, view};
+use super::leader::{LAG, TestLeader, alive, b, config, e, high_watermark, inherited, ms, no_effects, o, view};
 use crate::*;
 
 /// Returns the members of a proposal, as (broker, broker epoch).
@@ -318,9 +318,8 @@ fn a_replica_with_a_corrupt_disk_does_not_keep_others_out_of_the_isr_and_joins_o
 #[test]
 fn a_leader_that_was_elected_uncleanly_reports_that_it_has_recovered() {
     let recovering = PartitionView { recovering: true, ..view(&[1], 7) };
-    let log = LogOffsets::new(o(0), o(100), o(100));
     let config = config(2, Durability::Sync);
-    let (mut leader, effects) = Leader::new(b(1), &recovering, config, log, o(80), &alive(&[1, 2]), Duration::ZERO);
+    let (mut leader, effects) = Leader::new(b(1), &recovering, config, inherited(100), &alive(&[1, 2]), Duration::ZERO);
     let proposal = effects.propose_isr.clone().unwrap();
     assert!(proposal.recovered);
     assert_eq!(members(&effects), [(1, -1)]);

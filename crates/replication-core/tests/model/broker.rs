@@ -28,9 +28,7 @@ pub struct DataDir {
     latest_run: BrokerEpoch,
     /// The last run before `latest_run` in which the data dir was in use.
     run_before: BrokerEpoch,
-    clean_shutdown: Option<BrokerEpoch>,
-    /// The last run that began with this data dir, if the page cache is still that of this run.
-    pub page_cache_of: Option<BrokerEpoch>,
+    pub clean_shutdown: Option<BrokerEpoch>,
     pub known_metadata: Option<MetadataHistory>,
 }
 
@@ -43,15 +41,13 @@ impl DataDir {
             latest_run: BrokerEpoch::NONE,
             run_before: BrokerEpoch::NONE,
             clean_shutdown: None,
-            page_cache_of: None,
             known_metadata: None,
         }
     }
 
-    /// Returns the data dir as it is after it was unmounted or copied: with all writes, and without its page cache.
+    /// Returns the data dir as it is after it was unmounted or copied: with all writes.
     pub fn flushed(mut self) -> Self {
         self.log.iter_mut().for_each(Log::sync_all);
-        self.page_cache_of = None;
         self
     }
 }
@@ -136,7 +132,6 @@ impl Broker {
             rack: None,
             clean_shutdown: clean_shutdown.is_some(),
             previous_broker_epoch: clean_shutdown.unwrap_or(BrokerEpoch::NONE),
-            kept_page_cache: self.dir.page_cache_of,
             data_dir_lock: Some(self.mounts.to_string()),
             data_dirs: [(data_dir, String::new())].into(),
             known_metadata: KnownMetadata::Remembered(self.dir.known_metadata.iter().cloned().collect()),
@@ -172,7 +167,7 @@ impl Broker {
         let me = metadata.image.broker(self.id).unwrap();
         let served_max = last_possibly_served(me.served_epoch, process.broker_epoch);
         let data_dir_served = if self.dir.latest_run > served_max { self.dir.run_before } else { self.dir.latest_run };
-        let dir = DataDirFound { id: self.dir.id.unwrap(), last_run: data_dir_served, was_only_one: true };
+        let dir = DataDirFound { id: self.dir.id.unwrap(), last_run: data_dir_served };
         let dirs = DataDirsFound::new(me, &[dir]);
         let found = |log: &Log| CopyFound::Log { data_dir_served, created_in: Some(log.created_in_run) };
         let copy = self.dir.log.as_ref().map_or(CopyFound::Nothing, found);
@@ -184,7 +179,6 @@ impl Broker {
         self.coverage.count_if(process.presence == LogPresence::Returned, State::LogReturned);
         self.dir.run_before = data_dir_served;
         self.dir.latest_run = process.broker_epoch;
-        self.dir.page_cache_of = Some(process.broker_epoch);
     }
 
     /// Removes from the report what the metadata shows already.
@@ -202,7 +196,7 @@ impl Broker {
             process.presence = LogPresence::AsKnown;
         }
         if let Some(log) = self.dir.log.as_mut().filter(|_| process.kept.is_none()) {
-            log.is_doubtful &= state.elr.contains(&self.id) || process.presence == LogPresence::Returned;
+            log.is_doubtful &= state.is_candidate(self.id) && !state.condition(self.id).doubtful;
         }
     }
 
@@ -216,7 +210,7 @@ impl Broker {
         is_new.then_some(report)
     }
 
-    /// Returns the end of the log, if an unclean election waits for it. A replica without a leader fsyncs its log, and
+    /// Returns the end of the log, if an election waits for it. A replica without a leader fsyncs its log, and
     /// the model lets that fsync end first.
     pub fn awaited_log_end(&mut self) -> Option<PartitionLogEnd> {
         let metadata = self.metadata().filter(|metadata| metadata.view.leader.is_none())?;
@@ -227,7 +221,12 @@ impl Broker {
         let leader_epoch = metadata.view.leader_epoch;
         let end = self.dir.log.as_mut().map_or(PartitionLogEnd::without_log(partition), |log| {
             log.sync_all();
-            PartitionLogEnd::new(partition, log.extent().last_record_epoch, offset(log.end()), log.epochs.latest())
+            PartitionLogEnd::new(
+                partition,
+                log.extent().last_record_epoch,
+                offset(log.start())..offset(log.end()),
+                log.checkpointed(),
+            )
         });
         Some(end.read_in(leader_epoch))
     }

@@ -1,4 +1,4 @@
-//! A controller without Raft: it passes each command to the real [`decide`], and keeps every version of the metadata.
+//! A controller without Raft: it passes each command to [`decide_with`], and keeps every version of the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{
-    AdminCommand, AlterPartition, ClusterImage, Command, CommandError, CommandResponse, Election, IsrMember,
-    NodeCommand, PartitionState, Record, decide,
+    AdminCommand, AlterPartition, ClusterImage, Command, CommandError, CommandResponse, DecisionInputs, Election,
+    IsrMember, NodeCommand, PartitionState, Record, decide_with,
 };
 use highwater_replication_core::{
     AliveBrokers, LeaderConfig, PartitionView, Proposal, ProposalOutcome, isr_error_outcome,
@@ -49,6 +49,8 @@ impl Metadata {
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,
             recovering: state.recovering,
+            unclean_epoch: state.unclean.as_ref().map(|report| report.leader_epoch),
+            has_abandoned_epochs: state.abandoned_epochs.as_ref().is_some_and(|all| all.end == state.leader_epoch),
         };
         let topic = image.topic(partition.topic)?.config();
         let min_insync = topic.min_insync_effective(view.replication_factor);
@@ -66,6 +68,7 @@ pub struct Controller {
     pub image: ClusterImage,
     /// All versions of the metadata since the topic was created, oldest first.
     pub versions: Vec<Rc<Metadata>>,
+    pub disconnected: Vec<BrokerId>,
     terms: u64,
 }
 
@@ -83,7 +86,14 @@ impl Controller {
 
     pub fn execute(&mut self, command: impl Into<Command>) -> Result<CommandResponse, CommandError> {
         let command: Command = command.into();
-        let decision = decide(&self.image, &command, 1)?;
+        let inputs = DecisionInputs {
+            disks: &Default::default(),
+            unanswered_pings: &Default::default(),
+            disconnected: &self.disconnected,
+            controller_levels: &BTreeMap::new(),
+            cluster_partitions_max: u32::MAX,
+        };
+        let decision = decide_with(&self.image, inputs, &command, 1)?;
         if !decision.records.is_empty() {
             self.commit(&decision.records);
         }
@@ -166,11 +176,12 @@ pub fn propose(
     broker_epoch: BrokerEpoch,
     proposal: &Proposal,
 ) -> NodeCommand {
-    let Proposal { leader_epoch, partition_epoch, recovered, .. } = *proposal;
+    let Proposal { leader_epoch, partition_epoch, recovered, inherited_epoch, .. } = *proposal;
     let members = proposal.new_isr.iter();
     let new_isr =
         members.map(|member| IsrMember { broker: member.broker, broker_epoch: member.broker_epoch }).collect();
-    let partitions = vec![AlterPartition { partition, leader_epoch, partition_epoch, new_isr, recovered }];
+    let partitions =
+        vec![AlterPartition { partition, leader_epoch, partition_epoch, new_isr, recovered, inherited_epoch }];
     NodeCommand::AlterPartitions { broker, broker_epoch, partitions }
 }
 

@@ -18,6 +18,10 @@ states! {
     Acknowledged = "a record is acknowledged";
     Election = "another replica is elected from the ISR";
     ElectionFromElr = "a replica is elected from the ELR";
+    Compared = "an unverified replica is elected cleanly";
+    DamagedLogOutranked = "a comparison passes over a log that has silently lost committed records";
+    TimedOut = "an election stops waiting for a replica";
+    EpochsAbandoned = "a leader needs the controller to commit the records of an earlier epoch";
     UncleanElection = "an unclean election is held";
     LossExcused = "an unclean election gives up committed records, and the faults excuse it";
     OperatorNeeded = "a partition needs an operator after the faults, and the faults excuse it";
@@ -36,7 +40,6 @@ states! {
     KeptLogUsed = "a broker becomes a replica again, and still has its log";
     LogDeleted = "a log with records is deleted";
     LogReplaced = "an outdated log is replaced";
-    LogPutBack = "a replaced log is put back";
     LogSetAside = "a log is set aside";
     LogMissing = "a starting broker reports that its log is missing";
     LogGone = "a starting broker reports that its log is gone";

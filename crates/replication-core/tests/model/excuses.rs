@@ -7,9 +7,14 @@
 //! **Example** with `min.insync.replicas` 2: broker 1 gets an empty disk, which excuses nothing. Then the log of broker
 //! 2 is corrupt from offset 40 on. Now an unclean election is excused, and so is the loss of offset 40, but not of 39.
 
+use std::collections::BTreeSet;
+
 use highwater_types::UncleanElection;
 
 use crate::steps::Setup;
+
+/// Unwinds a history for which nothing is promised any more.
+pub struct BeyondTheModel;
 
 #[derive(Debug)]
 pub struct Excuses {
@@ -24,6 +29,13 @@ pub struct Excuses {
     is_proactive: bool,
     /// The operator has asked for such an election.
     is_election_forced: bool,
+    /// An election has stopped waiting for a replica.
+    has_timed_out: bool,
+    /// A crash may have been a power loss, for all that the brokers know.
+    is_unsynced: bool,
+    has_silent_fault: bool,
+    /// The brokers whose disks have had a fault, or were not mounted.
+    bad_disks: BTreeSet<usize>,
     has_hidden_mount_point: bool,
     is_metadata_restored: bool,
     /// The number of all events so far that can have taken records from a log.
@@ -39,6 +51,10 @@ impl Excuses {
             is_unreported: vec![false; setup.brokers],
             is_proactive: setup.unclean_election == UncleanElection::Proactive,
             is_election_forced: false,
+            has_timed_out: false,
+            is_unsynced: !setup.is_sync(),
+            has_silent_fault: false,
+            bad_disks: BTreeSet::new(),
             has_hidden_mount_point: false,
             is_metadata_restored: false,
             events: 0,
@@ -53,6 +69,27 @@ impl Excuses {
     pub fn take_records(&mut self, broker: usize, offset: usize) {
         self.taken_from[broker] = Some(self.taken_from[broker].map_or(offset, |known| known.min(offset)));
         self.change_disk(broker);
+    }
+
+    /// Does the same as [`Self::take_records`], for a fault that the broker may be unable to notice.
+    pub fn take_records_silently(&mut self, broker: usize, offset: usize) {
+        self.has_silent_fault = true;
+        self.take_records(broker, offset);
+    }
+
+    /// Ends the history if all promised copies may be corrupt without anybody knowing it.
+    pub fn end_if_loss_can_be_silent(&self) {
+        if self.has_silent_fault
+            && (self.bad_disks.len() >= self.copies || self.is_election_forced || self.is_proactive)
+        {
+            std::panic::resume_unwind(Box::new(BeyondTheModel));
+        }
+    }
+
+    /// Notes that an election has stopped waiting, and so relies on a single disk.
+    pub fn time_out(&mut self) {
+        self.has_timed_out = true;
+        self.copies = 1;
     }
 
     /// Notes that a broker has all its records, but can't prove it. That excuses an operator, and no loss.
@@ -72,7 +109,9 @@ impl Excuses {
 
     fn change_disk(&mut self, broker: usize) {
         self.is_unreported[broker] = true;
+        self.bad_disks.insert(broker);
         self.events += 1;
+        self.end_if_loss_can_be_silent();
     }
 
     pub fn on_heartbeat(&mut self, broker: usize) {
@@ -112,7 +151,12 @@ impl Excuses {
     }
 
     pub fn allow_unclean_election(&self) -> bool {
-        self.allow_operator() || self.is_proactive || self.is_election_forced || self.is_metadata_restored
+        self.allow_operator()
+            || self.is_proactive
+            || self.is_election_forced
+            || self.is_metadata_restored
+            || self.has_timed_out
+            || self.is_unsynced
     }
 
     /// Returns whether an unclean election may choose a log that ends before the committed record at `offset`.

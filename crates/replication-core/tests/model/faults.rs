@@ -27,12 +27,23 @@ impl World {
                 log.truncate_to(log.start() + log.records().len() * sixteenths / 16);
                 log.is_doubtful = true;
                 self.excuses.take_records(at, log.end());
-                broker.dir.page_cache_of = None;
+            }
+            DiskFault::FlipBit { records } => {
+                // After a clean shutdown, recovery knows where the log has ended.
+                let is_noticed = broker.dir.clean_shutdown.is_some();
+                let Some(log) = broker.dir.log.as_mut().filter(|log| !log.records().is_empty()) else { return };
+                log.truncate_to(log.end().saturating_sub(records).max(log.start()));
+                log.is_doubtful |= is_noticed;
+                self.excuses.take_records_silently(at, log.end());
             }
             DiskFault::PutBackBackup => {
                 if let Some(backup) = broker.backup.clone() {
+                    if backup.clean_shutdown.is_none() {
+                        self.excuses.take_records_silently(at, 0);
+                    } else {
+                        self.excuses.take_records(at, 0);
+                    }
                     self.replace_dir(at, backup);
-                    self.excuses.take_records(at, 0);
                 }
             }
             DiskFault::ToggleMount if broker.unmounted.is_some() => self.mount(at),
@@ -42,12 +53,7 @@ impl World {
 
     pub fn back_up(&mut self, at: usize) {
         let broker = &mut self.brokers[at];
-        let was_running = broker.process.is_some();
-        broker.stop_cleanly();
         broker.backup = Some(broker.dir.clone().flushed());
-        if was_running {
-            self.start_and_report(at, true);
-        }
     }
 
     /// Mounts the broker's own disk again, if it is not mounted. That hides the records that the broker has got since.
@@ -56,10 +62,10 @@ impl World {
         self.brokers[at].process = None;
         let hidden = self.replace_dir(at, own);
         self.excuses.hide_mount_point();
-        if hidden.log.is_some_and(|log| log.was_replicated()) {
-            self.excuses.take_records(at, 0);
-        } else {
-            self.excuses.hide_records(at);
+        match hidden.log {
+            Some(log) if log.was_replicated() => self.excuses.take_records(at, 0),
+            Some(log) if log.has_fetched => self.excuses.take_proof(at),
+            _ => self.excuses.hide_records(at),
         }
     }
 
@@ -90,7 +96,6 @@ impl World {
     fn lose_power(&mut self, at: usize, sixteenths: usize) {
         let broker = &mut self.brokers[at];
         broker.mounts += 1;
-        broker.dir.page_cache_of = None;
         let mut lost_from = usize::MAX;
         if let Some(log) = &mut broker.dir.log {
             log.sync(sixteenths);

@@ -14,6 +14,7 @@ use crate::roles::Leadership;
 use crate::world::{World, position};
 
 pub fn check(world: &World) {
+    world.excuses.end_if_loss_can_be_silent();
     eligible_replicas_have_all_committed_records(world);
     for broker in &world.brokers {
         if let Some(log) = &broker.dir.log {
@@ -127,15 +128,16 @@ pub fn on_decision(before: &Metadata, after: &Metadata) {
 /// An unclean election is held only if the faults excuse it. It gives up only records that the faults have taken (P1).
 /// Returns the offset from which the elected log lacks committed records.
 ///
-/// The one exception is a log that ends in a later leader epoch than the first record that it lacks. It is elected for
-/// that epoch, although a leader of a still later epoch has committed the older record. No disk records that.
+/// Beyond the fault model, a log can also win by an abandoned leader epoch. Either restored metadata has forgotten it,
+/// or all promised copies have lost the later records that outranked it.
 pub fn on_unclean_election(world: &World, elected: &Log) -> usize {
     let World { excuses, committed, .. } = world;
     assert!(excuses.allow_unclean_election(), "an unclean election has no excuse: {excuses:?}");
     let missing = committed.first_missing(elected, elected.end());
+    let is_beyond_the_model = excuses.is_metadata_restored() || excuses.allow_operator();
     if let Some((at, lost)) = committed.first_from(missing) {
         assert!(
-            elected.extent().last_record_epoch > lost.epoch || excuses.allow_loss(at),
+            (is_beyond_the_model && elected.extent().last_record_epoch > lost.epoch) || excuses.allow_loss(at),
             "a committed record is lost without an excuse: offset {at}, {excuses:?}"
         );
     }

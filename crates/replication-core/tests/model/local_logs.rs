@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use highwater_metadata::{Fate, LeaderConfirmation, LeaderCopy, LogPresence, RetiredLog, Retirement};
+use highwater_metadata::{Fate, LeaderConfirmation, LeaderCopy, RetiredLog, Retirement};
 use highwater_replication_core::Effects;
 use highwater_types::{BrokerId, LeaderEpoch};
 
@@ -64,7 +64,7 @@ impl Broker {
         self.coverage.count_if(self.leader_to_ask().is_some(), State::NotConfirmed);
     }
 
-    /// Gives a replica the log that it may use: the one that it has, an empty one, or one that it has replaced.
+    /// Gives a replica the log that it may use: the one that it has, or an empty one.
     fn open_log(&mut self, metadata: &Metadata) {
         if let Some(kept) = self.running().kept.take() {
             self.coverage.count(State::KeptLogUsed);
@@ -78,11 +78,6 @@ impl Broker {
         } else if self.must_begin_empty(metadata) {
             let retired = self.retire_log(metadata, Retirement::Outdated);
             self.remove_log(retired, retired.fate(&metadata.image, None));
-        } else if self.must_revert(metadata) {
-            self.coverage.count(State::LogPutBack);
-            let retired = self.retire_log(metadata, Retirement::Outdated);
-            self.remove_log(retired, Fate::Delete);
-            self.dir.log = Some(self.running().replaced.remove(0).log);
         }
         let run = self.running().broker_epoch;
         self.dir.log.get_or_insert_with(|| Log::new(run, metadata.view.leader_epoch));
@@ -103,24 +98,11 @@ impl Broker {
     }
 
     fn must_begin_empty(&self, metadata: &Metadata) -> bool {
-        let (Some(log), Some(process)) = (&self.dir.log, &self.process) else { return false };
+        let Some(log) = &self.dir.log else { return false };
         let state = metadata.state();
-        let is_being_reported = process.presence.is_lost()
-            && !metadata.image.is_unfenced(self.id)
-            && log.created_in_run < process.broker_epoch;
-        let is_from_older_disk = is_being_reported
-            || (state.predates_loss(self.id, log.created_in_run) && process.presence != LogPresence::Returned);
         state.leader.is_some_and(|leader| leader != self.id)
-            && (state.predates_replica(self.id, log.created_in_epoch) || is_from_older_disk)
-    }
-
-    fn must_revert(&self, metadata: &Metadata) -> bool {
-        let state = metadata.state();
-        state.leader.is_none()
-            && state.lost_storage(self.id).is_some()
-            && !state.elr.contains(&self.id)
-            && self.dir.log.as_ref().is_some_and(|log| log.end() == 0)
-            && self.process.as_ref().is_some_and(|process| !process.replaced.is_empty())
+            && (state.predates_replica(self.id, log.created_in_epoch)
+                || state.outranks_elected_log(self.id, log.created_in_epoch, log.extent()))
     }
 
     /// Ends the role, and closes the log.

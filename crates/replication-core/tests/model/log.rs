@@ -29,6 +29,8 @@ pub struct Log {
     pub is_doubtful: bool,
     /// The last leader epoch in which the log was the leader's, or a prefix of it. Only the checks read this.
     pub matched_in: LeaderEpoch,
+    /// The log has sent a fetch, which is enough to join the ISR of an empty partition. Only the excuses read this.
+    pub has_fetched: bool,
 }
 
 pub fn offset(at: usize) -> Offset {
@@ -51,6 +53,7 @@ impl Log {
             created_in_epoch: epoch,
             is_doubtful: false,
             matched_in: LeaderEpoch::NONE,
+            has_fetched: false,
         }
     }
 

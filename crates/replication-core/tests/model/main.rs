@@ -31,6 +31,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use coverage::Coverage;
+use excuses::BeyondTheModel;
 use steps::{Setup, Step};
 use world::World;
 
@@ -85,19 +86,21 @@ fn search(seeds: std::ops::Range<u64>, threads: usize) -> Result<Coverage, u64> 
 /// Runs one history, and calls `observe` after each step. Returns what it has reached, or the message of the violation.
 /// The product's own assertions count as invariants too.
 fn run(setup: &Setup, steps: &[Step], mut observe: impl FnMut(Step, &World)) -> Result<Coverage, String> {
+    let mut world = World::new(setup);
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
-        let mut world = World::new(setup);
         for &step in steps {
             world.take(step);
             observe(step, &world);
         }
         world.finish();
-        world.total_coverage()
     }));
-    result.map_err(|payload| {
-        let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
-    })
+    match result {
+        Err(payload) if !payload.is::<BeyondTheModel>() => {
+            let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
+            Err(text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default())
+        }
+        _ => Ok(world.total_coverage()),
+    }
 }
 
 /// Shrinks a history that fails. Returns its remaining steps, each with the state after it, and the violation.

@@ -74,6 +74,7 @@ impl Network {
 impl World {
     pub fn fetch(&mut self, at: usize) {
         if let Some((leader, fetch)) = self.brokers[at].next_fetch() {
+            self.brokers[at].dir.log.as_mut().unwrap().has_fetched = true;
             self.send(at, Body::Fetch { leader: position(leader), fetch });
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use highwater_metadata::NodeCommand;
+
 use crate::controller::LAG_TIME_MAX;
 use crate::coverage::State;
 use crate::excuses::Excuses;
@@ -76,6 +78,11 @@ impl World {
             if self.brokers[at].process.is_none() {
                 self.start(at);
             }
+        }
+        if !self.await_leader() {
+            // All brokers and disks are there, so this timeout excuses nothing.
+            let partitions = self.controller.image.elections_awaiting_timeout();
+            self.execute(NodeCommand::TimeOutElections { partitions }).unwrap();
         }
         if !self.await_leader() {
             let excuses = &self.excuses;

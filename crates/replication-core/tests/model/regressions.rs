@@ -102,8 +102,9 @@ fn a_disk_that_was_missing_in_an_unclean_election_does_not_return_as_a_copy() {
     // Broker 1 commits three records, and then wins a first election on an empty mount point.
     let mut steps = vec![append(3), Step::Exchange(0), toggle_mount(0b001, true)];
     steps.extend([Step::Move { brokers: 0b101 }, Step::Calm { rounds: 4 }, append(2), Step::Exchange(2)]);
-    // Broker 1 wins the second election with its own disk, when broker 3 stops to get its disk back.
+    // Broker 1 wins the second election with its own disk.
     steps.extend([toggle_mount(0b100, true), toggle_mount(0b001, true), hear_metadata(0), Step::Heartbeat(0)]);
+    steps.extend([hear_metadata(2), Step::Heartbeat(2)]);
     steps.extend([Step::Move { brokers: 0b100 }, toggle_mount(0b100, true), Step::Calm { rounds: 1 }, Step::Crash(0)]);
     let setup = Setup { replicas: 1, unclean_election: UncleanElection::Balanced, ..setup(3, 2, Durability::Sync) };
     assert_passes(&setup, &steps, State::UncleanElection, 2);
@@ -119,14 +120,41 @@ fn an_emptied_log_goes_back_to_the_start_of_an_uncleanly_elected_leader() {
     assert_passes(&setup(2, 1, Durability::Replicated), &steps, State::RestartedLog, 1);
 }
 
-/// The only replica is killed three times: while it leads, before it is unfenced again, and before it gets metadata. Its
-/// page cache has outlived all these processes, so it is still eligible.
+/// All brokers crash in turn. The last one returns first, without its newest records, and does not know that.
 #[test]
-fn interrupted_starts_do_not_make_a_page_cache_count_as_lost() {
-    let start = Step::Start { choice: 0, ready: false };
-    let mut steps = vec![append(2), Step::Crash(0), start, hear_metadata(0), Step::Crash(0), start, Step::Crash(0)];
-    steps.push(Step::Recover);
-    assert_passes(&setup(1, 1, Durability::Replicated), &steps, State::ElectionFromElr, 1);
+fn one_bad_replica_does_not_erase_two_good_ones() {
+    for fault in [DiskFault::FlipBit { records: 1 }, DiskFault::PutBackBackup] {
+        let mut steps = vec![Step::Backup(0), append(3), Step::Calm { rounds: 3 }, Step::CrashAll { last: 0 }];
+        steps.extend([Step::Disk { brokers: 1, fault, restart: true }, Step::Calm { rounds: 3 }, Step::Recover]);
+        assert_passes(&setup(3, 2, Durability::Sync), &steps, State::DamagedLogOutranked, 1);
+    }
+}
+
+/// A snapshot of broker 2 has an uncommitted record of epoch 1. Broker 1 then commits its record of epoch 0 in epoch 2.
+#[test]
+fn a_snapshot_with_a_record_of_an_abandoned_epoch_loses_the_comparison() {
+    let mut steps = vec![append(1), Step::Failover { broker: 1, count: 1 }, Step::Backup(1), Step::Elect(0)];
+    steps.extend([Step::Calm { rounds: 6 }, Step::CrashAll { last: 1 }]);
+    steps.extend([Step::Disk { brokers: 0b10, fault: DiskFault::PutBackBackup, restart: true }, Step::Recover]);
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::EpochsAbandoned, 1);
+}
+
+/// Broker 1 is elected by the timeout. Broker 3 returns with a record that broker 1 lacks, and may have lost.
+#[test]
+fn a_better_log_that_returns_after_the_timeout_is_kept() {
+    let mut steps = vec![Step::Failover { broker: 2, count: 1 }, Step::CrashAll { last: 0 }];
+    steps.extend([Step::Start { choice: 0, ready: true }, Step::Calm { rounds: 2 }, Step::TimeOut, Step::Recover]);
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogSetAside, 1);
+}
+
+/// Broker 1 is elected by the timeout twice, and writes in between. Its later epoch proves nothing about broker 3.
+#[test]
+fn a_better_log_is_kept_after_a_second_timeout() {
+    let start = Step::Start { choice: 0, ready: true };
+    let alone =
+        [Step::CrashAll { last: 0 }, start, Step::Calm { rounds: 2 }, Step::TimeOut, hear_metadata(0), append(1)];
+    let steps = [&[Step::Failover { broker: 2, count: 1 }][..], &alone, &alone, &[Step::Recover]].concat();
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogSetAside, 1);
 }
 
 /// The only replica runs once without its disk. The next process reports that the disk is back, and stops before it is
@@ -139,33 +167,22 @@ fn a_disk_that_returns_in_an_interrupted_start_returns_again() {
     assert_passes(&setup(1, 1, Durability::Sync), &steps, State::LogReturned, 2);
 }
 
-/// The exception that P1 documents: broker 2 has an uncommitted record of a later leader epoch, and wins the election
-/// after a restore of the metadata. If this history loses no record any more, remove the exception and its excuse.
+/// Beyond the fault model: restored metadata has forgotten that the leader epoch of broker 2 is abandoned, so its
+/// uncommitted record wins. If this history loses no record any more, remove the exception and its excuse.
 #[test]
 fn a_record_of_a_later_epoch_outranks_a_committed_one_in_an_unclean_election() {
     let mut steps = vec![append(1), Step::Failover { broker: 1, count: 1 }, Step::Crash(1), Step::Fence(1)];
-    steps.extend([Step::Calm { rounds: 3 }, Step::RestoreMetadata { back: 1, broker: 0 }, Step::Recover]);
+    steps.extend([Step::Calm { rounds: 3 }, Step::RestoreMetadata { back: 9, broker: 0 }, Step::Recover]);
     assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LossExcused, 1);
-}
-
-/// An operator elects the log on the empty mount point of broker 1, although the eligible broker 2 only shuts down. Mounting
-/// the disk of broker 1 then hides the only copy. That excuses an operator with either durability.
-#[test]
-fn a_disk_that_is_mounted_over_a_forcibly_elected_log_excuses_an_operator() {
-    let mut steps = vec![Step::Shutdown(1), Step::Disk { brokers: 0b01, fault: DiskFault::ToggleMount, restart: true }];
-    steps.extend([Step::ElectUncleanly, Step::Calm { rounds: 2 }, Step::Recover]);
-    for durability in [Durability::Sync, Durability::Replicated] {
-        assert_passes(&setup(2, 2, durability), &steps, State::OperatorNeeded, 1);
-    }
 }
 
 /// The operator elects a replica that a move has just added, and its disk is lost before another one is in sync.
 #[test]
-fn the_loss_of_a_forcibly_elected_log_excuses_an_operator() {
+fn the_loss_of_a_forcibly_elected_log_causes_another_election() {
     let mut steps = vec![Step::Fence(0), Step::Fence(1), Step::Shutdown(0), Step::Shutdown(1)];
     steps.extend([Step::Move { brokers: 0b1101 }, Step::ElectUncleanly, Step::Calm { rounds: 1 }]);
     steps.extend([Step::Disk { brokers: 0b100, fault: DiskFault::Lose, restart: true }, Step::Recover]);
-    assert_passes(&Setup { replicas: 2, ..setup(5, 2, Durability::Sync) }, &steps, State::OperatorNeeded, 1);
+    assert_passes(&Setup { replicas: 2, ..setup(5, 2, Durability::Sync) }, &steps, State::UncleanElection, 2);
 }
 
 /// Broker 1 returns with an older disk, and reads the end of that log while the partition has no leader. Before its report
@@ -179,5 +196,5 @@ fn a_log_end_from_before_the_last_leader_wins_no_election() {
     steps.extend([Step::Heartbeat(1), Step::Fence(1), Step::Heartbeat(0)]);
     steps.extend([Step::Metadata { broker: 0, ahead: 1 }, hear_metadata(0), Step::Heartbeat(0)]);
     let setup = Setup { unclean_election: UncleanElection::Proactive, ..setup(2, 2, Durability::Replicated) };
-    assert_passes(&setup, &steps, State::LogPutBack, 1);
+    assert_passes(&setup, &steps, State::UncleanElection, 1);
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use highwater_metadata::LeaderConfirmation;
 use highwater_replication_core::{
-    AckQueue, Effects, Follower, FollowerEffect, FollowerFetch, FollowerReaction, Leader, LeaderError, LeaderResponse,
+    AckQueue, Effects, Follower, FollowerEffect, FollowerFetch, FollowerReaction, InheritedLog, Leader, LeaderError,
+    LeaderResponse,
 };
 use highwater_types::{BrokerEpoch, BrokerId, Durability, ErrorCode, Offset, PartitionEpoch};
 
@@ -75,7 +76,9 @@ impl Broker {
         if view.leader == Some(self.id) {
             log.begin_epoch(view.leader_epoch);
             log.matched_in = view.leader_epoch;
-            let (leader, effects) = Leader::new(self.id, view, *config, log.offsets(), log.checkpointed(), alive, now);
+            let last_epoch = log.extent().last_record_epoch;
+            let inherited = InheritedLog { offsets: log.offsets(), high_watermark: log.checkpointed(), last_epoch };
+            let (leader, effects) = Leader::new(self.id, view, *config, inherited, alive, now);
             let waiting = AckQueue::new();
             *role = Role::Leader(Box::new(Leadership {
                 leader,
@@ -145,9 +148,10 @@ impl Broker {
             }
             Err(error) => match follower.on_error(error, log.offsets(), &log.epochs) {
                 FollowerReaction::RestartAt(start) => (vec![FollowerEffect::RestartAt(start)], &[][..]),
-                _ => return,
+                _ => (Vec::new(), &[][..]),
             },
         };
+        assert!(follower.violation().is_none(), "a follower goes offline: {:?}", follower.violation());
         for effect in effects {
             match effect {
                 FollowerEffect::TruncateTo(end) => {

@@ -44,6 +44,8 @@ pub enum DiskFault {
     RemoveLog,
     /// A record is corrupt, so that recovery keeps only this part of the log.
     Corrupt { sixteenths: usize },
+    /// A bit flips in the last records of a broker that has crashed, and recovery takes that for a torn write.
+    FlipBit { records: usize },
     /// The last backup takes the place of the data dir.
     PutBackBackup,
     /// An empty mount point takes the place of the disk. If that is so already, the disk is mounted again.
@@ -130,8 +132,14 @@ pub enum Step {
         fault: DiskFault,
         restart: bool,
     },
-    /// Copies a data dir. A running broker is stopped for that time, as the guide to operations demands.
+    /// Copies a data dir, also while its broker runs.
     Backup(usize),
+    /// All brokers crash and are fenced in turn, `last` after the others.
+    CrashAll {
+        last: usize,
+    },
+    /// The timeout of the current election expires.
+    TimeOut,
     /// All brokers stop, and the controller starts from a copy that is `back` versions old. `broker` is back first.
     RestoreMetadata {
         back: usize,
@@ -158,6 +166,8 @@ pub enum Step {
 struct Random {
     state: u64,
     brokers: usize,
+    /// Only this broker's disk is copied or has faults.
+    bad_disk: Option<usize>,
 }
 
 impl Random {
@@ -188,7 +198,8 @@ impl Random {
     }
     fn disk_fault(&mut self, fault: DiskFault) -> Step {
         let brokers = if self.one_in(4) { self.broker_set() } else { 1 << self.broker() };
-        Step::Disk { brokers, fault, restart: self.one_in(2) }
+        let bad_disk = self.bad_disk.filter(|_| !matches!(fault, DiskFault::PowerLoss { .. }));
+        Step::Disk { brokers: bad_disk.map_or(brokers, |at| 1 << at), fault, restart: self.one_in(2) }
     }
 }
 
@@ -227,6 +238,7 @@ const DISTURBANCES: &[Kind] = &[
     (1, |r| Step::Shutdown(r.broker())),
     (2, |r| Step::StopCleanly(r.broker())),
     (4, |r| Step::Crash(r.broker())),
+    (1, |r| Step::CrashAll { last: r.broker() }),
     (2, |r| Step::Elect(r.broker())),
     (6, |r| Step::Failover { broker: r.broker(), count: r.below(3) }),
     (1, |r| Step::MinInsync(1 + r.below(3))),
@@ -239,26 +251,41 @@ const DISTURBANCES: &[Kind] = &[
 ];
 
 /// Like [`DISTURBANCES`], but drawn less often: the more of them a history has, the more is excused.
-const DESTRUCTIONS: &[Kind] = &[
+const BAD_DISKS: &[Kind] = &[
     (1, |r| r.disk_fault(DiskFault::Lose)),
     (1, |r| r.disk_fault(DiskFault::RemoveLog)),
-    (5, |r| if r.one_in(2) { Step::Backup(r.broker()) } else { r.disk_fault(DiskFault::PutBackBackup) }),
+    (5, |r| {
+        if r.one_in(2) {
+            Step::Backup(r.bad_disk.unwrap_or_else(|| r.broker()))
+        } else {
+            r.disk_fault(DiskFault::PutBackBackup)
+        }
+    }),
     (3, |r| r.disk_fault(DiskFault::ToggleMount)),
     (1, |r| {
         let sixteenths = r.below(16);
         r.disk_fault(DiskFault::Corrupt { sixteenths })
     }),
+    (2, |r| {
+        let records = 1 + r.below(4);
+        r.disk_fault(DiskFault::FlipBit { records })
+    }),
+];
+
+/// The kinds that cause unclean elections.
+const UNCLEAN: &[Kind] = &[
     (1, |r| Step::RestoreMetadata { back: 1 + r.below(30), broker: r.broker() }),
     (2, |_| Step::ElectUncleanly),
+    (6, |_| Step::TimeOut),
 ];
 
 /// Returns the history of a seed.
 pub fn draw(seed: u64) -> (Setup, Vec<Step>) {
     use UncleanElection::{Balanced, None, Proactive};
-    let mut random = Random { state: seed, brokers: 0 };
+    let mut random = Random { state: seed, brokers: 0, bad_disk: Option::None };
     let brokers = random.one_of(&[3, 3, 3, 4, 4, 5]);
     random.brokers = brokers;
-    let setup = Setup {
+    let mut setup = Setup {
         brokers,
         replicas: random.one_of(&[1, 2, 2, 3, 3, 3, brokers, brokers]),
         min_insync: random.one_of(&[1, 1, 2, 2, 2, 2, 3]),
@@ -267,16 +294,34 @@ pub fn draw(seed: u64) -> (Setup, Vec<Step>) {
         records_max: random.one_of(&[2, 4, 16]),
         silent: random.one_in(2).then(|| random.broker()),
     };
+    // Half of the histories have the defaults and one bad disk, as the fault model has.
+    if random.one_in(2) {
+        random.bad_disk = Some(random.below(3));
+        setup = Setup { replicas: 3, min_insync: 2, durability: Durability::Sync, unclean_election: None, ..setup };
+    }
     // With many faults, few records are committed. With few, the faults seldom overlap.
     let pace = random.one_of(&[1, 1, 2, 3]);
     let mut kinds: Vec<Kind> = WORK.iter().map(|(weight, draw)| (weight * pace, *draw)).collect();
-    for (table, factors) in [(DISTURBANCES, &[0, 1, 1, 2][..]), (DESTRUCTIONS, &[0, 0, 0, 1][..])] {
+    let rarely = &[0, 0, 0, 1][..];
+    let disk_factors = if random.bad_disk.is_some() { &[0, 1] } else { rarely };
+    for (table, factors) in [(DISTURBANCES, &[0, 1, 1, 2][..]), (BAD_DISKS, disk_factors), (UNCLEAN, rarely)] {
         kinds.extend(table.iter().map(|(weight, draw)| (weight * random.one_of(factors), *draw)));
     }
     let urn: Vec<_> = kinds.iter().flat_map(|(weight, draw)| std::iter::repeat_n(*draw, *weight)).collect();
     let mut steps = Vec::new();
     for _ in 0..50 + random.below(400) {
         let step = random.one_of(&urn)(&mut random);
+        if let Step::Disk { brokers, .. } = step
+            && random.one_in(3)
+        {
+            steps.push(Step::CrashAll { last: brokers.ilog2() as usize });
+        }
+        if let Step::Backup(at) = step
+            && random.bad_disk.is_none()
+            && !random.one_in(4)
+        {
+            steps.push(Step::StopCleanly(at));
+        }
         steps.push(step);
         // Random choice alone would hardly ever take the leader away while a broker replaces its log.
         if matches!(step, Step::Disk { restart: true, .. }) && random.one_in(4) {

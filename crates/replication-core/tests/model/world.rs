@@ -115,6 +115,13 @@ impl World {
                 self.select(brokers).for_each(|at| self.inject(at, fault));
                 self.select(brokers).filter(|_| restart).for_each(|at| self.start_and_report(at, true));
             }
+            Step::CrashAll { last } => {
+                for at in (last + 1..self.brokers.len()).chain(0..=last) {
+                    self.brokers[at].process = None;
+                    self.fence(at);
+                }
+            }
+            Step::TimeOut => self.time_out(),
             Step::Backup(at) => self.back_up(at),
             Step::RestoreMetadata { back, broker } => self.restore_metadata(back, broker),
             Step::Elect(at) => self.elect(at),
@@ -166,6 +173,9 @@ impl World {
     /// Lets the controller decide a command, and checks what that does to the partition.
     pub fn execute(&mut self, command: impl Into<Command>) -> Result<CommandResponse, CommandError> {
         let before = self.controller.versions.last().cloned();
+        let disconnected =
+            self.brokers.iter().filter(|one| one.process.is_none() || self.stalled == Some(position(one.id)));
+        self.controller.disconnected = disconnected.map(|broker| broker.id).collect();
         let response = self.controller.execute(command);
         if let Some(before) = before.filter(|before| before.index != self.controller.newest().index) {
             self.on_decision(&before, &Rc::clone(self.controller.newest()));
@@ -180,7 +190,16 @@ impl World {
         let has_let_go = |leaving: &[BrokerId]| !new.is_moving() && leaving.iter().any(|id| !new.replicas.contains(id));
         self.coverage.count_if(has_let_go(&old.original_replicas()), State::MoveEnded);
         self.coverage.count_if(has_let_go(&old.adding), State::MoveCancelled);
+        self.coverage
+            .count_if(after.view.has_abandoned_epochs && !before.view.has_abandoned_epochs, State::EpochsAbandoned);
         let Some(leader) = new.leader.filter(|_| new.leader != old.leader) else { return };
+        if new.unclean == old.unclean && old.last_known_elr.contains(&leader) {
+            let mut short = old.log_ends.iter().filter(|end| index(end.log_end_offset) < self.committed.end());
+            let is_damaged =
+                short.any(|end| old.is_candidate(end.broker) && old.condition(end.broker) == Default::default());
+            self.coverage.count_if(is_damaged, State::DamagedLogOutranked);
+            return self.coverage.count(State::Compared);
+        }
         if new.unclean == old.unclean {
             self.coverage.count(if old.isr.contains(&leader) { State::Election } else { State::ElectionFromElr });
             return;
@@ -302,6 +321,19 @@ impl World {
         target[..=rank].rotate_right(1);
         self.reassign(Some(target));
         self.execute(controller::elect(self.controller.newest().partition, Election::Preferred)).unwrap();
+    }
+
+    pub fn time_out(&mut self) {
+        let partitions = self.controller.image.elections_awaiting_timeout();
+        if !partitions.is_empty() {
+            self.excuses.time_out();
+            // The election does not wait for a disk that is not mounted either.
+            for at in (0..self.brokers.len()).filter(|at| self.brokers[*at].unmounted.is_some()) {
+                self.excuses.take_records(at, 0);
+            }
+            self.coverage.count(State::TimedOut);
+            self.execute(NodeCommand::TimeOutElections { partitions }).unwrap();
+        }
     }
 
     pub fn elect_uncleanly(&mut self) {

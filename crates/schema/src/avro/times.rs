@@ -28,7 +28,7 @@ pub fn format_timestamp(time: i64, unit: Unit) -> Option<String> {
     let digits = unit.extra_digits();
     let ms = time.div_euclid(10_i64.pow(digits));
     let rest = time.rem_euclid(10_i64.pow(digits));
-    let text = Some(utc::format(ms)).filter(|text| utc::parse(text).is_ok())?;
+    let text = Some(utc::format(ms)).filter(|text| text.ends_with('Z'))?;
     let rest = if digits == 0 { String::new() } else { format!("{rest:0width$}", width = digits as usize) };
     Some(format!("{}{rest}", text.trim_end_matches('Z')))
 }

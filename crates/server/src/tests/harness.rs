@@ -136,6 +136,13 @@ impl TestBroker {
         self.replicas.shut_down(broker_epoch).await
     }
 
+    /// Waits until the leader proposes the last epoch of its inherited log, and accepts that as the controller does.
+    pub async fn accept_inherited_epoch(&mut self) {
+        let proposed = soon(self.proposals.recv()).await.unwrap();
+        let abandoned = proposed.proposal.inherited_epoch.unwrap().next()..proposed.proposal.leader_epoch;
+        self.change(proposed.partition, |state| state.abandoned_epochs = Some(abandoned)).await;
+    }
+
     /// Sets or removes a quota, and has the broker apply it.
     pub async fn set_quota(&mut self, entity: QuotaEntity, key: QuotaKey, value: Option<f64>) {
         let value = value.map(|value| QuotaValue::new(value).unwrap());

@@ -1,7 +1,10 @@
 //! Tests of a broker in one process. Clients use real gRPC, and the disk is simulated.
 
 mod access;
+mod bad_file;
 mod classic;
+mod client;
+mod comparison;
 mod connections;
 mod coordinator;
 mod fetch;

@@ -153,6 +153,24 @@ async fn a_broker_that_was_away_when_its_partition_moved_deletes_the_copy_when_i
     eventually(|| !has_directory(&test, tp)).await;
 }
 
+#[tokio::test]
+async fn a_broker_that_was_away_while_the_leader_was_unusable_does_not_delete_its_copy_unread() {
+    for (unusable_in, logs) in [(0, 0), (1, 1), (2, 1)] {
+        let (mut test, tp) = start().await;
+        test.change(tp, |state| state.leader_epoch = LeaderEpoch::new(1)).await;
+        assert_eq!(test.produce_to(tp, Acks::All, batch(&["b"])).await.error, None);
+        let image = with_change(test.image.clone(), tp, |state| {
+            move_away(state);
+            state.replicas.push(broker(3));
+            state.isr.push(broker(3));
+            state.unusable_leader_epoch = Some(LeaderEpoch::new(unusable_in));
+        });
+        let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
+        confirm_offsets(&test, tp, 2);
+        assert_eq!(logs_after_shutdown(test).await, logs, "unusable in epoch {unusable_in}");
+    }
+}
+
 /// The restored metadata may be from before the partition moved to this broker. Then nobody else has the records.
 #[tokio::test]
 async fn after_a_restore_of_the_metadata_a_starting_broker_deletes_no_copy() {
@@ -314,11 +332,13 @@ async fn a_copy_stays_if_an_unclean_election_chose_a_shorter_log() {
         let chosen = ReplicaLogEnd {
             broker: broker(2),
             last_epoch: LeaderEpoch::NONE,
+            log_start_offset: Offset::ZERO,
+            high_watermark: Offset::ZERO,
             log_end_offset: Offset::ZERO,
-            emptied_in: None,
         };
         let leader_epoch = state.leader_epoch.next();
-        state.unclean = Some(UncleanReport { leader_epoch, chosen, others: Vec::new(), not_heard: Vec::new() });
+        state.unclean =
+            Some(UncleanReport { leader_epoch, chosen, others: Vec::new(), not_heard: Vec::new(), timed_out: false });
     })
     .await;
     test.change(tp, begin_return).await;
@@ -357,10 +377,11 @@ async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_rep
         .await;
     }
     let epoch_of = |tp| test.partitions.image().partition(tp).unwrap().leader_epoch;
-    let end = PartitionLogEnd::new(tp, LeaderEpoch::FIRST, Offset::new(1), None).read_in(epoch_of(tp));
     let mut reported = test.partitions.awaited_log_ends();
     reported.sort_by_key(|end| !end.has_log());
-    assert_eq!(reported, [end, PartitionLogEnd::without_log(other).read_in(epoch_of(other))]);
+    // The high watermark depends on whether a checkpoint came before the kill.
+    let end = PartitionLogEnd::new(tp, LeaderEpoch::FIRST, Offset::ZERO..Offset::new(1), reported[0].high_watermark);
+    assert_eq!(reported, [end.read_in(epoch_of(tp)), PartitionLogEnd::without_log(other).read_in(epoch_of(other))]);
 }
 
 /// Starts a broker on a data dir from run 11, although it was last unfenced in run 20. It is outside the ISR of a
@@ -383,42 +404,16 @@ fn lost_after(served_epoch: i64) -> LostStorage {
     LostStorage { kind: served_epoch.into(), found_in: served_epoch.next() }
 }
 
-/// Compaction may have removed tombstones that the older log never had.
 #[tokio::test]
-async fn a_log_from_an_older_disk_is_not_continued() {
-    let (mut test, tp) = start_on_older_disk(|_| {}).await;
-    wait_until_reopened(&test, tp).await;
-    assert_eq!((test.log_end(tp), test.partitions.lost()), (0, [tp].into()));
-    send_first_record(&test, tp);
+async fn a_log_from_an_older_disk_is_reported_as_lost_and_continued() {
+    let (mut test, tp) = start_on_older_disk(|state| state.last_known_elr = vec![broker(ME)]).await;
+    assert_eq!((test.log_end(tp), test.partitions.lost()), (1, [tp].into()));
     test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
         .await;
-    assert_eq!(test.log_end(tp), 1, "the new log stays");
+    let (leader, fetch) = test.partition(tp).follower_fetch(BrokerEpoch::new(21)).unwrap();
+    assert_eq!((leader, fetch.fetch_offset), (broker(2), Offset::new(1)));
 }
 
-/// The leader that the metadata names may have died with its disk.
-#[tokio::test]
-async fn a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_responded() {
-    let (test, tp) = start_on_older_disk(|_| {}).await;
-    wait_until_reopened(&test, tp).await;
-    let dir = test.partition(tp).dir();
-    let is_kept = || dir.disk().exists(&dir.path().join(format!("{tp}.aside")));
-    assert!(is_kept());
-    confirm_move(&test, tp, 1);
-    eventually(|| !is_kept()).await;
-}
-
-#[tokio::test]
-async fn a_log_from_an_older_disk_stays_until_another_broker_leads() {
-    let (mut test, tp) = start_on_older_disk(lose_leader).await;
-    test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
-        .await;
-    assert_eq!(test.log_end(tp), 1);
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
-    wait_until_reopened(&test, tp).await;
-    assert_eq!(test.log_end(tp), 0);
-}
-
-/// The replica has been in no ISR since its disk went missing, so compaction has waited for it.
 #[tokio::test]
 async fn a_log_that_returns_with_all_that_it_had_is_continued() {
     let (test, tp) = start_on_older_disk(|state| {
@@ -426,20 +421,4 @@ async fn a_log_that_returns_with_all_that_it_had_is_continued() {
     })
     .await;
     assert_eq!((test.log_end(tp), test.partitions.returned()), (1, [tp].into()));
-}
-
-#[tokio::test]
-async fn a_log_from_an_older_disk_is_back_whenever_the_leader_is_lost_before_its_first_response() {
-    let (mut test, tp) = start_on_older_disk(|_| {}).await;
-    wait_until_reopened(&test, tp).await;
-    test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
-        .await;
-    for _ in 0..2 {
-        assert_eq!(test.log_end(tp), 0);
-        test.change(tp, lose_leader).await;
-        wait_until_reopened(&test, tp).await;
-        assert_eq!(test.log_end(tp), 1);
-        test.change(tp, |state| state.leader = Some(broker(2))).await;
-        wait_until_reopened(&test, tp).await;
-    }
 }

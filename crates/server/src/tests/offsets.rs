@@ -58,6 +58,7 @@ async fn a_new_leader_never_reports_a_smaller_end_than_clients_may_have_seen() {
     assert!(test.fetch(tp, 2).await.partitions.is_empty());
     assert_eq!(error_code(&test.fetch(tp, 3).await.partitions[0].error), ErrorCode::OffsetNotAvailable);
     test.acknowledge(tp, 2, 2);
+    test.accept_inherited_epoch().await;
     assert_eq!(list_offset(&test, tp, At::Latest(true)).await.offset, 2);
     assert_eq!(error_code(&test.fetch(tp, 3).await.partitions[0].error), ErrorCode::OffsetOutOfRange);
 }

@@ -114,6 +114,8 @@ async fn duplicates_are_recognized_after_a_change_of_leaders_and_after_a_restart
     for leader in [2, ME] {
         test.change(tp, |state| state.leader = Some(BrokerId::new(leader))).await;
     }
+    // The restart may lose the high watermark, so that the records of epoch 0 have to be committed again.
+    test.change(tp, |state| state.abandoned_epochs = Some(state.first_epoch.next()..state.leader_epoch)).await;
     for restarted in [false, true] {
         if restarted {
             let image = test.image.clone();

@@ -11,7 +11,7 @@ use highwater_proto::v1::{self, AcknowledgeType};
 use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_security::{AclFilter, Operation, QuotaEntity, QuotaKey, QuotaValue, ResourceType};
 use highwater_storage::sim::SimDisk;
-use highwater_types::{ErrorCode, FeatureLevel, GroupId, TopicPartition};
+use highwater_types::{ErrorCode, GroupId, TopicPartition};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
@@ -306,7 +306,6 @@ fn joining() -> v1::GroupHeartbeatRequest {
 #[tokio::test]
 async fn a_finished_record_is_redriven_and_offsets_are_deleted_once_the_group_is_empty() {
     let fixture = Fixture::start().await;
-    assert_eq!(fixture.fake.image().feature_level, FeatureLevel::QUEUES);
     soon(fixture.client().share_heartbeat(joining())).await.unwrap();
     let listed = ask_until_ready(|| async { coordinator(&fixture.node).list_groups(v1::ListGroupsRequest {}).await });
     assert_eq!(listed.await.unwrap().groups[0].kind(), v1::GroupKind::Share);

@@ -44,6 +44,8 @@ async fn records_that_the_next_leader_commits_are_acknowledged_by_the_previous_o
     // When this broker leads again, it can commit the second record itself.
     test.change(tp, |state| state.leader = Some(broker(ME))).await;
     test.acknowledge(tp, 2, 2);
+    assert_eq!(test.high_watermark(tp), 1, "a log that ends in epoch 1 could still win an election");
+    test.accept_inherited_epoch().await;
     let acknowledged = producer.next_response().await;
     assert_eq!((acknowledged.request_id, acknowledged.partitions[0].error.clone()), (2, None));
 }

@@ -212,6 +212,9 @@ async fn restarted_after(
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a"])).await;
     let mut image = eligible_behind_another(&test, tp);
+    let mut me = image.broker(broker(ME)).unwrap().clone();
+    me.served_data_dirs = test.partitions.data_dir_paths();
+    image.replay(&Record::BrokerRegistered { broker: me }).unwrap();
     let disk = test.kill().await;
     change(&disk, tp, &mut image);
     (restart(disk, image).await, tp)

@@ -323,6 +323,7 @@ async fn log_ends_are_reported_for_an_unclean_election_and_the_chosen_replica_le
         partition_epoch: isr.partition_epoch,
         new_isr: vec![highwater_metadata::IsrMember { broker: BrokerId::new(2), broker_epoch: BrokerEpoch::NONE }],
         recovered: false,
+        inherited_epoch: None,
     };
     let broker = BrokerId::new(2);
     let broker_epoch = epoch;

@@ -12,7 +12,7 @@ use super::key_map::KeyMap;
 use crate::producers::{AbortedTransaction, marker_of};
 
 /// The most bytes to which a batch is decompressed.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
 /// The rules that hold for a whole pass.
 pub(super) struct PassRules {

@@ -33,23 +33,18 @@
 //!   could ever replace them.
 //! - Every old file stays as it was until the rename is on the disk: see [`Settlement`].
 
-mod difference;
 mod filter;
 mod job;
 mod key_map;
-mod prune;
 mod reader;
 mod settle;
 mod writer;
 
 pub use job::{CompactionJob, Rewritten};
-pub use prune::Pruned;
 pub use settle::Settlement;
 
-pub(crate) use difference::{Additions, OffsetSet, Removals, lacks_records};
 pub(crate) use job::PassPlan;
-pub(crate) use prune::prune_segment;
-pub(crate) use settle::{Cleaned, load_cleaned, recover_interrupted_swaps, save_cleaned};
+pub(crate) use settle::{Cleaned, load_cleaned, recover_interrupted_swaps};
 
 use highwater_types::{Offset, TimestampMs};
 

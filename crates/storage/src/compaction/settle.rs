@@ -136,7 +136,7 @@ pub(crate) struct Cleaned {
 }
 
 /// Durably writes down up to which offset the log is clean. Blocks.
-pub(crate) fn save_cleaned(disk: &dyn Disk, dir: &Path, cleaned: Cleaned) -> io::Result<()> {
+pub(super) fn save_cleaned(disk: &dyn Disk, dir: &Path, cleaned: Cleaned) -> io::Result<()> {
     let mut out = Vec::with_capacity(28);
     out.extend_from_slice(&CLEANED_MAGIC.to_be_bytes());
     out.extend_from_slice(&cleaned.to.get().to_be_bytes());
@@ -157,7 +157,6 @@ fn decode_cleaned(bytes: &[u8]) -> Option<Cleaned> {
     let mut fields = body.strip_prefix(&CLEANED_MAGIC.to_be_bytes())?;
     let to = fields.try_get_i64().ok().filter(|to| *to >= 0).map(Offset::new)?;
     let epoch = LeaderEpoch::new(fields.try_get_i32().ok()?);
-    // Versions up to 0.4.0 did not write the time, so the next pass has to look for tombstones.
-    let expires_at = fields.try_get_i64().unwrap_or(0);
+    let expires_at = fields.try_get_i64().ok()?;
     Some(Cleaned { to, epoch, expires_at: (expires_at >= 0).then(|| TimestampMs::new(expires_at)) })
 }

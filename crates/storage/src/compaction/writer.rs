@@ -1,7 +1,6 @@
 //! Writes the segment that replaces a group of old ones.
 
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +12,6 @@ use super::filter::{BatchOutcome, PendingFiller};
 use super::settle::TEMPORARY;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index;
-use crate::log::copy_range;
 use crate::segment::Indexer;
 
 const WRITE_BYTES: usize = 1 << 20;
@@ -77,21 +75,6 @@ impl SegmentWriter {
                 self.write(bytes)
             }
         }
-    }
-
-    /// Copies the corrupt bytes at `positions` of `from`. The records in them are no newer than `max_timestamp`.
-    pub(super) fn add_corrupt(
-        &mut self,
-        from: &dyn DiskFile,
-        positions: Range<u64>,
-        max_timestamp: TimestampMs,
-    ) -> io::Result<()> {
-        self.write_pending_filler()?;
-        self.flush()?;
-        copy_range(from, positions.start, positions.end, &*self.file, self.len)?;
-        self.len += positions.end - positions.start;
-        self.index.max_timestamp = self.index.max_timestamp.max(Some(max_timestamp));
-        Ok(())
     }
 
     fn write_pending_filler(&mut self) -> io::Result<()> {

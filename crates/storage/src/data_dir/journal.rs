@@ -1,14 +1,10 @@
 //! The file of a data dir's journal: when it is read, created, emptied and removed.
-//!
-//! **Invariant**: while a log may name the journal, the data dir has [`FormatVersion::JOURNAL`]. So version 0.1.0, which
-//! would ignore the journal, rejects the data dir. After a clean shutdown the file is gone, and that version can open the
-//! data dir again. The same holds for [`FormatVersion::PLACEHOLDERS`] and the versions up to 0.4.0.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use highwater_types::{FormatVersion, TopicPartition};
+use highwater_types::TopicPartition;
 
 use super::{DataDir, DataDirError};
 use crate::disk::{self, Disk, OpenMode};
@@ -74,7 +70,7 @@ impl DataDir {
         let id = JournalId::new(&self.path, journals);
         let file = self.disk.open(&path, OpenMode::Create).map_err(io)?;
         Journal::format(&*file, id).and_then(|()| self.disk.sync_dir_blocking(&self.path)).map_err(io)?;
-        self.change_meta(|meta| (meta.format_version, meta.journals) = (FormatVersion::JOURNAL, journals))?;
+        self.change_meta(|meta| meta.journals = journals)?;
         self.journal.start(file, id, pages);
         self.journal.check_length().map_err(io)
     }
@@ -86,7 +82,6 @@ impl DataDir {
             return Err(DataDirError::JournalInUse { path: self.path.clone(), partition });
         }
         self.journal.stop();
-        self.change_meta(|meta| meta.format_version = FormatVersion::FIRST)?;
         let path = self.path.join(JOURNAL_FILE);
         remove_files(&*self.disk, std::slice::from_ref(&path)).map_err(|source| DataDirError::Io { path, source })
     }

@@ -51,9 +51,9 @@ impl LockedDataDir {
         &self.path
     }
 
-    /// Returns the id of the data dir. A new one has none yet, nor has one of version 0.4.0 or older.
+    /// Returns the id of the data dir. A new one has none yet.
     pub fn id(&self) -> Option<DataDirId> {
-        self.meta.as_ref().map(|meta| meta.data_dir_id).filter(|id| !id.is_nil())
+        self.meta.as_ref().map(|meta| meta.data_dir_id)
     }
 
     /// Returns the id of the cluster that the data dir belongs to, if it is known.

@@ -1,21 +1,25 @@
 //! The file `meta.json` of a data dir: its format version, its id (KIP-858), and the broker and cluster that own it.
 //!
+//! The file has its content twice, each copy on a line of its own with a CRC, so it survives a flipped bit. Each new
+//! journal rewrites it. As a whole it is JSON with a `format_version`, by which other releases reject it.
+//!
 //! **Invariant**: no two data dirs of a running broker have the same id ([`give_clones_new_ids`]).
 //!
-//! An id can change: version 0.4.0 drops it when it writes the file, and a full disk can't store a new one. The data dir
-//! then counts as missing for one start, which costs no record, because an id never decides whether a log counts.
+//! A full disk can't store the new id of a clone. That data dir then counts as missing for one start, which costs no
+//! record, because an id never decides whether a log counts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use highwater_types::{BrokerId, DataDirId, FormatHeader, FormatVersion};
+use highwater_types::{BrokerId, DataDirId, FormatVersion};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, DataDirError, META_FILE, OpenedDataDir, read_json, write_json};
+use super::{DataDir, DataDirError, META_FILE, OpenedDataDir, SMALL_FILE_BYTES_MAX, check_format};
 use crate::disk::{self, Disk};
-use crate::journal::JOURNAL_FILE;
 
 /// The content of `meta.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,23 +28,16 @@ pub(super) struct DataDirMeta {
     broker_id: BrokerId,
     /// The id of the cluster. It is known once the broker has registered for the first time.
     pub(super) cluster_id: Option<String>,
-    /// A file of version 0.4.0 or older has none. [`DataDir::open`] adds it.
-    #[serde(default)]
     pub(super) data_dir_id: DataDirId,
     /// The number of journals that were started in the data dir.
-    #[serde(default)]
     pub(super) journals: u32,
 }
 
 impl DataDirMeta {
     /// Returns `None` if the data dir `dir` has no such file. Fails if it has an unknown format, or is another broker's.
     pub(super) fn load(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> Result<Option<Self>, DataDirError> {
-        if let Some(header) = read_json::<FormatHeader>(disk, &dir.join(META_FILE))? {
-            header
-                .check(FormatVersion::PLACEHOLDERS)
-                .map_err(|format| DataDirError::Format { path: dir.to_owned(), format })?;
-        }
-        match read_json::<Self>(disk, &dir.join(META_FILE))? {
+        check_format(disk, dir)?;
+        match read_meta::<Self>(disk, dir)? {
             Some(meta) if meta.broker_id != broker => Err(DataDirError::Foreign {
                 path: dir.to_owned(),
                 expected: format!("broker {broker}"),
@@ -53,13 +50,62 @@ impl DataDirMeta {
     /// Durably writes the file of a new data dir, after the path to that directory is durable. Blocks.
     pub(super) fn create(disk: &dyn Disk, dir: &Path, broker: BrokerId, id: DataDirId) -> Result<Self, DataDirError> {
         disk::sync_ancestors(disk, dir).map_err(|source| DataDirError::Io { path: dir.to_owned(), source })?;
-        // The logs need their journal also if somebody has removed `meta.json`.
-        let format_version =
-            if disk.exists(&dir.join(JOURNAL_FILE)) { FormatVersion::JOURNAL } else { FormatVersion::FIRST };
+        let format_version = FormatVersion::CURRENT;
         let meta = Self { format_version, broker_id: broker, cluster_id: None, data_dir_id: id, journals: 0 };
-        write_json(disk, &dir.join(META_FILE), &meta)?;
+        write_meta(disk, dir, &meta)?;
         Ok(meta)
     }
+}
+
+/// Durably replaces the file of the data dir `dir`. Blocks.
+pub(super) fn write_meta(disk: &dyn Disk, dir: &Path, meta: &impl Serialize) -> Result<(), DataDirError> {
+    let content = serde_json::to_value(meta).expect("the content of meta.json serializes");
+    let copy = encode_copy(&content.to_string());
+    // The comma has a line of its own, so that one corrupt line break can't join the copies.
+    let text = format!("{}\n{copy}\n,\n{copy}\n]}}\n", first_line(&content["format_version"]));
+    let path = dir.join(META_FILE);
+    disk::replace_file(disk, &path, text.as_bytes()).map_err(|source| DataDirError::Io { path, source })
+}
+
+/// Parses the first intact copy. A file without one is parsed as a whole, because it may have another format. Returns
+/// `None` if the data dir `dir` has no such file, if its block is unreadable, or if both copies are corrupt.
+pub(super) fn read_meta<T: DeserializeOwned>(disk: &dyn Disk, dir: &Path) -> Result<Option<T>, DataDirError> {
+    let path = dir.join(META_FILE);
+    let bytes = match disk::read_small_file(disk, &path, SMALL_FILE_BYTES_MAX) {
+        Ok(Some(bytes)) => bytes,
+        Ok(None) => return Ok(None),
+        Err(error) if disk::is_failed_read(&error) => {
+            tracing::warn!(path = %path.display(), %error, "this file can't be read, and is treated as missing");
+            return Ok(None);
+        }
+        Err(source) => return Err(DataDirError::Io { path, source }),
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let content = match text.lines().find_map(decode_copy) {
+        Some(copy) => copy.as_bytes(),
+        None if text.starts_with(&first_line(FormatVersion::CURRENT)) => {
+            tracing::warn!(path = %path.display(), "this file is corrupt, and is treated as missing");
+            return Ok(None);
+        }
+        None => bytes.as_slice(),
+    };
+    serde_json::from_slice(content).map(Some).map_err(|error| DataDirError::Corrupt {
+        path,
+        what: format!("it has no intact copy of its content ({error})"),
+    })
+}
+
+fn first_line(version: impl Display) -> String {
+    format!(r#"{{"format_version":{version},"copies":["#)
+}
+
+fn encode_copy(content: &str) -> String {
+    format!(r#"{{"crc":"{:08x}","content":{content}}}"#, crc32c::crc32c(content.as_bytes()))
+}
+
+fn decode_copy(line: &str) -> Option<&str> {
+    let content = line.split_once(r#""content":"#)?.1.strip_suffix('}')?;
+    (encode_copy(content) == line).then_some(content)
 }
 
 impl DataDir {
@@ -70,11 +116,11 @@ impl DataDir {
 
     /// Gives the data dir another id. A broker has to start on a full disk too, so there the id is only stored with the
     /// next change of the file. Blocks.
-    pub(super) fn set_id(&self, id: DataDirId) -> Result<(), DataDirError> {
+    fn set_id(&self, id: DataDirId) -> Result<(), DataDirError> {
         let mut meta = self.meta.lock();
         meta.data_dir_id = id;
         *self.id.lock() = id;
-        match write_json(&*self.disk, &self.path.join(META_FILE), &*meta) {
+        match write_meta(&*self.disk, &self.path, &*meta) {
             Err(DataDirError::Io { source, .. }) if disk::is_shortage(&source) => Ok(()),
             written => written,
         }
@@ -98,7 +144,7 @@ impl DataDir {
             }),
             None => {
                 let bound = DataDirMeta { cluster_id: Some(cluster_id.to_owned()), ..meta.clone() };
-                write_json(&*self.disk, &self.path.join(META_FILE), &bound)?;
+                write_meta(&*self.disk, &self.path, &bound)?;
                 *meta = bound;
                 Ok(())
             }
@@ -110,7 +156,7 @@ impl DataDir {
         let mut changed = meta.clone();
         change(&mut changed);
         if changed != *meta {
-            write_json(&*self.disk, &self.path.join(META_FILE), &changed)?;
+            write_meta(&*self.disk, &self.path, &changed)?;
             *meta = changed;
         }
         Ok(())

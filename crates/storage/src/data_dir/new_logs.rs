@@ -1,14 +1,12 @@
-//! Creates many logs together, with two fsyncs: each gets a [placeholder](crate::placeholder) instead of a directory. Also
-//! begins the [list of created logs](crate::created_logs).
+//! Creates many logs together, with one fsync: each gets a [placeholder](crate::placeholder) instead of a directory.
 
 use std::io;
 use std::sync::Arc;
 
-use highwater_types::{FormatVersion, LeaderEpoch, TopicPartition};
+use highwater_types::{LeaderEpoch, TopicPartition};
 
 use super::{DataDir, DataDirError};
 use crate::config::LogConfig;
-use crate::created_logs::CreatedLogs;
 use crate::disk::{self, OpenMode};
 use crate::journal::JOURNAL_FILE;
 use crate::log::{Log, remove_files};
@@ -28,21 +26,6 @@ pub struct NewLog {
 }
 
 impl DataDir {
-    /// Returns the list of created logs that the data dir had when it was opened. `None` if it had none that is intact,
-    /// and after the first call.
-    pub fn take_created_logs(&self) -> Option<CreatedLogs> {
-        self.created_logs_at_start.lock().take()
-    }
-
-    /// Durably writes the list of the current run, to which new logs are added from now on. Call this once, before any
-    /// log is created. Without disk space or a file descriptor, the run has no list, which is not an error. Blocks.
-    pub fn begin_created_logs(&self, list: &CreatedLogs) -> Result<(), DataDirError> {
-        match self.created_logs.begin(&*self.disk, &self.path, list) {
-            Err(source) if !disk::is_shortage(&source) => Err(DataDirError::Io { path: self.path.clone(), source }),
-            Ok(()) | Err(_) => Ok(()),
-        }
-    }
-
     /// Durably creates empty logs for partitions that have none here, and returns them in the same order. They have no
     /// files yet. Flush each of them soon ([`Log::request_flush`]), because it holds its records in memory until then.
     ///
@@ -73,11 +56,6 @@ impl DataDir {
                     return None;
                 }
             }
-            let partitions: Vec<TopicPartition> = logs.iter().map(|log| log.partition).collect();
-            if let Err(error) = this.created_logs.add_durably_blocking(&partitions) {
-                this.status.take_offline(&format!("the list of created logs can't be written: {error}"));
-                return None;
-            }
             let in_memory = |(log, placeholder): (NewLog, Placeholder)| {
                 Log::in_memory(this.disk.clone(), &this.path, placeholder, this.complete_config(log.config))
             };
@@ -97,7 +75,6 @@ impl DataDir {
 
     /// Creates all of the placeholders, or none.
     fn create_placeholders(&self, placeholders: &[Placeholder]) -> Result<(), DataDirError> {
-        self.change_meta(|meta| meta.format_version = FormatVersion::PLACEHOLDERS)?;
         let paths: Vec<_> = placeholders.iter().map(|placeholder| placeholder.path_in(&self.path)).collect();
         let created = paths.iter().try_for_each(|path| self.disk.open(path, OpenMode::Create).map(drop));
         if let Err(error) = created.and_then(|()| self.disk.sync_dir_blocking(&self.path)) {

@@ -26,18 +26,6 @@ impl DataDir {
         Ok(aside)
     }
 
-    /// Undoes [`set_aside`](Self::set_aside), which has returned `path`. The partition must have no other directory.
-    pub async fn put_back(&self, partition: TopicPartition, path: PathBuf) -> io::Result<()> {
-        let disk = self.disk.clone();
-        let dir = self.path.clone();
-        let aside = path.clone();
-        let to = self.partition_path(partition);
-        disk::run_on(&*self.disk, move || disk.rename(&aside, &to).and_then(|()| disk.sync_dir_blocking(&dir)))
-            .await??;
-        self.set_aside.lock().remove(&path);
-        Ok(())
-    }
-
     /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned. Only the first call for a
     /// path has an effect. After an error, the next start finds the directory again.
     pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {

@@ -12,16 +12,14 @@ use serde::{Deserialize, Serialize};
 
 /// A run of the broker in which the data dir was in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceRun {
+struct ServiceRun {
     /// [`BrokerEpoch::NONE`]: the data dir was never in use.
-    pub broker_epoch: BrokerEpoch,
-    /// The number of data dirs that the broker had in that run.
-    pub data_dirs: u32,
+    broker_epoch: BrokerEpoch,
 }
 
 impl Default for ServiceRun {
     fn default() -> Self {
-        Self { broker_epoch: BrokerEpoch::NONE, data_dirs: 0 }
+        Self { broker_epoch: BrokerEpoch::NONE }
     }
 }
 
@@ -45,13 +43,16 @@ impl Runs {
     ///
     /// If the latest run is newer than `served`, it ended before the controllers let the broker lead or join anything.
     /// So it changed nothing, and the run before it counts.
-    pub(super) fn last_in_use(&self, served: BrokerEpoch) -> ServiceRun {
-        if self.latest.broker_epoch > served { self.before } else { self.latest }
+    pub(super) fn last_in_use(&self, served: BrokerEpoch) -> BrokerEpoch {
+        if self.latest.broker_epoch > served { self.before.broker_epoch } else { self.latest.broker_epoch }
     }
 
     /// Returns what to write down before the broker is unfenced in the run `next`.
-    pub(super) fn with_next_run(&self, next: ServiceRun, served: BrokerEpoch) -> Self {
-        Self { latest: next, before: self.last_in_use(served) }
+    pub(super) fn with_next_run(&self, next: BrokerEpoch, served: BrokerEpoch) -> Self {
+        Self {
+            latest: ServiceRun { broker_epoch: next },
+            before: ServiceRun { broker_epoch: self.last_in_use(served) },
+        }
     }
 }
 
@@ -63,21 +64,24 @@ mod tests {
         BrokerEpoch::new(epoch)
     }
 
-    fn run(broker_epoch: i64) -> ServiceRun {
-        ServiceRun { broker_epoch: epoch(broker_epoch), data_dirs: 1 }
+    #[test]
+    fn the_runs_of_the_previous_release_need_no_conversion() {
+        let json = r#"{"latest":{"broker_epoch":9,"data_dirs":2},"before":{"broker_epoch":5,"data_dirs":1}}"#;
+        let runs: Runs = serde_json::from_str(json).unwrap();
+        assert_eq!([runs.last_in_use(epoch(9)), runs.last_in_use(epoch(5))], [epoch(9), epoch(5)]);
     }
 
     #[test]
     fn a_run_that_was_never_in_use_does_not_make_a_data_dir_newer() {
-        let full = Runs::default().with_next_run(run(5), BrokerEpoch::NONE);
-        assert_eq!(full.last_in_use(epoch(5)), run(5));
+        let full = Runs::default().with_next_run(epoch(5), BrokerEpoch::NONE);
+        assert_eq!(full.last_in_use(epoch(5)), epoch(5));
         // An empty directory takes the place of the data dir, and the process dies before it is unfenced.
-        let empty = Runs::default().with_next_run(run(6), epoch(5));
-        assert_eq!(empty.last_in_use(epoch(5)), ServiceRun::default());
+        let empty = Runs::default().with_next_run(epoch(6), epoch(5));
+        assert_eq!(empty.last_in_use(epoch(5)), BrokerEpoch::NONE);
         // The same happens again and again.
-        let empty = empty.with_next_run(run(7), epoch(5)).with_next_run(run(8), epoch(5));
-        assert_eq!(empty.last_in_use(epoch(5)), ServiceRun::default());
-        assert_eq!(empty.last_in_use(epoch(8)), run(8), "in use at last");
-        assert_eq!(full.last_in_use(epoch(8)), run(5), "the full directory missed that");
+        let empty = empty.with_next_run(epoch(7), epoch(5)).with_next_run(epoch(8), epoch(5));
+        assert_eq!(empty.last_in_use(epoch(5)), BrokerEpoch::NONE);
+        assert_eq!(empty.last_in_use(epoch(8)), epoch(8), "in use at last");
+        assert_eq!(full.last_in_use(epoch(8)), epoch(5), "the full directory missed that");
     }
 }

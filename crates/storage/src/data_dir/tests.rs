@@ -4,6 +4,7 @@ use futures::executor::block_on;
 use highwater_record::{BatchBuilder, Compression, split};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampType, TopicId};
 
+use super::meta::{read_meta, write_meta};
 use super::*;
 use crate::AppendError;
 use crate::disk::sim::{Crash, SimDisk};
@@ -96,10 +97,11 @@ fn a_released_data_dir_can_be_opened_by_another_owner() {
 }
 
 #[test]
-fn a_data_dir_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged() {
+fn a_data_dir_of_an_older_or_a_newer_format_is_rejected_and_left_unchanged() {
     for (meta, advice) in [
         (r#"{"version":1,"broker_id":1,"cluster_id":"c","has_runs":true}"#, "start with an empty data directory"),
-        (r#"{"format_version":4,"broker_id":"in a later format"}"#, "start this node with the newer release"),
+        (r#"{"format_version":1,"broker_id":1,"cluster_id":"c","journals":2}"#, "to 0.6.0 first"),
+        (r#"{"format_version":99,"broker_id":"in a later format"}"#, "start this node with the newer release"),
     ] {
         let hardware = SimDisk::new(1);
         open(&hardware).unwrap().0.write_clean_marker(BrokerEpoch::FIRST).unwrap();
@@ -114,12 +116,36 @@ fn a_data_dir_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged(
 }
 
 #[test]
-fn a_data_dir_of_version_0_1_is_opened_although_a_later_release_has_added_fields() {
+fn a_data_dir_is_opened_although_a_later_release_has_added_fields() {
     let hardware = SimDisk::new(1);
     drop(open(&hardware).unwrap());
-    let meta = r#"{"format_version":1,"broker_id":1,"cluster_id":"c","of_a_later_release":true}"#;
-    disk::replace_file(&*hardware.mount(), &Path::new(PATH).join(META_FILE), meta.as_bytes()).unwrap();
+    let path = Path::new(PATH);
+    let mut meta: serde_json::Value = read_meta(&*hardware.mount(), path).unwrap().unwrap();
+    meta["cluster_id"] = "c".into();
+    meta["of_a_later_release"] = true.into();
+    write_meta(&*hardware.mount(), path, &meta).unwrap();
     assert_eq!(open(&hardware).unwrap().0.cluster_id().as_deref(), Some("c"));
+}
+
+#[test]
+fn meta_json_survives_any_flipped_bit_and_is_treated_as_missing_if_both_copies_are_corrupt() {
+    let hardware = SimDisk::new(1);
+    open(&hardware).unwrap().0.bind_cluster("X").unwrap();
+    let disk = hardware.mount();
+    let load = || DataDirMeta::load(&*disk, Path::new(PATH), BrokerId::new(1));
+    let expected = load().unwrap();
+    let path = Path::new(PATH).join(META_FILE);
+    let bytes = disk::read_small_file(&*disk, &path, 4096).unwrap().unwrap();
+    for (byte, bit) in (0..bytes.len() as u64).flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
+        hardware.flip_bit(&path, byte, bit).unwrap();
+        assert_eq!(load().unwrap(), expected, "byte {byte}, bit {bit}");
+        hardware.flip_bit(&path, byte, bit).unwrap();
+    }
+    let other_cluster = String::from_utf8(bytes).unwrap().replace('X', "Y");
+    disk::replace_file(&*disk, &path, other_cluster.as_bytes()).unwrap();
+    assert_eq!(load().unwrap(), None);
+    disk::replace_file(&*disk, &path, b"not a file of this release").unwrap();
+    assert!(matches!(load(), Err(DataDirError::Corrupt { .. })));
 }
 
 /// Opens the data dir at `path`, which gets the id `new_id` if it has none.
@@ -138,29 +164,10 @@ fn a_data_dir_keeps_its_first_id_also_under_another_path() {
 }
 
 #[test]
-fn a_data_dir_of_version_0_4_gets_an_id_and_opens_on_a_full_disk_too() {
-    for (is_full, id_at_next_start) in [(false, 8), (true, 9)] {
-        let hardware = SimDisk::new(1);
-        drop(open_at(&hardware, "/a", 7));
-        let meta = r#"{"format_version":1,"broker_id":1,"cluster_id":"c","journals":2}"#;
-        disk::replace_file(&*hardware.mount(), &Path::new("/a").join(META_FILE), meta.as_bytes()).unwrap();
-        if is_full {
-            hardware.set_capacity(hardware.used_bytes());
-        }
-        for (new_id, id) in [(8, 8), (9, id_at_next_start)] {
-            let (dir, opened) = open_at(&hardware, "/a", new_id);
-            assert_eq!(dir.id(), DataDirId::from_u128(id), "full: {is_full}");
-            assert_eq!((dir.cluster_id().as_deref(), opened.created), (Some("c"), false));
-            hardware.crash(Crash::PowerLosingAll);
-        }
-    }
-}
-
-#[test]
 fn of_two_clones_the_one_that_was_in_use_last_keeps_the_id() {
     let hardware = SimDisk::new(1);
     let dirs = [open_at(&hardware, "/older", 7), open_at(&hardware, "/newer", 7), open_at(&hardware, "/other", 8)];
-    dirs[1].0.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    dirs[1].0.begin_run(BrokerEpoch::new(5), BrokerEpoch::NONE).unwrap();
     give_clones_new_ids(&dirs, || DataDirId::from_u128(9)).unwrap();
     hardware.crash(Crash::PowerLosingAll);
     let ids = ["/older", "/newer", "/other"].map(|path| open_at(&hardware, path, 1).0.id());

@@ -5,6 +5,7 @@
 //! disk's own threads. The simulated disk runs it inline, after simulated time, so that a simulation stays
 //! deterministic.
 
+mod bad_blocks;
 mod file_calls;
 mod memory_file;
 mod platform;
@@ -14,6 +15,7 @@ mod removal;
 pub mod sim;
 mod threads;
 
+pub(crate) use bad_blocks::{is_failed_read, read_with_filler};
 pub use file_calls::FileCalls;
 pub(crate) use memory_file::MemoryFile;
 pub(crate) use read_ahead::READ_AHEAD_BYTES;
@@ -86,9 +88,6 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
     /// Locks the file at `path`. Fails with `WouldBlock` if another process has locked it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
-    /// Identifies the page cache of the file system that holds `path`. As long as the result is the same, no write to it
-    /// that has succeeded is lost, unless the device has failed. `None` if that can't be told.
-    fn page_cache_id(&self, path: &Path) -> Option<String>;
     /// Runs `job` where it may block: on the disk's threads, or inline after the simulated latency of a read. If the
     /// future is dropped, the job may still run.
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()>;

@@ -4,7 +4,6 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
 
 /// The default of each method is the portable way.
 pub(super) trait Platform: Send + Sync {
@@ -33,11 +32,6 @@ pub(super) trait Platform: Send + Sync {
     fn lock_scope(&self, _file: &File) -> Option<String> {
         None
     }
-
-    /// Returns an id that changes when the machine boots, and when the file system with `path` is mounted from its device again.
-    fn mount_id(&self, _path: &Path) -> Option<String> {
-        None
-    }
 }
 
 pub(super) struct Portable;
@@ -55,10 +49,8 @@ mod linux {
     use std::io;
     use std::num::NonZeroU64;
     use std::os::fd::AsRawFd as _;
-    use std::os::unix::fs::MetadataExt as _;
-    use std::path::Path;
 
-    use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, major, minor};
+    use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise};
     use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
     /// The magic numbers of ext2 to ext4, XFS, Btrfs, tmpfs, overlayfs, ZFS and F2FS, from `linux/magic.h` and the
@@ -114,20 +106,7 @@ mod linux {
         fn lock_scope(&self, file: &File) -> Option<String> {
             // The width of the type depends on the platform. The magic numbers have 32 bits.
             rustix::fs::fstatfs(file).ok().filter(|stat| LOCAL.contains(&(stat.f_type as u32)))?;
-            boot_id()
+            Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
         }
-
-        // The kernel's own mount id would not do, because it changes with each start of a container. But ext4 and XFS have a
-        // directory in sysfs while they are mounted, whose inode number is not used again.
-        fn mount_id(&self, path: &Path) -> Option<String> {
-            let device = std::fs::metadata(path).ok()?.dev();
-            let device = std::fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
-            let directory = |kind| std::fs::metadata(Path::new("/sys/fs").join(kind).join(device.file_name()?)).ok();
-            Some(format!("{}/{:x}", boot_id()?, ["ext4", "xfs"].into_iter().find_map(directory)?.ino()))
-        }
-    }
-
-    fn boot_id() -> Option<String> {
-        Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
     }
 }

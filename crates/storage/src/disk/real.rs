@@ -190,10 +190,6 @@ impl Disk for RealDisk {
         Ok(Box::new(RealLock { scope: self.platform.lock_scope(&file), file }))
     }
 
-    fn page_cache_id(&self, path: &Path) -> Option<String> {
-        self.platform.mount_id(path)
-    }
-
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()> {
         let done = run_on_threads(&self.threads.read, move || {
             job();
@@ -285,7 +281,7 @@ impl DiskFile for RealFile {
             match read {
                 Ok(0) => break,
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(super::bad_blocks::failed_read(error.into())),
             }
         }
         Ok(bytes)

@@ -9,7 +9,7 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 
 use super::format::{self, EntryHeader, GroupHeader, JournalId, PAGE_BYTES};
-use crate::disk::DiskFile;
+use crate::disk::{DiskFile, read_with_filler};
 
 const PAGES_PER_READ: usize = 256;
 
@@ -69,10 +69,12 @@ fn may_be_same(one: LeaderEpoch, other: LeaderEpoch) -> bool {
     one == other || one == LeaderEpoch::NONE || other == LeaderEpoch::NONE
 }
 
-/// Reads a journal. Corrupt content is not an error: the result says so. Blocks.
+/// Reads a journal. Corrupt content and unreadable pages are not errors: the result says so. Blocks.
 pub(crate) fn read_journal(file: &dyn DiskFile) -> io::Result<JournalContent> {
-    let pages = find_pages(file)?;
-    let mut content = JournalContent::default();
+    let mut bad_blocks = 0;
+    let pages = find_pages(file, &mut bad_blocks)?;
+    // An unreadable page may have been the newest one, so it can't pass for a torn write.
+    let mut content = JournalContent { is_corrupt: bad_blocks > 0, ..JournalContent::default() };
     let Some((_, (_, newest))) = pages.last_key_value() else { return Ok(content) };
     content.id = Some(newest.journal);
     let mut expected = newest.needed_from;
@@ -94,13 +96,18 @@ pub(crate) fn read_journal(file: &dyn DiskFile) -> io::Result<JournalContent> {
 /// The position and the group of each intact page, by its number.
 type Pages = BTreeMap<u64, (u64, GroupHeader)>;
 
-fn find_pages(file: &dyn DiskFile) -> io::Result<Pages> {
+fn find_pages(file: &dyn DiskFile, bad_blocks: &mut usize) -> io::Result<Pages> {
     let mut pages = Pages::new();
-    for start in (0..file.len()?).step_by(PAGES_PER_READ * PAGE_BYTES) {
-        let bytes = file.read_at(start, PAGES_PER_READ * PAGE_BYTES)?;
+    let len = file.len()?;
+    for start in (0..len).step_by(PAGES_PER_READ * PAGE_BYTES) {
+        let bytes = read_with_filler(file, start, len.min(start + (PAGES_PER_READ * PAGE_BYTES) as u64), bad_blocks)?;
         for (position, page) in (start..).step_by(PAGE_BYTES).zip(bytes.chunks(PAGE_BYTES)) {
             pages.extend(format::decode_page(page).map(|page| (page.number, (position, page.group))));
         }
+    }
+    if pages.is_empty() && *bad_blocks > 1 {
+        // The device may have failed as a whole, and the pages may be intact.
+        return Err(io::Error::other("no page of the journal can be read"));
     }
     Ok(pages)
 }

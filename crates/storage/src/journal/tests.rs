@@ -14,7 +14,7 @@ use super::*;
 use crate::checkpoint::{Checkpoint, CheckpointFile};
 use crate::disk::OpenMode;
 use crate::disk::sim::{Crash, SimDisk};
-use crate::{DataDir, Log, LogConfig, ServiceRun};
+use crate::{DataDir, Log, LogConfig};
 
 const JOURNAL: &str = "/data/journal";
 const NOW: TimestampMs = TimestampMs::new(0);
@@ -106,13 +106,6 @@ impl Fixture {
 
     fn segment(&self, index: usize) -> PathBuf {
         self.dir.partition_path(partition(index)).join(format!("{:020}.log", 0))
-    }
-
-    fn format_version(&self) -> u64 {
-        let meta = crate::read_small_file(&*self.hardware.mount(), Path::new("/data/meta.json"), 4096);
-        serde_json::from_slice::<serde_json::Value>(&meta.unwrap().unwrap()).unwrap()["format_version"]
-            .as_u64()
-            .unwrap()
     }
 }
 
@@ -352,12 +345,32 @@ fn a_new_leader_epoch_needs_no_sync_of_the_files_of_its_log() {
 }
 
 #[test]
+fn a_journaled_leader_epoch_survives_a_flipped_bit_and_a_power_loss_after_recovery() {
+    for crash in [Crash::Process, Crash::PowerLosingAll] {
+        let mut f = Fixture::new(1, 1 << 20);
+        f.write(0, 2);
+        let position = f.logs[0].size_bytes();
+        let epoch = LeaderEpoch::FIRST.next();
+        append_in(&mut f.logs[0], epoch, 100);
+        sync(&mut f.logs[0]);
+        // The operating system writes the segment back, but not the file of the epochs.
+        f.hardware.mount().open(&f.segment(0), OpenMode::ReadWrite).unwrap().sync_blocking().unwrap();
+        f.hardware.flip_bit(&f.segment(0), position + 15, 2).unwrap();
+        for next in [crash, Crash::PowerLosingAll] {
+            f.hardware.crash(next);
+            let (log, _) = block_on(open_dir(&f.hardware).open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+            assert_eq!((log.end_offset().get(), log.epochs().latest()), (3, Some(epoch)), "{crash:?}, {next:?}");
+        }
+    }
+}
+
+#[test]
 fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
     block_on(f.dir.delete_partition(partition(0))).unwrap();
     assert_eq!(f.dir.journal().pinned_bytes(), Some(0));
-    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    f.dir.begin_run(BrokerEpoch::new(5), BrokerEpoch::NONE).unwrap();
     f.logs[0] = open_log(&f.dir, 0);
     let f = f.restart(Crash::PowerLosingAll);
     assert_eq!((f.ends(), f.doubts()), (vec![0], vec![false]));
@@ -376,7 +389,7 @@ fn a_log_whose_deletion_fails_does_not_pin_the_journal() {
 fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 5);
-    // With versions up to 0.4.0, the checkpoint with a new start can reach the disk before the segment does.
+    // The checkpoint has a new start, and only the journal has the records.
     let disk = f.hardware.mount();
     let (mut file, found) = CheckpointFile::open(&*disk, f.logs[0].dir()).unwrap();
     let (start, high_watermark) = (Offset::new(3), Offset::new(5));
@@ -439,7 +452,7 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
 /// Returns a log of broker epoch 5 after a power loss. Only the journal has its three records.
 fn crashed_with_origin() -> Fixture {
     let mut f = Fixture::new(0, 1 << 20);
-    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    f.dir.begin_run(BrokerEpoch::new(5), BrokerEpoch::NONE).unwrap();
     f.logs.push(open_log(&f.dir, 0));
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);
@@ -463,11 +476,10 @@ fn a_flipped_bit_in_the_origin_of_a_log_loses_no_journaled_record() {
 #[test]
 fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
     let f = crashed_with_origin();
-    // Leaves the checkpoint as versions up to 0.4.0 write it.
-    let checkpoint = f.dir.partition_path(partition(0)).join("checkpoint");
-    let checkpoint = f.hardware.mount().open(&checkpoint, OpenMode::ReadWrite).unwrap();
-    checkpoint.write_at(64, &[IoSlice::new(&[0; 16])]).unwrap();
-    checkpoint.truncate(4096 + 64).unwrap();
+    // The first checkpoint of a log that had a placeholder has no origin.
+    let disk = f.hardware.mount();
+    let (mut file, found) = CheckpointFile::open(&*disk, f.logs[0].dir()).unwrap();
+    file.write_durably(&*disk, Checkpoint { entry_origin: None, ..found.unwrap() }).unwrap();
     f.hardware.mount().remove_file(&f.dir.partition_path(partition(0)).join("topic-id")).unwrap();
     assert_eq!(f.restart(Crash::Process).doubts(), [true]);
 }
@@ -551,20 +563,20 @@ fn a_journal_that_cannot_grow_leaves_the_syncs_to_the_logs_until_there_is_space(
 }
 
 #[test]
-fn a_data_dir_has_the_format_of_the_first_release_whenever_it_has_no_journal() {
+fn the_journal_is_removed_only_when_no_log_needs_it() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
     assert!(f.dir.remove_journal().is_err());
-    assert_eq!(f.format_version(), 2, "the log still needs the journal");
+    assert!(f.hardware.mount().exists(Path::new(JOURNAL)), "the log still needs the journal");
     f.logs[0].flush_and_close(Offset::new(3)).unwrap();
     f.dir.remove_journal().unwrap();
-    assert_eq!((f.format_version(), f.hardware.mount().exists(Path::new(JOURNAL))), (1, false));
+    assert!(!f.hardware.mount().exists(Path::new(JOURNAL)));
 
     let mut f = f.restart(Crash::PowerLosingAll);
     f.write(0, 1);
     f.journal_bytes = 0;
     let f = f.restart(Crash::PowerLosingAll).restart(Crash::PowerLosingAll);
-    assert_eq!((f.format_version(), f.ends()), (1, vec![4]));
+    assert_eq!((f.hardware.mount().exists(Path::new(JOURNAL)), f.ends()), (false, vec![4]));
 }
 
 proptest! {

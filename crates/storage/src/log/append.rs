@@ -230,15 +230,21 @@ impl Log {
         let total: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
         self.create_files_for_append(total)?;
         let base_offset = self.end_offset();
-        let mut epochs = headers.iter().map(|header| (header.leader_epoch, header.base_offset));
-        epochs.try_for_each(|(epoch, start)| self.assign_epoch(epoch, start))?;
+        if self.epoch_file.is_waiting() {
+            self.sync.add_epochs();
+        }
+        for header in headers {
+            self.assign_epoch(header.leader_epoch, header.base_offset)?;
+            // Recovery would truncate a batch whose epoch is not in the file.
+            self.epoch_file.write_waiting(&*self.disk).map_err(|error| self.handle_failed_write(error))?;
+        }
         self.active.allocate_for(total, self.config.segment_bytes);
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
         if let Err(error) = self.active.file.write_at(self.active.len, &slices) {
-            self.unsynced.active = true;
+            self.sync.add_active_segment();
             return Err(self.handle_failed_write(error));
         }
-        self.unsynced.appends.add(base_offset, &pieces, total);
+        self.sync.add_batches(base_offset, &pieces, total);
         self.config.status.spend(total);
         self.bytes_since_checkpoint += total;
 
@@ -287,13 +293,13 @@ impl Log {
         Ok(())
     }
 
-    /// Handles a write that failed, perhaps after a part of it was written. On a full disk that part is truncated
+    /// Handles a write that failed, perhaps after a part of it was written. After a shortage that part is truncated
     /// again, and later appends can succeed (T46). Any other error ends all writing (T44).
     fn handle_failed_write(&mut self, error: std::io::Error) -> AppendError {
-        if !disk::is_disk_full(&error) {
+        if !disk::is_shortage(&error) {
             return self.fail_append(error);
         }
-        reach::mark(Mark::WriteFailedOnFullDisk);
+        reach::mark_if(disk::is_disk_full(&error), Mark::WriteFailedOnFullDisk);
         // A follower's batches may have several leader epochs. The first one stays noted, because the next append
         // starts at the same offset. Later ones must go, or the log would reject the same batches when they come again.
         let beyond = self.end_offset().next();
@@ -302,7 +308,7 @@ impl Log {
             return self.fail_append(error);
         }
         match self.active.truncate_file(self.active.len) {
-            Ok(()) => AppendError::DiskFull,
+            Ok(()) => self.reject_append(error),
             Err(error) => self.fail_append(error),
         }
     }

@@ -16,11 +16,11 @@ impl Log {
     /// - Files of sealed segments stay open until they are synced.
     /// - Compaction can't clean a segment before the recovery point has passed it.
     pub fn needs_checkpoint(&self) -> bool {
-        let committed = self.high_watermark.min(self.flushed);
+        let committed = self.high_watermark.min(self.sync.flushed());
         let recovered = self.checkpoint.recovery_point_after_crash();
         let awaited = || self.sealed.iter().rev().find(|sealed| sealed.end <= committed);
         self.bytes_since_checkpoint >= CHECKPOINT_BYTES
-            || !self.unsynced.files.is_empty()
+            || self.sync.holds_open_files()
             || (self.config.compaction.is_some() && awaited().is_some_and(|sealed| sealed.end > recovered))
     }
 
@@ -75,19 +75,38 @@ impl Log {
         let start = self.checkpoint_start.offset;
         Checkpoint {
             start_offset: start,
-            recovery_point: self.flushed.min(committed).max(start),
+            recovery_point: self.sync.flushed().min(committed).max(start),
             high_watermark: self.high_watermark,
             closed_at: needs_no_scan.then_some(self.active.end),
             doubt: self.doubt,
-            journal: self.journal_use.id,
-            entry_origin: self.journal_use.id.and(self.origin),
+            journal: self.sync.journal(),
+            entry_origin: self.sync.journal().and(self.origin),
+            has_lost_state: self.has_lost_state(),
         }
+    }
+
+    /// Returns whether the log has lost leader epochs or producer states that it can't rebuild from its batches with
+    /// certainty. It works, but a new copy of another replica's log is better. This outlives restarts.
+    pub fn has_lost_state(&self) -> bool {
+        self.checkpoint.latest().has_lost_state
+    }
+
+    /// Ends [`Log::has_lost_state`], because no replica has a better state. Request a sync after this call.
+    pub fn accept_lost_state(&mut self) -> Result<(), LogError> {
+        self.checked(|log| {
+            log.check_open()?;
+            log.write_producer_snapshot();
+            log.write_state_to_sync(Checkpoint { has_lost_state: false, ..log.state_to_checkpoint() })
+        })
     }
 
     /// Writes the checkpoint to the page cache. The next sync makes it durable.
     pub(super) fn write_checkpoint_to_sync(&mut self) -> Result<(), LogError> {
-        self.unsynced.checkpoint = true;
-        let state = self.state_to_checkpoint();
+        self.write_state_to_sync(self.state_to_checkpoint())
+    }
+
+    fn write_state_to_sync(&mut self, state: Checkpoint) -> Result<(), LogError> {
+        self.sync.add_checkpoint();
         let written = self.checkpoint.write(&*self.disk, state);
         self.check_io(written)
     }

@@ -24,8 +24,7 @@ const AGED_BYTES_PER_MS: u64 = 1000;
 /// The state of a log's compaction.
 #[derive(Default)]
 pub(super) struct CompactionState {
-    /// A compaction pass has completed, or the log was healed from a compacted one, in this run of the process or an
-    /// earlier one.
+    /// A compaction pass has completed, in this run of the process or an earlier one.
     has_run: bool,
     /// No key has two values below this offset, as far as is known.
     cleaned_to: Offset,
@@ -66,7 +65,7 @@ impl CompactionState {
         })
     }
 
-    /// The log was truncated to `end`, or healed from there on by a peer's batches, which may be less clean.
+    /// The log was truncated to `end`, or healed from there on.
     fn mark_dirty_from(&mut self, end: Offset) {
         self.cleaned_to = self.cleaned_to.min(end);
         self.changed_from = Some(self.changed_from.map_or(end, |cut| cut.min(end)));
@@ -129,7 +128,7 @@ impl Log {
         }
         let high_watermark = limits.high_watermark.min(self.high_watermark);
         let unstable = self.producers.states.first_unstable_offset(high_watermark);
-        let synced = self.flushed.min(self.checkpoint.recovery_point_after_crash());
+        let synced = self.sync.flushed().min(self.checkpoint.recovery_point_after_crash());
         let bound = high_watermark.min(unstable.unwrap_or(Offset::MAX)).min(synced);
         let lag = i64::try_from(config.lag_min_ms).unwrap_or(i64::MAX);
         let newest = limits.now.get().saturating_sub(lag);
@@ -281,16 +280,10 @@ impl Log {
         Ok(())
     }
 
-    /// Notes that the log was healed from `start` on. The peer's batches may be less clean than those that they
-    /// replaced.
+    /// Notes that the log was healed from `start` on. A running pass may have read the corrupt bytes.
     pub(super) fn note_healed_from(&mut self, start: Offset) {
         self.compaction.mark_dirty_from(start);
         self.note_replaced_from(start);
-    }
-
-    /// Notes that a heal job has brought the results of a peer's compaction into this log. The job has stored that.
-    pub(super) fn note_compacted_by_peer(&mut self) {
-        self.compaction.has_run = true;
     }
 
     #[cfg(test)]

@@ -10,8 +10,6 @@ use highwater_record::EpochHistory;
 use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
-use super::journaling::UnsyncedAppends;
-use super::sync_job::Listing;
 use super::{Log, RecoveredLog};
 use crate::checkpoint::CheckpointFile;
 use crate::config::LogConfig;
@@ -95,9 +93,9 @@ impl Log {
             log.write_copied(&run.batches, false).ok()?;
         }
         reach::mark(Mark::RecoveryOnFullDisk);
-        (log.durable, log.unsynced.appends) = (log.end_offset(), UnsyncedAppends::None);
+        log.sync.on_replayed(log.end_offset());
         // No journal runs before the placeholder is gone.
-        log.journal_use.id = None;
+        log.sync.leave_journal();
         log.check_invariants();
         Some(log)
     }
@@ -115,23 +113,6 @@ impl Log {
     /// flush ([`Log::request_flush`]) ends that.
     pub fn has_placeholder(&self) -> bool {
         self.directory.placeholder().is_some()
-    }
-
-    /// Returns what a sync that begins now has to do for the [list of created logs](crate::created_logs).
-    pub(super) fn listing(&self) -> Option<Listing> {
-        (!self.is_listed).then(|| Listing {
-            list: Arc::clone(&self.config.created_logs),
-            partition: self.partition,
-            is_durable: self.end_offset() > Offset::ZERO,
-        })
-    }
-
-    /// Lists the log in the page cache, if its records are acknowledged without waiting for its first sync.
-    pub(super) fn list_unless_synced_first(&self) -> io::Result<()> {
-        if !self.config.fsyncs_appends {
-            self.config.created_logs.add(&[self.partition])?;
-        }
-        Ok(())
     }
 
     /// Returns what the last attempt to create the log's files has run out of, so that the log takes hardly any more
@@ -154,11 +135,7 @@ impl Log {
         if self.may_keep_in_memory(bytes) {
             return Ok(());
         }
-        match self.write_first_files() {
-            Err(error) if disk::is_disk_full(&error) => Err(AppendError::DiskFull),
-            Err(error) if disk::is_out_of_descriptors(&error) => Err(AppendError::OutOfDescriptors),
-            written => written.map_err(|error| self.fail_append(error)),
-        }
+        self.write_first_files().map_err(|error| self.reject_append(error))
     }
 
     /// Does the work of [`Log::create_files`]. After an error the log is as it was.
@@ -177,8 +154,9 @@ impl Log {
             return Err(error);
         }
         self.directory = DirectoryState::Unsynced { placeholder: Some(placeholder) };
-        self.unsynced.add_directory();
-        self.unsynced.closed_files.push(self.dir.join(TOPIC_ID_FILE));
+        self.sync.add_directory();
+        self.sync.add_file_names();
+        self.sync.add_closed_files([self.dir.join(TOPIC_ID_FILE)]);
         Ok(())
     }
 

@@ -37,14 +37,14 @@ impl Log {
         });
     }
 
-    /// Ends writing to this log after `error`. The data dir goes offline too ([`fail`](Self::fail)), unless the device
-    /// is not at fault: the process ran out of file descriptors, or somebody removed a file.
+    /// Ends writing to this log after `error`. The data dir goes offline too ([`fail`](Self::fail)), unless the other
+    /// logs are safe: the process ran out of file descriptors, a read failed, or somebody removed a file.
     pub(super) fn fail_after(&mut self, doing: &str, error: &io::Error) {
         let why = format!("{doing} {} failed: {error}", self.dir.display());
         if error.kind() == io::ErrorKind::NotFound {
             return self.note_lost_files(&why);
         }
-        if !disk::is_out_of_descriptors(error) {
+        if !disk::is_out_of_descriptors(error) && !disk::is_failed_read(error) {
             return self.fail(&why);
         }
         if !self.is_failed() {
@@ -82,6 +82,17 @@ impl Log {
         match result {
             Err(error) if disk::is_out_of_descriptors(&error) => Err(LogError::Io(error)),
             result => self.check_io(result),
+        }
+    }
+
+    /// Handles the error of an append that has stored no batch. After a shortage the append can be retried.
+    pub(super) fn reject_append(&mut self, error: io::Error) -> AppendError {
+        if disk::is_disk_full(&error) {
+            AppendError::DiskFull
+        } else if disk::is_out_of_descriptors(&error) {
+            AppendError::OutOfDescriptors
+        } else {
+            self.fail_append(error)
         }
     }
 

@@ -133,7 +133,7 @@ impl GiveUpJob {
 /// Returns the offsets of `walked` if a read rejects them, and whether they may have had transaction markers.
 fn corruption_of(walked: Walked, epochs: &EpochHistory) -> Option<(CorruptRange, bool)> {
     match walked {
-        Walked::Corrupt { range, may_have_markers, .. } => Some((range, may_have_markers)),
+        Walked::Corrupt { range, may_have_markers } => Some((range, may_have_markers)),
         Walked::Batch(header, marker) => {
             // A batch's CRC does not cover its leader epoch.
             let is_corrupt = epochs.epoch_at(header.base_offset).is_some_and(|known| known != header.leader_epoch);

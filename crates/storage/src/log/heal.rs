@@ -1,17 +1,15 @@
 //! Healing replaces the batches of a corrupt range by those that another replica has for the same offsets.
 //!
-//! All replicas have the same bytes, except where compaction has changed them. So the peer's batches usually fit
-//! exactly where the corrupt ones are. If they don't, the segment is rewritten to a new file, which is then renamed.
+//! All replicas have the same bytes, except where compaction has changed them. A compacted log takes a peer's batches
+//! only if they are [identical to the lost ones](super::lost_bytes). Otherwise its owner has to fetch a new log.
 //!
-//! A compacted log must not take other batches than the lost ones as they are: see [`super::compare`].
-//!
-//! If no replica has the batches any more, empty batches take their place ([`Log::begin_give_up`]).
+//! If no replica has the batches any more, empty batches take their place ([`Log::begin_give_up`]). These do not fit
+//! where the corrupt ones are, so the segment is rewritten to a new file, which is then renamed.
 //!
 //! **Invariants**
-//! - Offsets never change. Outside the range nothing changes, except that a compacted log may be compacted further.
+//! - Offsets never change. Outside the range nothing changes.
 //! - If the log is truncated there, the heal job writes nothing more.
 //! - After a crash the range is either corrupt or healed.
-//! - A healed range counts as not compacted ([`Log::cleaned_to`]), because the peer may have compacted it less.
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
@@ -24,7 +22,7 @@ use highwater_types::{LeaderEpoch, Offset, TimestampMs};
 
 use super::Log;
 use super::append::rest_of_batch;
-use super::compare::CompactedLog;
+use super::lost_bytes::are_lost_batches;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::{CorruptRange, HealError, LogError};
 use crate::index::{self, OffsetIndex};
@@ -41,28 +39,23 @@ pub(super) struct RunningHeal {
 }
 
 /// A job that replaces a corrupt range. Run it outside the log's lock.
-#[derive(Clone)]
 pub struct HealJob {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) sealed: SealedSegment,
-    pub(super) range: CorruptRange,
+    range: CorruptRange,
     /// The log's start offset. Records before it are not read any more.
-    pub(super) log_start: Offset,
-    pub(super) epochs: Arc<EpochHistory>,
-    pub(super) index_interval_bytes: u32,
-    /// The state for a comparison with a peer's log. [`HealJob::run_from_peer`] takes it.
-    pub(super) compacted: Option<CompactedLog>,
+    log_start: Offset,
+    epochs: Arc<EpochHistory>,
+    index_interval_bytes: u32,
+    may_be_compacted: bool,
     may_write: Arc<Mutex<bool>>,
 }
 
 /// The result of a heal job, for [`Log::finish_heal`].
 pub struct Healed {
     range: CorruptRange,
-    base: Offset,
-    /// The new state of the segment, if the length of its file has changed or the file was rewritten.
-    changed: Option<SealedSegment>,
-    /// The logs were compared, so this one may have got the results of the peer's compaction.
-    pub(super) is_compared: bool,
+    /// The new state of the segment.
+    sealed: SealedSegment,
 }
 
 impl Healed {
@@ -73,13 +66,13 @@ impl Healed {
 }
 
 /// The corrupt region in a segment's file: positions `start..end`, offsets `first..end_offset`.
-pub(super) struct CorruptionLocation {
-    pub(super) start: u64,
-    pub(super) end: u64,
-    pub(super) first: Offset,
-    pub(super) end_offset: Offset,
+struct CorruptionLocation {
+    start: u64,
+    end: u64,
+    first: Offset,
+    end_offset: Offset,
     /// No good batch follows in the segment.
-    pub(super) is_tail: bool,
+    is_tail: bool,
 }
 
 impl HealJob {
@@ -91,35 +84,34 @@ impl HealJob {
     /// Writes `batches` into the log and syncs them. They must begin with the range's first batch, and be contiguous.
     /// For the batches of another replica, use [`HealJob::run_from_peer`].
     pub async fn run(self, batches: Vec<Batch>) -> Result<Healed, HealError> {
+        self.run_on_disk(batches, false).await
+    }
+
+    /// Does the same as [`HealJob::run`] with batches from another replica or from the bucket. If the log may be
+    /// compacted, this fails with [`HealError::NotIdentical`] unless they certainly are the lost ones.
+    pub async fn run_from_peer(self, batches: Vec<Batch>) -> Result<Healed, HealError> {
+        let must_be_identical = self.may_be_compacted;
+        self.run_on_disk(batches, must_be_identical).await
+    }
+
+    async fn run_on_disk(self, batches: Vec<Batch>, must_be_identical: bool) -> Result<Healed, HealError> {
         let disk = self.disk.clone();
         let path = self.sealed.segment.log_path();
-        let healed = disk::run_on(&*disk, move || self.heal(&batches)).await;
+        let healed = disk::run_on(&*disk, move || self.heal(&batches, must_be_identical)).await;
         healed.unwrap_or_else(|source| Err(HealError::Io { path, source }))
     }
 
-    pub(super) fn io_error(&self, source: io::Error) -> HealError {
-        HealError::Io { path: self.sealed.segment.log_path(), source }
-    }
-
-    /// Finds the corrupt region, and returns it with the batches that go there.
-    pub(super) fn place_batches(
-        &self,
-        file: &dyn DiskFile,
-        batches: &[Batch],
-    ) -> Result<(CorruptionLocation, Vec<Batch>), HealError> {
-        let place = self.locate_corruption(file).map_err(|source| self.io_error(source))?;
+    fn heal(&self, batches: &[Batch], must_be_identical: bool) -> Result<Healed, HealError> {
+        let segment = &self.sealed.segment;
+        let io = |source| HealError::Io { path: segment.log_path(), source };
+        let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
+        let place = self.locate_corruption(&*file).map_err(io)?;
         let batches = self.clip_to_log_start(clip_fillers(batches, &place), &place);
         let batches = self.extend_to_corruption_start(batches, &place)?;
-        let batches = self.check_batches(&batches, &place)?.to_vec();
-        Ok((place, batches))
-    }
-
-    fn heal(&self, batches: &[Batch]) -> Result<Healed, HealError> {
-        let io = |source| self.io_error(source);
-        let segment = &self.sealed.segment;
-        let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
-        let (place, batches) = self.place_batches(&*file, batches)?;
-        let batches = &batches[..];
+        let batches = self.check_batches(&batches, &place)?;
+        if must_be_identical && !are_lost_batches(&*file, place.start..place.end, batches).map_err(io)? {
+            return Err(HealError::NotIdentical(self.range));
+        }
         let end = batches.last().map_or(place.first, |batch| batch.header().next_offset());
         let size: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
         let room = place.end - place.start;
@@ -129,8 +121,7 @@ impl HealJob {
         let fits = if whole { size == room } else { size < room };
 
         reach::mark_if(!whole, Mark::HealedInPart);
-        let mut changed = None;
-        if place.is_tail || fits {
+        let sealed = if place.is_tail || fits {
             let written_to = place.start + size;
             let new_len = match (place.is_tail, whole) {
                 (true, true) => written_to,
@@ -143,15 +134,14 @@ impl HealJob {
             })
             .map_err(io)?;
             file.sync_blocking().map_err(io)?;
-            if new_len != self.sealed.len {
-                changed = Some(self.rebuild_indexes(segment.clone(), &*file, new_len).map_err(io)?);
-            }
+            // Recovery has left the corrupt batches out of the indexes, and one of them may have the newest timestamp.
+            self.rebuild_indexes(segment.clone(), &*file, new_len).map_err(io)?
         } else {
             reach::mark(Mark::HealRewritesSegment);
-            changed = Some(self.rewrite_segment(&*file, &place, batches, end).map_err(io)?);
-        }
+            self.rewrite_segment(&*file, &place, batches, end).map_err(io)?
+        };
         let range = CorruptRange { start: self.range.start, end };
-        Ok(Healed { range, base: segment.base, changed, is_compared: false })
+        Ok(Healed { range, sealed })
     }
 
     /// Runs `write`, and holds off truncations meanwhile. Fails if the log was truncated before.
@@ -300,8 +290,8 @@ impl HealJob {
     }
 }
 
-/// Clips the peer's fillers to the corrupt region. The peer's log may be compacted further than this one, or less,
-/// so that its fillers reach beyond the place. Other batches end where batches of this log do.
+/// Clips the peer's fillers to the corrupt region. The peer may have merged or given up more batches than this log has
+/// lost, so that its fillers reach beyond the place. Other batches end where batches of this log do.
 ///
 /// Example: offsets 10 to 19 are corrupt, and the peer has a filler for offsets 5 to 29. The log is healed by a
 /// filler for offsets 10 to 19.
@@ -385,7 +375,7 @@ impl Log {
         self.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
         Ok(HealJob {
             disk: self.disk.clone(),
-            compacted: Some(self.compacted_log(&sealed)),
+            may_be_compacted: self.may_be_compacted(),
             sealed,
             range,
             log_start: self.start,
@@ -399,27 +389,18 @@ impl Log {
     /// nothing.
     pub fn finish_heal(&mut self, healed: Healed) -> bool {
         self.checked(|log| {
-            let Some(running_heal) = log.running_heal.take().filter(|running_heal| running_heal.base == healed.base)
-            else {
+            let base = healed.sealed.base();
+            let Some(running_heal) = log.running_heal.take().filter(|running_heal| running_heal.base == base) else {
                 return false;
             };
             if !*running_heal.may_write.lock() {
                 return false;
             }
-            let Some(sealed) = log.sealed.iter_mut().find(|sealed| sealed.base() == healed.base) else { return false };
-            if let Some(changed) = healed.changed {
-                *sealed = changed;
-            }
+            let Some(sealed) = log.sealed.iter_mut().find(|sealed| sealed.base() == base) else { return false };
+            *sealed = healed.sealed;
             let start = healed.range.start;
             let end = healed.range.end;
             log.note_healed_from(start);
-            if healed.is_compared {
-                log.note_compacted_by_peer();
-            }
-            if log.may_be_compacted() {
-                // The cache may have aborted records whose marker is gone now, so that readers are not told to skip them.
-                log.cache.forget_before(end);
-            }
             log.corruption = std::mem::take(&mut log.corruption)
                 .into_iter()
                 .flat_map(|range| {

@@ -45,7 +45,9 @@ impl Log {
     }
 
     fn check_positions(&self) {
-        let Self { partition: tp, start, durable_start, durable, flushed, high_watermark, .. } = *self;
+        let Self { partition: tp, start, durable_start, high_watermark, .. } = *self;
+        let durable = self.sync.durable();
+        let flushed = self.sync.flushed();
         let end = self.end_offset();
         invariant!(
             start <= high_watermark && high_watermark <= end,

@@ -15,7 +15,6 @@
 mod append;
 mod checkpoint;
 mod compact;
-mod compare;
 mod copy;
 mod creation;
 mod failure;
@@ -32,11 +31,11 @@ mod retention;
 mod salvage;
 mod sync;
 mod sync_job;
+mod sync_state;
 mod truncate;
 mod upload;
 
 pub use append::Appended;
-pub use compare::{PeerLog, PeerRead};
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
 pub use give_up::{GiveUpJob, Replacement};
 pub(crate) use heal::copy_range;
@@ -67,11 +66,10 @@ use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
 use creation::DirectoryState;
-use journaling::JournalUse;
 use producers::LogProducers;
 use retention::LogStart;
-use sync::Unsynced;
 use sync_job::PendingRemovals;
+use sync_state::SyncState;
 
 /// Options for opening a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -109,10 +107,7 @@ pub struct Log {
     checkpoint_start: LogStart,
     /// After any crash the log starts at this offset or later.
     durable_start: Offset,
-    durable: Offset,
-    /// All records below this offset are in synced segments.
-    flushed: Offset,
-    journal_use: JournalUse,
+    sync: SyncState,
     high_watermark: Offset,
     epochs: Arc<EpochHistory>,
     epoch_file: EpochFile,
@@ -124,15 +119,9 @@ pub struct Log {
     doubt: Option<Offset>,
     producers: LogProducers,
     compaction: CompactionState,
-    unsynced: Unsynced,
     /// Bytes that were appended since the last [`Log::checkpoint`].
     bytes_since_checkpoint: u64,
     directory: DirectoryState,
-    /// A sync has made sure that the [list of created logs](crate::created_logs) has this log durably.
-    is_listed: bool,
-    /// `Some` while a sync job runs: the log's end offset when the job began, or the lowest offset to which the log was
-    /// truncated since. Only records below it become durable by this job.
-    sync_valid_to: Option<Offset>,
     removals: PendingRemovals,
     /// The heal job that is running.
     running_heal: Option<heal::RunningHeal>,
@@ -186,17 +175,10 @@ impl Log {
         if !report.clean {
             log.mark_snapshots_unsynced();
         }
-        // A log that was closed cleanly needs no first sync, and may have been copied here since the list was begun.
-        let listed = if report.clean {
-            log.config.created_logs.add_durably_blocking(&[partition])
-        } else {
-            log.list_unless_synced_first()
-        };
-        listed.map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.
-        if log.journal_use.id.is_none() {
+        if log.sync.journal().is_none() {
             log.config.journal.remove_user(partition);
         }
         Ok((log, report))
@@ -225,9 +207,7 @@ impl Log {
             // After an unclean stop the checkpoint that was read may exist in the page cache only, so the next crash
             // can undo it.
             durable_start: if matches!(directory, DirectoryState::Durable) { recovered.start } else { Offset::ZERO },
-            durable: recovered.durable,
-            flushed: recovered.durable,
-            journal_use: JournalUse::new(recovered.checkpoint.latest().journal),
+            sync: SyncState::new(recovered.durable, recovered.checkpoint.latest().journal),
             high_watermark: recovered.high_watermark,
             epochs: Arc::new(recovered.epochs),
             epoch_file: recovered.epoch_file,
@@ -236,11 +216,8 @@ impl Log {
             doubt: recovered.doubt,
             producers: LogProducers::default(),
             compaction: CompactionState::default(),
-            unsynced: Unsynced::default(),
             bytes_since_checkpoint: 0,
             directory,
-            is_listed: false,
-            sync_valid_to: None,
             removals: PendingRemovals::default(),
             running_heal: None,
             replaced_from: None,
@@ -276,7 +253,7 @@ impl Log {
     /// All records below this offset are on the disk, in their segments or in the journal, and so are the names of their
     /// files.
     pub fn durable_offset(&self) -> Offset {
-        self.durable
+        self.sync.durable()
     }
     /// The high watermark of the last checkpoint or [`Log::note_high_watermark`]. After a restart it is the one that
     /// was written down last, but never beyond the log's end.
@@ -411,19 +388,14 @@ impl Log {
         if self.is_in_memory() {
             return Ok(());
         }
-        self.unsynced.epochs = true;
+        self.sync.add_epochs();
         self.epoch_file.append(&*self.disk, record)
     }
 
     /// Replaces the configuration. The new one applies from the next append on.
     pub fn update_config(&mut self, config: LogConfig) {
         self.checked(|log| {
-            let before = std::mem::replace(&mut log.config, config);
-            if before.fsyncs_appends
-                && let Err(error) = log.list_unless_synced_first()
-            {
-                log.fail_after("listing", &error);
-            }
+            log.config = config;
             log.cache.shrink_to(log.config.cache_bytes);
         });
     }
@@ -432,7 +404,7 @@ impl Log {
     /// log takes no memory.
     pub fn age_cache(&mut self) {
         self.checked(|log| {
-            log.unsynced.appends.free_before(log.cache.aged_end());
+            log.sync.free_batches_before(log.cache.aged_end());
             log.cache.drop_idle(log.end_offset());
         });
     }
@@ -445,7 +417,7 @@ impl Log {
         }
         self.write_first_files()?;
         let next = ActiveSegment::create(&*self.disk, &self.dir, self.active.end)?;
-        self.unsynced.file_names = true;
+        self.sync.add_file_names();
         self.write_producer_snapshot();
         let sealed = match self.active.seal(&*self.disk) {
             Ok(sealed) => sealed,
@@ -456,7 +428,7 @@ impl Log {
                 return Err(error);
             }
         };
-        self.unsynced.add_sealed(&sealed, Some(self.active.file.clone()));
+        self.sync.add_sealed(&sealed, Some(self.active.file.clone()));
         self.sealed.push_back(sealed);
         self.active = next;
         Ok(())

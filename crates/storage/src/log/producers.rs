@@ -8,6 +8,7 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TimestampType};
 
 use super::{Appended, Log, ReadPlan};
+use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
 use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
@@ -152,6 +153,10 @@ impl Log {
                     "can't store the producers of deleted batches; a crash before the next snapshot loses them"
                 );
             }
+            if log.has_lost_state() {
+                // A failed write takes the data dir offline, which the next call reports.
+                let _ = log.accept_lost_state();
+            }
         });
     }
 
@@ -187,15 +192,15 @@ impl Log {
         let end = self.end_offset();
         let epoch = epoch_before(&self.epochs, end);
         // No power loss and no clean election takes a snapshot below this offset away.
-        let settled = self.flushed.min(self.high_watermark);
+        let settled = self.sync.flushed().min(self.high_watermark);
         let LogProducers { states, snapshots: Some(snapshots), gaps, .. } = &mut self.producers else { return };
         if !gaps.is_empty() {
             return;
         }
         match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled) {
             Ok(path) => {
-                self.unsynced.closed_files.push(path);
-                self.unsynced.file_names = true;
+                self.sync.add_closed_files([path]);
+                self.sync.add_file_names();
             }
             Err(error) => {
                 tracing::debug!(
@@ -212,20 +217,31 @@ impl Log {
     /// A snapshot below the flushed offset is durable. It was written before the record at its offset, so the sync that
     /// flushed this record has covered it.
     pub(super) fn has_durable_snapshot_from(&self, offset: Offset) -> bool {
-        self.producers.snapshot_offsets().any(|at| offset <= at && at < self.flushed)
+        self.producers.snapshot_offsets().any(|at| offset <= at && at < self.sync.flushed())
     }
 
-    /// Returns whether the log has producers, and has deleted segments that no snapshot covers.
+    /// Returns whether the log has deleted segments that no snapshot covers.
     pub(super) fn lacks_snapshot_of_deleted(&self) -> bool {
         let first = self.sealed.front().map_or(self.active.base(), SealedSegment::base);
-        let newest = self.producers.snapshot_offsets().max().unwrap_or(Offset::ZERO);
-        newest < first && !self.producers.states.is_empty()
+        self.producers.snapshot_offsets().max().unwrap_or(Offset::ZERO) < first
+    }
+
+    /// Notes durably if the states were just rebuilt without the producers of deleted segments. Their snapshot is
+    /// corrupt or missing, or a full disk or a corrupt batch has prevented it. Blocks on an fsync in that case.
+    fn note_lost_producers(&mut self) -> io::Result<()> {
+        if !self.lacks_snapshot_of_deleted() || self.has_lost_state() {
+            return Ok(());
+        }
+        tracing::error!(partition = %self.partition, "no intact snapshot has the producers of the deleted records");
+        let state = Checkpoint { has_lost_state: true, ..*self.checkpoint.latest() };
+        self.checkpoint.write_durably(&*self.disk, state)
     }
 
     /// Lets the next sync cover the snapshots that an unclean stop may have left in the page cache only.
     pub(super) fn mark_snapshots_unsynced(&mut self) {
-        let unsynced = self.producers.snapshot_offsets().filter(|at| *at >= self.flushed);
-        self.unsynced.closed_files.extend(unsynced.map(|at| Snapshots::path(&self.dir, at)));
+        let flushed = self.sync.flushed();
+        let unsynced = self.producers.snapshot_offsets().filter(|at| *at >= flushed);
+        self.sync.add_closed_files(unsynced.map(|at| Snapshots::path(&self.dir, at)));
     }
 
     /// Rebuilds the producer states from the newest snapshot and the batches after it. This reads from the page cache,
@@ -251,7 +267,7 @@ impl Log {
             walk_segment(&*self.disk, sealed, |walked| match walked {
                 Walked::Batch(header, marker) if header.base_offset >= from => rebuilt.apply(&header, marker),
                 Walked::Batch(..) => {}
-                Walked::Corrupt { range, may_have_markers, .. } => {
+                Walked::Corrupt { range, may_have_markers } => {
                     corrupt.push(range);
                     let unknown = CorruptRange { start: range.start.max(from), ..range };
                     if !unknown.is_empty() {
@@ -266,12 +282,11 @@ impl Log {
         reach::mark_if(!corrupt.is_empty(), Mark::ProducersRebuiltWithGaps);
         self.producers = rebuilt;
         corrupt.into_iter().for_each(|range| self.note_corruption(range));
-        Ok(())
+        self.note_lost_producers()
     }
 
     /// Updates the producer states after offsets `start..end` were healed. Batches that the corruption had hidden are
-    /// there again. Transaction markers that compaction has removed from the peer's log are now missing from this one,
-    /// too.
+    /// there again. They can show that compaction has removed a transaction marker.
     pub(super) fn update_healed_producers(&mut self, start: Offset, end: Offset) -> io::Result<()> {
         if self.producers.has_gaps() {
             return self.rebuild_producers();
@@ -412,7 +427,7 @@ pub(super) enum Walked {
     /// An intact batch, with the transaction marker in it.
     Batch(BatchHeader, Option<EndTransactionMarker>),
     /// Offsets that can't be read. `may_have_markers` is false if they are one batch that is too large for a marker.
-    Corrupt { range: CorruptRange, positions: std::ops::Range<u64>, may_have_markers: bool },
+    Corrupt { range: CorruptRange, may_have_markers: bool },
 }
 
 /// Passes all parts of a segment to `visit`, in order.
@@ -444,7 +459,7 @@ pub(super) fn walk_segment(disk: &dyn Disk, sealed: &SealedSegment, mut visit: i
                 };
                 let head = file.read_at(scanner.position(), HEADER_LEN)?;
                 let may_have_markers = !BatchHeader::parse(&head).is_ok_and(is_one_data_batch);
-                visit(Walked::Corrupt { range, positions: scanner.position()..position, may_have_markers });
+                visit(Walked::Corrupt { range, may_have_markers });
                 scanner.seek(position, end);
             }
         }

@@ -136,7 +136,8 @@ impl Log {
                 log.state = LogState::Open;
             }
             // A sync may have failed after it had cleared these flags. So everything counts as unsynced.
-            log.unsynced.add_directory();
+            log.sync.add_directory();
+            log.sync.add_file_names();
             Ok(restored)
         })
     }
@@ -181,7 +182,11 @@ impl Log {
         let Some(sealed) = self.sealed.get(index).cloned() else { return Ok(()) };
         if disk.exists(&sealed.segment.log_path()) {
             // A sync may have failed because other files were missing. Then this segment is perhaps not synced.
-            return if sealed.end > self.flushed { sync_file(&*disk, &sealed.segment.log_path()) } else { Ok(()) };
+            return if sealed.end > self.sync.flushed() {
+                sync_file(&*disk, &sealed.segment.log_path())
+            } else {
+                Ok(())
+            };
         }
         if let Some(open) = sealed.segment.open_file() {
             reach::mark(Mark::SealedSegmentRestored);

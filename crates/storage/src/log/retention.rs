@@ -69,8 +69,11 @@ fn newest_record_time(
 
 impl Log {
     /// Returns the time of a sealed segment's newest record ([`newest_record_time`]); `None` if it can't be found out.
+    /// The greatest timestamp of a corrupt segment is not known, so the last write to its file counts.
     pub(super) fn sealed_record_time(&self, sealed: &SealedSegment, now: TimestampMs) -> Option<TimestampMs> {
-        newest_record_time(sealed.max_timestamp, now, || sealed.segment.file(&*self.disk))
+        let is_corrupt = self.corruption.iter().any(|range| range.start < sealed.end && sealed.base() < range.end);
+        let max_timestamp = if is_corrupt { TimestampMs::NONE } else { sealed.max_timestamp };
+        newest_record_time(max_timestamp, now, || sealed.segment.file(&*self.disk))
     }
 
     pub(super) fn is_roll_due(&self, now: TimestampMs) -> bool {
@@ -199,7 +202,7 @@ impl Log {
     /// Returns whether the log start offset has moved, and a sync has yet to make that durable. It can take two syncs, so
     /// ask after each one, and request another. A deferred sync does not count, because it needs a pause first.
     pub fn has_unsynced_start(&self) -> bool {
-        self.durable_start < self.start && self.unsynced.checkpoint && !self.has_deferred_sync()
+        self.durable_start < self.start && self.sync.has_unsynced_checkpoint() && !self.has_deferred_sync()
     }
 
     pub(super) fn current_start(&self) -> LogStart {

@@ -16,15 +16,11 @@ use highwater_types::reach::{self, Mark};
 
 use super::producers::{Walked, walk_segment};
 use super::{HealJob, Log};
-use crate::disk::{self, DiskFile, OpenMode};
+use crate::disk::{self, OpenMode, read_with_filler};
 use crate::error::{CorruptRange, LogError};
 use crate::segment::{SealedSegment, Segment};
 
 const CHUNK_BYTES: u64 = 1 << 20;
-const BLOCK_BYTES: u64 = 4 << 10;
-/// With more unreadable blocks in one segment, the device has failed as a whole. Each attempt can take seconds.
-const BAD_BLOCKS_MAX: usize = 4096;
-const FILLER: u8 = 0xA5;
 
 /// A job that makes an unreadable segment readable. Run it outside the log's lock.
 pub struct SalvageJob(HealJob);
@@ -92,26 +88,6 @@ impl SalvageJob {
         }
         new.sync_blocking()
     }
-}
-
-/// Reads the bytes `start..end`, with [`FILLER`] for each unreadable block. Adds these blocks to `bad_blocks`.
-fn read_with_filler(file: &dyn DiskFile, start: u64, end: u64, bad_blocks: &mut usize) -> io::Result<Vec<u8>> {
-    if let Ok(bytes) = file.read_at(start, (end - start) as usize) {
-        return Ok(bytes);
-    }
-    let mut bytes = Vec::new();
-    for block in (start..end).step_by(BLOCK_BYTES as usize) {
-        let len = BLOCK_BYTES.min(end - block) as usize;
-        match file.read_at(block, len) {
-            Ok(read) => bytes.extend(read),
-            Err(error) if disk::is_unreadable(&error) && *bad_blocks < BAD_BLOCKS_MAX => {
-                *bad_blocks += 1;
-                bytes.resize(bytes.len() + len, FILLER);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(bytes)
 }
 
 impl Log {

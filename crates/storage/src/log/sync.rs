@@ -3,75 +3,18 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 use tokio::time::Instant;
 
 use super::creation::DirectoryState;
-use super::journaling::UnsyncedAppends;
-use super::sync_job::{FileSync, Listing, PageCacheUse, SyncJob, SyncWork};
+use super::sync_job::{FileSync, PageCacheUse, SyncJob, SyncWork};
 use super::{Log, LogState};
-use crate::disk::{self, DiskFile};
+use crate::disk;
 use crate::error::LogError;
-use crate::index;
 use crate::log_directory::TOPIC_ID_FILE;
 use crate::segment::SealedSegment;
-use crate::time_index;
-
-/// Number of sealed segments whose files stay open until they are synced. The files of further ones are opened again
-/// for the sync. So a log with tiny segments does not use up the file descriptors of the process.
-const SEALED_OPEN_MAX: usize = 8;
-
-/// Everything that was written since the last sync began.
-#[derive(Clone, Default)]
-pub(super) struct Unsynced {
-    pub(super) appends: UnsyncedAppends,
-    /// The active segment must be fsynced itself: it was truncated, or the log is to be flushed.
-    pub(super) active: bool,
-    /// The journal has records that were truncated.
-    pub(super) void_entries: bool,
-    /// Files of sealed segments that are still open.
-    pub(super) files: Vec<Arc<dyn DiskFile>>,
-    /// Files that are closed, such as indexes. One that does not exist any more when the sync runs needs no sync.
-    pub(super) closed_files: Vec<PathBuf>,
-    /// Files were created, renamed or removed in the log's directory.
-    pub(super) file_names: bool,
-    /// The log's directory is new, so that its name in the data dir must be synced.
-    pub(super) directory_name: bool,
-    pub(super) epochs: bool,
-    pub(super) checkpoint: bool,
-    /// The last attempt to sync could not write the leader epochs, the checkpoint, or the files of a new log.
-    is_deferred: bool,
-}
-
-impl Unsynced {
-    fn is_empty(&self) -> bool {
-        matches!(self.appends, UnsyncedAppends::None) && !self.epochs && self.are_only_appends()
-    }
-
-    /// Returns whether nothing but appends is unsynced, apart from leader epochs: recovery takes those from the batches.
-    pub(super) fn are_only_appends(&self) -> bool {
-        let flags = self.active || self.file_names || self.directory_name || self.checkpoint;
-        !flags && self.files.is_empty() && self.closed_files.is_empty()
-    }
-
-    /// Adds the log's directory, with the active segment, the leader epochs and the checkpoint.
-    pub(super) fn add_directory(&mut self) {
-        (self.directory_name, self.file_names) = (true, true);
-        (self.active, self.epochs, self.checkpoint) = (true, true, true);
-    }
-
-    pub(super) fn add_sealed(&mut self, sealed: &SealedSegment, file: Option<Arc<dyn DiskFile>>) {
-        match file.filter(|_| self.files.len() < SEALED_OPEN_MAX) {
-            Some(file) => self.files.push(file),
-            None => self.closed_files.push(sealed.segment.log_path()),
-        }
-        let extensions = [index::EXTENSION, time_index::EXTENSION];
-        self.closed_files.extend(extensions.map(|extension| sealed.segment.path(extension)));
-    }
-}
 
 impl Log {
     /// Sets what becomes of this log's records in the page cache. Holds for syncs that begin later.
@@ -81,23 +24,23 @@ impl Log {
 
     /// Returns whether a sync can begin and has something to do.
     pub fn needs_sync(&self) -> bool {
-        !self.unsynced.is_empty() && self.sync_valid_to.is_none() && self.is_writable()
+        self.sync.needs_job() && self.is_writable()
     }
 
     /// Returns whether a sync was requested, and lacked disk space or a file descriptor to do all of its work. Request
     /// another one after a pause.
     pub fn has_deferred_sync(&self) -> bool {
-        self.unsynced.is_deferred && self.needs_sync()
+        self.sync.is_deferred() && self.needs_sync()
     }
 
     /// Returns whether anything is left undone for want of disk space or a file descriptor, even if a sync is running.
     pub fn has_deferred_work(&self) -> bool {
-        self.unsynced.is_deferred || self.lacks_for_files().is_some()
+        self.sync.is_deferred() || self.lacks_for_files().is_some()
     }
 
     /// Returns whether a sync job is running.
     pub fn is_syncing(&self) -> bool {
-        self.sync_valid_to.is_some()
+        self.sync.is_running()
     }
 
     fn is_writable(&self) -> bool {
@@ -118,8 +61,8 @@ impl Log {
     }
 
     pub(super) fn begin_job(&mut self, work: SyncWork) -> SyncJob {
-        self.sync_valid_to = Some(self.end_offset());
-        SyncJob { began: Instant::now(), end: self.end_offset(), work, listing: self.listing() }
+        self.sync.begin_job(self.end_offset());
+        SyncJob { began: Instant::now(), end: self.end_offset(), work }
     }
 
     /// Returns the files that have to be synced to flush the log, if [`Log::begin_sync`] can return a job.
@@ -128,15 +71,17 @@ impl Log {
             return None;
         }
         if self.create_files().is_err() {
-            self.unsynced.is_deferred = true;
+            self.sync.defer();
             return None;
         }
-        self.unsynced.epochs |= self.epoch_file.is_waiting();
+        if self.epoch_file.is_waiting() {
+            self.sync.add_epochs();
+        }
         match self.epoch_file.write_waiting(&*self.disk) {
-            Ok(true) => {}
-            Ok(false) => {
+            Ok(()) => {}
+            Err(error) if disk::is_shortage(&error) => {
                 reach::mark(Mark::SyncWaitsForEpochs);
-                self.unsynced.is_deferred = true;
+                self.sync.defer();
                 return None;
             }
             Err(error) => {
@@ -144,19 +89,16 @@ impl Log {
                 return None;
             }
         }
-        let covers_checkpoint = match self.checkpoint.write_waiting(&*self.disk) {
-            Ok(written) => written && self.unsynced.checkpoint,
+        let unsynced = match self.checkpoint.write_waiting(&*self.disk) {
+            Ok(written) => self.sync.take_files(written),
             Err(error) => {
                 self.fail_after("writing the checkpoint of", &error);
                 return None;
             }
         };
-        let unsynced = std::mem::take(&mut self.unsynced);
-        // If the checkpoint could not be written for want of a file descriptor, a later job syncs it.
-        self.unsynced.checkpoint = unsynced.checkpoint && !covers_checkpoint;
-        self.unsynced.is_deferred = self.unsynced.checkpoint;
+        let covers_checkpoint = unsynced.checkpoint;
         let mut files = unsynced.files;
-        if unsynced.active || self.flushed.max(self.active.base()) < self.end_offset() {
+        if unsynced.active || self.sync.flushed().max(self.active.base()) < self.end_offset() {
             files.push(self.active.file.clone());
         }
         let flagged = [(unsynced.epochs, self.epoch_file.path()), (covers_checkpoint, self.checkpoint.path())];
@@ -196,14 +138,11 @@ impl Log {
     pub fn finish_sync(&mut self, job: SyncJob) -> Offset {
         self.checked(|log| {
             // Records that were truncated and written again since the job began are not covered by it.
-            let cut_to = log.sync_valid_to.take().unwrap_or(Offset::ZERO);
-            log.durable = log.durable.max(job.end.min(cut_to));
-            log.is_listed |= job.listing.is_some_and(|listing| listing.is_durable);
-            let SyncWork::Files(sync) = job.work else { return log.durable };
-            log.flushed = log.durable;
-            log.journal_use.unflushed_bytes = 0;
+            let cut_to = log.sync.finish_job(job.end);
+            let SyncWork::Files(sync) = job.work else { return log.sync.durable() };
+            log.sync.on_flushed();
             log.config.journal.unpin(log.partition);
-            if sync.placeholder.is_some() && log.journal_use.id.is_none() {
+            if sync.placeholder.is_some() && log.sync.journal().is_none() {
                 log.config.journal.remove_user(log.partition);
             }
             if sync.covers_names {
@@ -212,7 +151,7 @@ impl Log {
             // If the log was emptied while the job ran, `cut_to` is 0, and the job's start is that of other records.
             if log.checkpoint_start.offset < sync.next_start.offset.min(cut_to) {
                 log.checkpoint_start = sync.next_start;
-                log.unsynced.checkpoint = true;
+                log.sync.add_checkpoint();
             }
             let mut written = match sync.start {
                 Some(start) => {
@@ -234,7 +173,7 @@ impl Log {
             if sync.removals.is_some() && log.lacks_snapshot_of_deleted() && log.check_open().is_ok() {
                 log.write_producer_snapshot();
             }
-            log.durable
+            log.sync.durable()
         })
     }
 
@@ -244,7 +183,7 @@ impl Log {
         self.checked(|log| {
             reach::mark(Mark::SyncFailed);
             drop(job);
-            log.sync_valid_to = None;
+            log.sync.fail_job();
             log.fail_after("syncing", error);
         });
     }
@@ -252,14 +191,16 @@ impl Log {
     /// Marks everything above the durable offset as unsynced. After an unclean stop it is not known how much of it the
     /// disk has. If the log `is_new`, recovery has made the names of its first files durable.
     pub(super) fn mark_unsynced_after_recovery(&mut self, indexes: Vec<PathBuf>, is_new: bool) {
-        self.unsynced.add_directory();
-        self.unsynced.file_names = !is_new || !indexes.is_empty();
-        self.unsynced.closed_files = indexes;
-        self.unsynced.closed_files.push(self.dir.join(TOPIC_ID_FILE));
+        self.sync.add_directory();
+        if !is_new || !indexes.is_empty() {
+            self.sync.add_file_names();
+        }
+        self.sync.add_closed_files(indexes);
+        self.sync.add_closed_files([self.dir.join(TOPIC_ID_FILE)]);
         // A segment that ends exactly at the durable offset may have been sealed after the last sync.
         let unsynced: Vec<SealedSegment> =
-            self.sealed.iter().filter(|sealed| sealed.end >= self.durable).cloned().collect();
-        unsynced.iter().for_each(|sealed| self.unsynced.add_sealed(sealed, None));
+            self.sealed.iter().filter(|sealed| sealed.end >= self.sync.durable()).cloned().collect();
+        unsynced.iter().for_each(|sealed| self.sync.add_sealed(sealed, None));
     }
 
     /// Syncs everything, and marks the log as closed cleanly. It takes no more writes after that. Blocks, so call it at
@@ -273,7 +214,7 @@ impl Log {
             log.sync_now()?;
             let settled = log.settle_compaction();
             log.check_retriable_io(settled)?;
-            if log.flushed < log.end_offset() {
+            if log.sync.flushed() < log.end_offset() {
                 if !log.is_syncing() {
                     // The disk has not failed, so the data dir stays in use.
                     let why = "its leader epochs can't be written for want of disk space or a file descriptor";
@@ -285,7 +226,7 @@ impl Log {
             if !log.active.is_small() {
                 let trimmed = disk::trim(&*log.active.file, log.active.len);
                 log.check_io(trimmed)?;
-                log.unsynced.active = true;
+                log.sync.add_active_segment();
             }
             // A small log is read quickly, but only a snapshot keeps the outcome of a marker that becomes corrupt.
             let is_small = log.active.is_small() && log.sealed.is_empty();
@@ -293,9 +234,9 @@ impl Log {
                 log.write_producer_snapshot();
             }
             log.state = LogState::Closed;
-            log.journal_use.id = None;
+            log.sync.leave_journal();
             let [_, offsets, times] = log.active.segment.paths();
-            log.unsynced.closed_files.extend([offsets, times]);
+            log.sync.add_closed_files([offsets, times]);
             log.write_checkpoint_to_sync()?;
             log.sync_now()?;
             // Without a file descriptor the checkpoint may still name the journal.
@@ -321,17 +262,17 @@ impl Log {
     /// log stays usable.
     pub(super) fn sync_now(&mut self) -> Result<(), LogError> {
         self.request_flush();
-        let before = Unsynced { epochs: self.unsynced.epochs || self.epoch_file.is_waiting(), ..self.unsynced.clone() };
+        let before = self.sync.save(self.epoch_file.is_waiting());
         let Some(sync) = self.take_unsynced() else { return Ok(()) };
         let result = sync.run_blocking();
         if result.as_ref().is_err_and(disk::is_out_of_descriptors) {
             reach::mark(Mark::CloseLacksDescriptor);
-            self.unsynced = before;
+            self.sync.restore(before);
             self.checkpoint.on_sync_abandoned();
             return result.map_err(LogError::Io);
         }
         let job = self.begin_job(SyncWork::Files(Box::new(sync)));
-        if let Err(error) = result.and_then(|()| job.listing.as_ref().map_or(Ok(()), Listing::run_blocking)) {
+        if let Err(error) = result {
             self.fail_sync(job, &error);
             return Err(LogError::Io(error));
         }

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use highwater_types::{Offset, TopicPartition};
+use highwater_types::Offset;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::remove_files;
 use super::retention::LogStart;
-use crate::created_logs::CreatedLogsFile;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::journal::{EntryHeader, GroupId, Journal};
 use crate::placeholder;
@@ -76,27 +75,6 @@ pub struct SyncJob {
     /// The log's end offset when the job began.
     pub(super) end: Offset,
     pub(super) work: SyncWork,
-    /// Follows the work, because a log must be durable before it is listed.
-    pub(super) listing: Option<Listing>,
-}
-
-/// The entry of a log in the [list of created logs](crate::created_logs).
-pub(super) struct Listing {
-    pub(super) list: Arc<CreatedLogsFile>,
-    pub(super) partition: TopicPartition,
-    /// The entry has to become durable, because the log is not empty.
-    pub(super) is_durable: bool,
-}
-
-impl Listing {
-    async fn run(&self) -> io::Result<()> {
-        if self.is_durable { self.list.add_durably(self.partition).await } else { self.list.add(&[self.partition]) }
-    }
-
-    pub(super) fn run_blocking(&self) -> io::Result<()> {
-        let partitions = [self.partition];
-        if self.is_durable { self.list.add_durably_blocking(&partitions) } else { self.list.add(&partitions) }
-    }
 }
 
 pub(super) enum SyncWork {
@@ -143,10 +121,7 @@ impl SyncJob {
                 }
             }
         }
-        match &self.listing {
-            Some(listing) => listing.run().await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 

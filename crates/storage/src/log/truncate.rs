@@ -7,13 +7,14 @@ use highwater_record::EpochHistory;
 use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
+use super::producers::{Walked, walk_segment};
 use super::{Log, remove_files};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{self, OpenMode};
 use crate::epoch_file::EpochRecord;
 use crate::error::LogError;
 use crate::producers::{ProducerStates, Snapshots};
-use crate::segment::{ActiveSegment, Indexer, Segment, locate_batch};
+use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment, locate_batch};
 
 /// The extension of a restarted log's first segment, until it replaces the old ones. A heal job may still write to `tmp`.
 const EMPTY_SEGMENT: &str = "empty.tmp";
@@ -29,7 +30,11 @@ impl Log {
     /// 104, which only it has, are gone.
     ///
     /// This reads the batches around `offset` from the page cache. It blocks on a small fsync only if it truncates
-    /// below the high watermark of the checkpoint. That happens after an unclean election only.
+    /// below the high watermark of the checkpoint. That takes an unclean election, or a compacted log that is
+    /// fetched again.
+    ///
+    /// Fails if `offset` lies inside a corrupt range. A cut before that range would remove records that may be
+    /// committed, and leave a log that seems intact.
     pub fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
@@ -43,7 +48,7 @@ impl Log {
             if offset < log.start {
                 return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
             }
-            // A read that fails in the middle of a truncation would take the whole data directory offline.
+            // A read that fails in the middle of a truncation would cost the whole log.
             if let Some(range) = log.unreadable() {
                 return Err(LogError::Unreadable(range));
             }
@@ -68,8 +73,18 @@ impl Log {
             let offsets = loaded.as_ref().map_or(&log.active.index.offsets, |index| &index.offsets);
             let candidate = offsets.floor(target.base(), offset);
             let found = locate_batch(&*file, (target.base(), target.end), target.len, &[candidate], offset);
-            // If `offset` lies in a corrupt range, the log is truncated where the corruption starts.
-            let (end, position) = log.check_io(found)?.unwrap_or_else(|stop| stop);
+            let found = found.inspect_err(|error| target.segment.note_read_error(error));
+            if let Some(range) = log.unreadable() {
+                return Err(LogError::Unreadable(range));
+            }
+            let (end, position) = match log.check_io(found)? {
+                Err((corrupt_from, _)) if corrupt_from.max(log.start) < offset => {
+                    let noted = log.note_corruption_of(&target);
+                    log.check_io(noted)?;
+                    return Err(LogError::TruncatesIntoCorruption(corrupt_from.max(log.start)));
+                }
+                Ok(place) | Err(place) => place,
+            };
             if end < log.start {
                 // The log's start lies inside that batch, so nothing is left of the log.
                 reach::mark(Mark::TruncatedIntoStartBatch);
@@ -104,11 +119,20 @@ impl Log {
                 log.sealed.pop_back();
                 let index = loaded.take().unwrap_or_default();
                 log.active = ActiveSegment::resume(target.segment.clone(), file, target.end, target.len, index);
-                log.unsynced.file_names = true;
+                log.sync.add_file_names();
             }
             let cut = log.active.truncate(&*log.disk, end, position);
             log.check_io(cut)?;
             log.forget_from(end)
+        })
+    }
+
+    fn note_corruption_of(&mut self, segment: &SealedSegment) -> io::Result<()> {
+        let disk = self.disk.clone();
+        walk_segment(&*disk, segment, |walked| {
+            if let Walked::Corrupt { range, .. } = walked {
+                self.note_corruption(range);
+            }
         })
     }
 
@@ -122,13 +146,8 @@ impl Log {
 
     /// Removes all that is kept beside the records from `end` on, which a truncation has just removed.
     fn forget_from(&mut self, end: Offset) -> Result<(), LogError> {
-        self.unsynced.active = true;
-        reach::mark_if(self.sync_valid_to.is_some(), Mark::TruncatedDuringSync);
-        self.durable = self.durable.min(end);
-        self.flushed = self.flushed.min(end);
-        self.void_entries_beyond(end);
+        self.sync.on_truncated(end);
         self.high_watermark = self.high_watermark.min(end);
-        self.sync_valid_to = self.sync_valid_to.map(|cut| cut.min(end));
         self.cache.truncate_to(end);
         self.corruption.retain_mut(|range| {
             range.end = range.end.min(end);
@@ -186,12 +205,12 @@ impl Log {
             high_watermark: offset,
             closed_at: None,
             doubt: self.doubt,
-            journal: self.journal_use.id,
-            entry_origin: self.journal_use.id.and(self.origin),
+            journal: self.sync.journal(),
+            entry_origin: self.sync.journal().and(self.origin),
+            has_lost_state: false,
         };
         self.checkpoint.write_durably(&*self.disk, state)?;
         self.sync_names_if_needed()?;
-        self.config.created_logs.add_durably_blocking(&[self.partition])?;
         let active = self.segment_at(self.end_offset());
         let old: Vec<_> = self.sealed.iter().chain([&active]).collect();
         // Later segments are removed first, newest first, so that a crash leaves no gap before intact batches.
@@ -209,13 +228,9 @@ impl Log {
         self.active = empty;
         self.start = offset;
         self.checkpoint_start = self.current_start();
-        self.durable = offset;
-        self.flushed = offset;
-        self.void_entries_beyond(Offset::ZERO);
+        self.sync.on_emptied(offset);
         self.high_watermark = offset;
         self.durable_start = offset;
-        self.sync_valid_to = self.sync_valid_to.map(|_| Offset::ZERO);
-        self.unsynced.file_names = true;
         let clear = |epochs: &mut EpochHistory| {
             epochs.clear();
             true

@@ -5,8 +5,7 @@
 //! recognize the producer's retry.
 //!
 //! The states are those as of the log start, so that the replica gets the leader's states by applying the log. They
-//! include transactional producers, and transactions that began before the log start and are still open. Version 0.4.0
-//! ignores transactional producers in these bytes.
+//! include transactional producers, and transactions that began before the log start and are still open.
 //!
 //! A batch that the log start cuts is passed on too. The replica stores only its rest, which has other sequence numbers.
 

@@ -474,10 +474,6 @@ impl ProducerStates {
         self.producers.values().any(ProducerState::is_transactional)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.producers.is_empty() && self.aborted.is_empty() && self.ended.is_empty()
-    }
-
     /// Returns the states without what is known of transactions that have ended.
     #[cfg(test)]
     pub(crate) fn producers_alone(&self) -> Self {

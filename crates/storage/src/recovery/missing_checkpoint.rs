@@ -16,14 +16,16 @@ use crate::{index, segment};
 /// So their offsets count as synced and missing. They are corrupt until they are healed, or the log start passes them.
 ///
 /// The file is created before the first segment. So a log with segments and without the file has lost files, perhaps
-/// also its last segments. It is in doubt.
+/// also its last segments. It is in doubt. So is a log with records that `was_clean` and has no valid slot: the clean
+/// shutdown spares it the comparison with other replicas, and nothing says where it ended.
 pub(super) fn open_checkpoint(
     disk: &dyn Disk,
     dir: &Path,
     bases: &[Offset],
+    was_clean: bool,
 ) -> io::Result<(CheckpointFile, Checkpoint, bool)> {
     let first = bases.first().copied().unwrap_or_default();
-    let substitute = Checkpoint { recovery_point: first, high_watermark: first, ..Checkpoint::default() };
+    let mut substitute = Checkpoint { recovery_point: first, high_watermark: first, ..Checkpoint::default() };
     let was_removed = !bases.is_empty() && disk.file_id(&dir.join(checkpoint::FILE_NAME))?.is_none();
     if was_removed {
         tracing::error!(
@@ -36,8 +38,17 @@ pub(super) fn open_checkpoint(
     }
     let (mut file, found) = CheckpointFile::open(disk, dir)?;
     if found.is_none() {
+        let first_segment = index::path(dir, first, segment::EXTENSION);
         if bases.is_empty() {
-            disk.open(&index::path(dir, first, segment::EXTENSION), OpenMode::Create)?;
+            disk.open(&first_segment, OpenMode::Create)?;
+        } else if was_clean && (first > Offset::ZERO || !disk.open(&first_segment, OpenMode::Read)?.is_empty()?) {
+            tracing::error!(
+                path = %dir.display(),
+                "the checkpoint of this log is corrupt. So the log may lack its newest records: it does not lead while \
+                 a complete replica may return, and fetches what it lacks"
+            );
+            substitute.doubt = Some(first);
+            file.write_durably(disk, substitute)?;
         } else if first > Offset::ZERO {
             // The scan creates an empty first segment, after which the files no longer show what is missing.
             file.write_durably(disk, substitute)?;

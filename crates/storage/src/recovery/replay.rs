@@ -45,6 +45,14 @@ impl Replay {
         self.unflushed.contains(&offset)
     }
 
+    /// Returns the leader epoch of this run's copy of a batch.
+    pub(super) fn epoch_of(&self, header: &BatchHeader) -> Option<LeaderEpoch> {
+        let batches = &self.run.batches;
+        let index = batches.binary_search_by_key(&header.base_offset, |batch| batch.header().base_offset).ok()?;
+        let copy = batches[index].header();
+        (copy.crc == header.crc).then_some(copy.leader_epoch)
+    }
+
     /// Notes that the scan has found an intact batch.
     pub(super) fn on_batch(&mut self, header: &BatchHeader, position: u64) {
         if self.has(header.base_offset) {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
-use super::epochs::correct_epochs;
 use super::replay::Replay;
 use super::{Recovery, ScannedSegment};
 use crate::disk::{DiskFile, OpenMode};
@@ -55,10 +54,14 @@ impl Recovery<'_> {
                     if header.base_offset >= recovery_point && header.leader_epoch < self.latest_epoch =>
                 {
                     reach::mark(Mark::TruncatedBatchReturned);
+                    self.note_older_epoch()?;
                     Scanned::Bad(Fault::Epoch { latest: self.latest_epoch, found: header.leader_epoch })
                 }
                 Scanned::Batch { header, .. } if replays.iter().any(|replay| replay.is_foreign(&header)) => {
                     Scanned::Bad(Fault::Foreign)
+                }
+                Scanned::Batch { header, .. } if !self.accepts_epoch(&header, &replays) => {
+                    Scanned::Bad(Fault::UnconfirmedEpoch(header.leader_epoch))
                 }
                 _ => scanner.next()?,
             };
@@ -76,13 +79,10 @@ impl Recovery<'_> {
             }
             match found {
                 Scanned::Batch { header, position } => {
+                    self.note_epoch(&header, &replays)?;
                     replays.iter_mut().for_each(|replay| replay.on_batch(&header, position));
-                    self.latest_epoch = header.leader_epoch;
                     index.add(segment.base, &header, position, interval);
                     self.report.scanned_bytes += header.total_len() as u64;
-                    if header.next_offset() > recovery_point {
-                        correct_epochs(&mut self.epochs, &header);
-                    }
                 }
                 Scanned::End => break,
                 Scanned::Bad(fault) if scanner.expected_offset() < recovery_point => {

@@ -23,34 +23,12 @@ pub enum Excuse {
     BrokenPipeline,
     /// Wrong clocks, or late messages between nodes, have let a time expire early.
     WrongTime,
-    /// An unclean election gives up the log of a fenced broker that has registered without it.
-    UnawaitedLog,
-    /// An unclean election does not count the log of a backup, which a process has set aside before it ended.
-    SetAsideBackup,
-    /// A log is deleted, and a fault has destroyed the copy, possibly after it was confirmed.
-    FaultAfterProof,
-    /// A log is deleted, and the copy is corrupt on a replica that counted as intact.
-    UnnoticedCorruption,
-    /// A log is deleted, and the files of the copy were removed from a replica that counted as intact.
-    UnnoticedRemoval,
-    /// A replica is elected without the committed records, because a fault has hit its log under the same process, or corrupted it.
-    ImpairedLeader,
-    /// A corrupt replica is left out of the final comparison, in a run without a scrubber.
-    UnscrubbedReplica,
-    /// A partition waits for the operator, because all its holders have lost records.
-    NoCopyLeft,
-    /// A partition waits for the operator, because a holder has lost records and the others can't prove that they have not.
-    DoubtfulCopies,
+    /// The run has left the fault model, so only the rules for its disks are checked. This counts once for a run.
+    BeyondFaultModel,
+    /// A check of the disks meets a bad replica that its broker can't have noticed. This excuses no loss.
+    UnnoticedFault,
     /// A partition waits for the operator, because a broker that it needs is gone for good.
     BrokerGone,
-    /// A partition that is not fsynced waits for the operator, because holders have restarted after faults of their disks.
-    LostPageCache,
-    /// A partition waits for the operator, because a holder has restarted without a log after a fault of its disk.
-    UncreatedLog,
-    /// A partition waits for the operator, because the process of a holder has ended before it was unfenced.
-    InterruptedStart,
-    /// The operator gives up a destroyed disk, for which a leader with corrupt records waits.
-    AwaitedDisk,
     /// The operator aborts a transaction, because its partition or a coordinator has lost records.
     HangingTransaction,
     /// The operator has repeated a delete-records request that a restore of the metadata had undone.
@@ -102,13 +80,13 @@ mod tests {
     fn the_lines_of_several_runs_add_up() {
         let mut run = Suppressed::default();
         run.count(Excuse::LostRecord, 12);
-        run.count(Excuse::UncreatedLog, 1);
+        run.count(Excuse::WrongTime, 1);
         run.count(Excuse::BrokerGone, 0);
         let mut sums = Suppressed::default();
         assert_eq!(sums.to_string(), "checks suppressed by excuses: none");
         for printed in [format!("a fault\n{run}\nseed 1 passed"), run.to_string(), sums.to_string(), String::new()] {
             sums.merge(&Suppressed::find_in(&printed));
         }
-        assert_eq!(sums.to_string(), "checks suppressed by excuses: LostRecord 24, UncreatedLog 2");
+        assert_eq!(sums.to_string(), "checks suppressed by excuses: LostRecord 24, WrongTime 2");
     }
 }

@@ -6,6 +6,9 @@ use super::kafka::{ConfigType, DescribedConfig, describe_topic_configs, kafka_to
 
 /// Overrides the setting `kafka.auto_create_topics` of all brokers.
 pub const AUTO_CREATE_KEY: &str = "auto.create.topics.enable";
+/// Pauses retention, compaction and the deletion of objects. The controllers set it when the metadata has gone back in
+/// time, because topics may then have older configs. An operator unsets it.
+pub const DELETION_PAUSED_KEY: &str = "log.deletion.paused";
 /// Overrides the setting `log.level` of all nodes, for a limited time.
 pub const LOG_LEVEL_KEY: &str = "log.level";
 
@@ -37,7 +40,7 @@ type Configs = BTreeMap<String, String>;
 
 /// Returns the names of all cluster configs.
 pub fn keys() -> impl Iterator<Item = &'static str> {
-    [AUTO_CREATE_KEY, LOG_LEVEL_KEY].into_iter().chain(TOPIC_DEFAULTS.iter().map(|(key, _)| *key))
+    [AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY].into_iter().chain(TOPIC_DEFAULTS.iter().map(|(key, _)| *key))
 }
 
 /// Fails, with a message for the user, if there is no cluster config `key`.
@@ -87,6 +90,7 @@ pub fn describe(set: &Configs, auto_create: bool, log_level: &str) -> Vec<Descri
     });
     let others = [
         (AUTO_CREATE_KEY, auto_create.to_string(), ConfigType::Boolean, "whether a topic is created on its first use"),
+        (DELETION_PAUSED_KEY, "false".to_owned(), ConfigType::Boolean, "whether retention and compaction are paused"),
         (LOG_LEVEL_KEY, log_level.to_owned(), ConfigType::String, "the log level of all nodes; reverts after a time"),
     ];
     let described = defaults.chain(others).map(|(key, default, config_type, documentation)| DescribedConfig {

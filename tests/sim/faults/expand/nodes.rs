@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Script;
 use crate::cluster::{BROKERS, broker_host};
-use crate::faults::{FAR_AHEAD_MS, Fault, NodeFault, Way};
+use crate::faults::{FAR_AHEAD_MS, Fault, Kind, NodeFault, Way};
 use crate::rng::Rng;
 
 impl Script<'_> {
@@ -83,13 +83,23 @@ impl Script<'_> {
         hosts.iter().for_each(|host| self.for_a_while(begin(host.clone()), end(host.clone())));
     }
 
-    /// Bits flip on the same broker throughout a run, because the copies of the others must be able to heal it.
+    /// Old segments go bad on the same broker throughout a run, so that its corruption adds up.
     pub(super) fn flip_bits(&mut self) {
         let host = broker_host(1 + Rng::new(self.stage.swarm.seed, "bits").below(BROKERS.into()) as u32);
         match self.rng.below(4) {
             0 => self.inject(Fault::Spoil { host }),
             1 => (0..8).for_each(|_| self.inject(Fault::FlipOldBit { host: host.clone() })),
-            _ => self.inject(Fault::FlipBit { host }),
+            2 => self.flip_any_bits(&self.broker()),
+            _ => self.outage(Kind::Bits),
+        }
+    }
+
+    pub(super) fn flip_any_bits(&mut self, host: &str) {
+        if self.rng.chance(25) {
+            return self.inject(Fault::FlipNewestBits { host: host.to_owned() });
+        }
+        for _ in 0..self.rng.pick(&[1, 4]) {
+            self.inject(Fault::FlipBit { host: host.to_owned(), seed: self.rng.seed() });
         }
     }
 

@@ -30,6 +30,8 @@ impl Script<'_> {
             Kind::EmptyDisk => self.for_each(&victims, |host| Fault::NewDisk { host }),
             Kind::EmptyDirectories => self.for_each(&victims, |host| Fault::RemoveFiles { host }),
             Kind::OldDisk => self.for_each(&victims, |host| Fault::PutDiskBack { host }),
+            Kind::Bits if self.rng.chance(50) => victims.iter().for_each(|host| self.hit_files(host)),
+            Kind::Bits => victims.iter().for_each(|host| self.flip_any_bits(host)),
             Kind::Unmounted => return self.run_unmounted(hosts, &victims),
             Kind::Swapped => return self.run_swapped(hosts),
             _ => {}
@@ -37,8 +39,18 @@ impl Script<'_> {
         self.come_back(hosts);
     }
 
-    /// Copies the disks of stopped brokers, and lets the copies age.
+    fn hit_files(&mut self, host: &str) {
+        for _ in 0..self.rng.pick(&[1, 4]) {
+            self.inject(Fault::BadFile { host: host.to_owned(), seed: self.rng.seed() });
+        }
+    }
+
+    /// Copies the disks of brokers, and lets the copies age.
     fn back_up(&mut self, hosts: &[String]) {
+        if self.stage.swarm.copies_running_brokers {
+            self.for_each(hosts, |host| Fault::CopyDisk { host });
+            return self.wait(self.rng.pick(&[0..500, 500..4_000, 6_000..12_000]));
+        }
         self.for_each(hosts, |host| Fault::ShutDown { host });
         self.wait(50..400);
         self.for_each(hosts, |host| Fault::CopyDisk { host });

@@ -107,7 +107,12 @@ impl TestCoordinator {
 
     async fn change_leader(&mut self, leader: u32) {
         let tp = self.tp;
-        self.broker.change(tp, |state| state.leader = Some(BrokerId::new(leader))).await;
+        let change = |state: &mut PartitionState| {
+            state.leader = Some(BrokerId::new(leader));
+            // No controller responds to proposals here, and a leader needs this to commit its inherited log.
+            state.abandoned_epochs = Some(state.leader_epoch..state.leader_epoch.next());
+        };
+        self.broker.change(tp, change).await;
     }
 
     async fn end(self) {

@@ -263,73 +263,7 @@ macro_rules! coordinator {
                 &self,
                 _: Request<v1::ListGroupsRequest>,
             ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-                self.run_scripted("list_groups", |state| {
-                    let own = state.coordination.coordinator.max(1) == self.id;
-                    let groups = state.coordination.groups.iter().filter(|_| own).map(|(id, group)| group.listed(id));
-                    Ok(v1::ListGroupsResponse { groups: groups.collect() })
-                })
-            }
-            async fn describe_group(
-                &self,
-                request: Request<v1::DescribeGroupRequest>,
-            ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-                let id = request.into_inner().group_id;
-                self.run_at_coordinator("describe_group", |state| {
-                    let group = state.coordination.groups.get(&id);
-                    let group = group.ok_or_else(|| super::error(ErrorCode::GroupIdNotFound))?;
-                    Ok(group.described(&id, self.id))
-                })
-            }
-            async fn describe_group_lag(
-                &self,
-                request: Request<v1::DescribeGroupLagRequest>,
-            ) -> Result<Response<v1::DescribeGroupLagResponse>, Status> {
-                let id = request.into_inner().group_id;
-                let serve = |state: &mut super::State| {
-                    let own = state.coordination.coordinator.max(1) == self.id;
-                    let wanted = |group: &String| own && (id.is_empty() || *group == id);
-                    let groups = state.coordination.groups.iter().filter(|(group, _)| wanted(group));
-                    Ok(v1::DescribeGroupLagResponse { groups: groups.map(|(id, group)| group.lag(id)).collect() })
-                };
-                if id.is_empty() {
-self.run_scripted("describe_group_lag", serve)
-} else {
-self.run_at_coordinator("describe_group_lag", serve)
-}
-            }
-            async fn delete_group(
-                &self,
-                request: Request<v1::DeleteGroupRequest>,
-            ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-                let id = request.into_inner().group_id;
-                self.run_at_coordinator("delete_group", |state| {
-                    match state.coordination.groups.get(&id) {
-                        None => return Err(super::error(ErrorCode::GroupIdNotFound)),
-                        Some(group) if !group.members.is_empty() => return Err(super::error(ErrorCode::NonEmptyGroup)),
-                        Some(_) => drop(state.coordination.groups.remove(&id)),
-                    }
-                    Ok(v1::DeleteGroupResponse {})
-                })
-            }
-            async fn remove_group_member(
-                &self,
-                _: Request<v1::RemoveGroupMemberRequest>,
-            ) -> Result<Response<v1::RemoveGroupMemberResponse>, Status> {
-                Err(Status::unimplemented("remove_group_member"))
-            }
-            async fn delete_offsets(
-                &self,
-                request: Request<v1::DeleteOffsetsRequest>,
-            ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-                let request = request.into_inner();
-                self.run_at_coordinator("delete_offsets", |state| {
-                    let group = state.coordination.groups.entry(request.group_id.clone()).or_default();
-                    for topic in &request.partitions {
-                        let deleted = &topic.partitions;
-                        group.committed.retain(|key, _| key.0 != topic.topic_id || !deleted.contains(&key.1));
-                    }
-                    Ok(v1::DeleteOffsetsResponse::default())
-                })
+                self.run_scripted("list_groups", |_| Ok(v1::ListGroupsResponse::default()))
             }
             async fn list_transactions(
                 &self,
@@ -385,5 +319,10 @@ self.run_at_coordinator("describe_group_lag", serve)
 }
 
 coordinator! {
+    describe_group(v1::DescribeGroupRequest) -> v1::DescribeGroupResponse;
+    describe_group_lag(v1::DescribeGroupLagRequest) -> v1::DescribeGroupLagResponse;
+    delete_group(v1::DeleteGroupRequest) -> v1::DeleteGroupResponse;
+    remove_group_member(v1::RemoveGroupMemberRequest) -> v1::RemoveGroupMemberResponse;
+    delete_offsets(v1::DeleteOffsetsRequest) -> v1::DeleteOffsetsResponse;
     add_partitions_to_transaction(v1::AddPartitionsToTransactionRequest) -> v1::AddPartitionsToTransactionResponse;
 }

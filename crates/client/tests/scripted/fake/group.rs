@@ -20,8 +20,6 @@ pub struct FakeGroup {
     pub epoch: i32,
     pub members: BTreeMap<String, FakeMember>,
     pub committed: BTreeMap<Key, v1::OffsetToCommit>,
-    /// Partitions that were added after the group had begun to read their topic.
-    pub added_later: BTreeSet<u32>,
     /// The epochs in the requests of members that left: -1, or -2 for a static member.
     pub left: Vec<i32>,
     /// All heartbeats.
@@ -114,34 +112,6 @@ impl FakeGroup {
         })
     }
 
-    pub fn listed(&self, id: &str) -> v1::ListedGroup {
-        let state = if self.members.is_empty() { "Empty" } else { "Stable" };
-        v1::ListedGroup {
-            group_id: id.to_owned(),
-            kind: v1::GroupKind::Consumer.into(),
-            state: state.to_owned(),
-            protocol_type: "consumer".to_owned(),
-        }
-    }
-
-    pub fn described(&self, id: &str, coordinator: u32) -> v1::DescribeGroupResponse {
-        let member = |(id, member): (&String, &FakeMember)| v1::DescribedMember {
-            member_id: id.clone(),
-            member_epoch: member.epoch,
-            assignment: Some(assignment(&member.owned)),
-            target: Some(assignment(&member.target)),
-            ..Default::default()
-        };
-        v1::DescribeGroupResponse {
-            group: Some(self.listed(id)),
-            epoch: self.epoch,
-            assignment_epoch: self.epoch,
-            assignor: "uniform".to_owned(),
-            members: self.members.iter().map(member).collect(),
-            coordinator,
-        }
-    }
-
     pub fn commit(&mut self, request: &v1::CommitOffsetsRequest) -> Result<(), v1::Error> {
         match self.members.get(&request.member_id) {
             None if request.member_id.is_empty() && self.members.is_empty() => {}
@@ -155,33 +125,6 @@ impl FakeGroup {
         Ok(())
     }
 
-    /// Returns the lag in partitions with a committed offset or an owner. Each log has the offsets 0 to 99.
-    pub fn lag(&self, id: &str) -> v1::GroupLag {
-        let holder = |key: &Key| self.members.iter().find(|(_, member)| member.owned.contains(key));
-        let held = self.members.values().flat_map(|member| member.owned.iter());
-        let all: BTreeSet<&Key> = self.committed.keys().chain(held).collect();
-        let asked = all.into_iter().map(|(topic, partition)| v1::TopicPartitions {
-            topic_id: topic.clone().into(),
-            partitions: vec![*partition],
-        });
-        let asked: Vec<_> = asked.collect();
-        let request = v1::FetchOffsetsRequest { partitions: asked.clone(), ..Default::default() };
-        let committed = if asked.is_empty() { Vec::new() } else { self.fetch(&request).offsets };
-        let one = |committed: v1::CommittedOffset| {
-            let key = (committed.topic_id.to_vec(), committed.partition);
-            let next_offset = committed.offset.max(0);
-            v1::PartitionLag {
-                next_offset,
-                end_offset: 100,
-                lag: u64::try_from(100 - next_offset).ok(),
-                member_id: holder(&key).map(|(id, _)| id.clone()).unwrap_or_default(),
-                is_stalled: committed.offset < 0,
-                committed: Some(committed),
-            }
-        };
-        v1::GroupLag { group_id: id.to_owned(), partitions: committed.into_iter().map(one).collect() }
-    }
-
     pub fn fetch(&self, request: &v1::FetchOffsetsRequest) -> v1::FetchOffsetsResponse {
         let asked = keys(&v1::GroupAssignment { partitions: request.partitions.clone() });
         let wanted = |key: &Key| asked.is_empty() || asked.contains(key);
@@ -193,7 +136,7 @@ impl FakeGroup {
             leader_epoch: offset.leader_epoch,
             metadata: offset.metadata.clone(),
             committed_at_ms: 1000,
-            added_later: self.added_later.contains(&offset.partition),
+            added_later: false,
         };
         let offsets = self.committed.iter().filter(|(key, _)| wanted(key)).map(|(_, offset)| one(offset));
         let without = asked.iter().filter(|key| !self.committed.contains_key(*key));
@@ -202,7 +145,6 @@ impl FakeGroup {
             partition: *partition,
             offset: -1,
             leader_epoch: -1,
-            added_later: self.added_later.contains(partition),
             ..Default::default()
         };
         v1::FetchOffsetsResponse { offsets: offsets.chain(without.map(none)).collect() }

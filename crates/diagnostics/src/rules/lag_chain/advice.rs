@@ -217,7 +217,7 @@ impl BrokenPartitions<'_> {
         // Members that exceed the poll interval start over at most once in that interval.
         let period = first_ago / times.saturating_sub(1).max(1);
         let poll_interval = self.worst.partition.backlog.owner.as_ref().map(|owner| owner.rebalance_timeout);
-        let poll_interval = poll_interval.or_else(|| self.group.changes.last()?.rebalance_timeout);
+        let poll_interval = poll_interval.or_else(|| self.group.changes.last().map(|last| last.rebalance_timeout));
         let may_time_out = poll_interval.is_none_or(|interval| 2 * period >= interval);
         let causes = [
             may_time_out

@@ -5,15 +5,13 @@
 //! 2. Broker 3 postpones its leadership. If it appended now, offset 200 would have two different records.
 //! 3. It reads the producers' states from the newest object, restarts its log at offset 500, and leads.
 
-use std::sync::Arc;
-
 use highwater_metadata::{NewestObject, TierCommit, TierObject};
 use highwater_replication_core::last_epoch;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, MetadataVersion, Offset, TopicPartition};
 
-use super::{ReplicaTier, TierView, continues};
-use crate::partition::{Assignment, LockedState, Partition, PartitionError, log_offsets};
+use super::{ReplicaTier, TierHandle, TierView, continues};
+use crate::partition::{Assignment, LockedState, PartitionError, log_offsets};
 
 /// The time in which one leader works on one tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,14 +85,9 @@ impl LockedState {
     }
 }
 
-impl Partition {
-    /// Returns `None` unless the partition is tiered, and this broker leads it or is about to.
-    pub(crate) fn tier_term(&self) -> Option<TierTerm> {
-        self.lock().tier_term(self.tp)
-    }
-
-    pub(crate) fn next_preparation(&self, term: TierTerm) -> Option<(Preparation, TierView)> {
-        self.lock().next_preparation(term)
+impl TierHandle {
+    pub(crate) fn next_preparation(&self) -> Option<(Preparation, TierView)> {
+        self.partition.lock().next_preparation(self.term)
     }
 
     /// Returns whether an object from a listing, which the leader of `uploaded_in` wrote, can be the tier's newest.
@@ -102,7 +95,7 @@ impl Partition {
     /// It can't if this log contradicts it, and has records of a later leader or takes appends already. After an
     /// unclean election, that leader would have continued the object if it had been committed.
     pub(crate) fn can_adopt(&self, object: &TierObject, uploaded_in: LeaderEpoch) -> Result<bool, PartitionError> {
-        let state = self.lock();
+        let state = self.partition.lock();
         let log = state.log.get()?;
         let is_log_newer = state.role.leader().is_some() || last_epoch(log.epochs(), log_offsets(log)) > uploaded_in;
         Ok(continues(log, object) || !is_log_newer)
@@ -110,29 +103,24 @@ impl Partition {
 
     /// Empties the log, continues it at the end of the tier `view`, and leads. `producers` is from the newest object.
     /// Does nothing if the metadata has changed meanwhile.
-    pub(crate) fn restart_at_tier_end(
-        self: &Arc<Self>,
-        term: TierTerm,
-        view: TierView,
-        producers: &[u8],
-    ) -> Result<(), PartitionError> {
-        self.with_state(|state, wakeups| {
+    pub(crate) fn restart_at_tier_end(&self, view: TierView, producers: &[u8]) -> Result<(), PartitionError> {
+        self.partition.with_state(|state, wakeups| {
             let end = view.state.end();
-            if state.next_preparation(term) != Some((Preparation::Restart, view)) {
+            if state.next_preparation(self.term) != Some((Preparation::Restart, view)) {
                 return Ok(());
             }
             reach::mark(Mark::LeaderStartsAtTierEnd);
             state.waiting.fail_all(wakeups);
             let log = state.log.get_mut()?;
             tracing::info!(
-                partition = %self.tp, tier_end = %end, log_end = %log.end_offset(),
+                partition = %self.partition.tp, tier_end = %end, log_end = %log.end_offset(),
                 "this leader's log does not continue the records in the bucket; starting a new log at their end"
             );
             wakeups.report_unusable();
             wakeups.request_flush();
             log.restart_at(end, producers)?;
             if let Some(assignment) = state.tier.as_mut().and_then(|tier| tier.postponed.take()) {
-                state.assign(self, &assignment, wakeups);
+                state.assign(&self.partition, &assignment, wakeups);
             }
             Ok(())
         })

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, TierCommit, TierObject, TierState};
 use highwater_record::EpochHistory;
-use highwater_replication_core::{FollowerFetch, last_epoch};
-use highwater_storage::Log;
+use highwater_replication_core::{FollowerFetch, LogOffsets, last_epoch};
+use highwater_storage::{Log, ReadError};
 use highwater_tier::{ObjectRef, Tier};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, MetadataVersion, Offset, TopicPartition};
@@ -44,6 +44,13 @@ pub(crate) struct TierView {
     pub since: MetadataVersion,
     /// See [`TierState::is_in_doubt`].
     pub is_in_doubt: bool,
+}
+
+/// The access of a tier's task to its partition, for one term. The task can't append records or serve clients with it.
+#[derive(Clone)]
+pub(crate) struct TierHandle {
+    partition: Arc<Partition>,
+    term: TierTerm,
 }
 
 /// The state that a replica of a tiered topic has in addition to others.
@@ -164,14 +171,14 @@ impl LockedState {
     /// Fails if a reader wants the records from `offset` on, and the bucket may have some of them that restored metadata
     /// does not name yet. "Out of range" would make a consumer skip them.
     pub(super) fn check_start_is_known(&self, offset: Offset) -> Result<(), PartitionError> {
-        let is_in_doubt = self.tier.as_ref().map_or(self.awaits_configs, |tier| tier.view.is_in_doubt);
+        let is_in_doubt = self.tier.as_ref().map_or(self.may_have_lost_tier, |tier| tier.view.is_in_doubt);
         if is_in_doubt && offset < self.log_start() { Err(PartitionError::StartInDoubt) } else { Ok(()) }
     }
 
     /// Returns the offset below which retention may delete this replica's segments. `None`: it deletes none.
     pub(super) fn deletable_below(&self, partition: &Partition) -> Option<Offset> {
         let log = self.log.open()?;
-        if self.awaits_configs || self.tier.as_ref().is_some_and(|tier| tier.needs_local_records(log, partition)) {
+        if self.tier.as_ref().is_some_and(|tier| tier.needs_local_records(log, partition)) {
             return None;
         }
         // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.
@@ -222,16 +229,56 @@ impl Partition {
     }
 
     /// Returns whether the controller accepts `commit`. This replica has the new tier by then.
-    pub(crate) async fn commit_tier(&self, commit: TierCommit) -> Result<bool, PartitionError> {
+    pub(super) async fn commit_tier(&self, commit: TierCommit) -> Result<bool, PartitionError> {
         let (outcome, response) = tokio::sync::oneshot::channel();
         // Sending fails only while the broker stops.
         let _ = self.context.tier_proposals.send(TierProposal { commit, outcome });
         response.await.ok().and_then(Result::ok).ok_or(PartitionError::StartNotCommitted)
     }
+}
+
+impl TierHandle {
+    /// Returns `None` unless the partition is tiered, and this broker leads it or is about to.
+    pub(crate) fn new(partition: &Arc<Partition>) -> Option<Self> {
+        let term = partition.lock().tier_term(partition.tp)?;
+        Some(Self { partition: Arc::clone(partition), term })
+    }
+
+    pub(crate) fn term(&self) -> TierTerm {
+        self.term
+    }
+
+    /// Returns whether the term still lasts.
+    pub(crate) fn is_current(&self) -> bool {
+        self.partition.lock().tier_in(self.term).is_some()
+    }
 
     /// Returns the committed tier and the topic's configs. `None` if the topic is not tiered.
     pub(crate) fn tier(&self) -> Option<(TierView, Arc<highwater_types::TopicConfig>)> {
-        let state = self.lock();
+        let state = self.partition.lock();
         Some((state.tier.as_ref()?.view.clone(), Arc::clone(&state.config)))
+    }
+
+    /// See [`Partition::commit_tier`].
+    pub(crate) async fn commit_tier(&self, commit: TierCommit) -> Result<bool, PartitionError> {
+        self.partition.commit_tier(commit).await
+    }
+
+    pub(crate) fn local_offsets(&self) -> Result<LogOffsets, PartitionError> {
+        Ok(self.partition.positions()?.0)
+    }
+
+    /// Returns `None` unless this broker has begun to lead.
+    pub(crate) fn high_watermark(&self) -> Option<Offset> {
+        Some(self.partition.leader_positions().ok()?.high_watermark)
+    }
+
+    /// Notes the corruption or the missing file that a read of the local log has found.
+    pub(crate) fn note_read_error(&self, error: &ReadError) {
+        match error {
+            ReadError::Corrupt(range) => self.partition.note_corruption(*range),
+            ReadError::Gone => self.partition.note_missing_file(),
+            _ => {}
+        }
     }
 }

@@ -15,7 +15,7 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{IsolationLevel, Offset, TierProblemKind, TimestampMs};
 use tokio::sync::{Notify, mpsc};
 
-use super::{Activity, ReplicaTier};
+use super::{Activity, ReplicaTier, TierHandle};
 use crate::partition::{
     FetchFrom, FetchWaiter, LockedState, Partition, PartitionChange, PartitionError, PartitionRead, ReadBounds,
 };
@@ -161,10 +161,12 @@ impl Partition {
             tier.downloads.requested.notify_one();
         }
     }
+}
 
+impl TierHandle {
     /// Forgets the downloads and problems of an earlier term. Returns the signal that fetches ask for downloads.
     pub(crate) fn begin_tier_term(&self) -> Option<Arc<Notify>> {
-        self.with_state(|state, wakeups| {
+        self.partition.with_state(|state, wakeups| {
             state.waiting.wake_fetches(wakeups);
             let tier = state.tier.as_mut()?;
             (tier.downloads, tier.problems, tier.waiting_since) = Default::default();
@@ -174,7 +176,7 @@ impl Partition {
 
     /// Returns the offsets that fetches have asked for. Each needs a call of [`end_download`](Self::end_download).
     pub(crate) fn take_downloads(&self) -> Vec<Offset> {
-        let mut state = self.lock();
+        let mut state = self.partition.lock();
         let all = state.tier.iter_mut().flat_map(|tier| &mut tier.downloads.by_offset);
         let requested = all.filter(|(_, download)| matches!(download, Download::Requested));
         let begin = |(offset, download): (&Offset, &mut Download)| {
@@ -186,7 +188,7 @@ impl Partition {
 
     /// Lets fetches use the footer of a downloaded block, for as long as the caller or the cache keeps it.
     pub(crate) fn offer_footer(&self, footer: &Arc<Footer>) {
-        if let Some(tier) = self.lock().tier.as_mut() {
+        if let Some(tier) = self.partition.lock().tier.as_mut() {
             let offered = Arc::downgrade(footer);
             tier.downloads.footers.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&offered));
             tier.downloads.footers.push(offered);
@@ -195,8 +197,8 @@ impl Partition {
 
     /// Wakes the fetches and queues that wait for a download.
     pub(crate) fn end_download(&self, offset: Offset, result: Result<(), TierError>) {
-        self.with_state(|state, wakeups| {
-            let (Some(tier), now) = (&mut state.tier, self.context.clock.now()) else { return };
+        self.partition.with_state(|state, wakeups| {
+            let (Some(tier), now) = (&mut state.tier, self.partition.context.clock.now()) else { return };
             tier.downloads.by_offset.remove(&offset);
             tier.downloads.lost_at.take_if(|lost| *lost == offset);
             match result {
@@ -217,18 +219,20 @@ impl Partition {
 
     /// Returns the tier, if this replica has not got the leader epochs of its newest object yet.
     pub(crate) fn tier_without_epochs(&self) -> Option<Tier> {
-        let state = self.lock();
+        let state = self.partition.lock();
         let tier = state.tier.as_ref()?;
         tier.epochs.as_ref().is_none_or(|(end, _)| *end != tier.view.state.end()).then(|| tier.view.objects())?
     }
 
     /// Keeps the leader epochs of a committed object.
     pub(crate) fn set_tier_epochs(&self, footer: &Footer) {
-        if let Some(tier) = self.lock().tier.as_mut().filter(|tier| tier.view.state.end() == footer.end()) {
+        if let Some(tier) = self.partition.lock().tier.as_mut().filter(|tier| tier.view.state.end() == footer.end()) {
             tier.epochs = Some((footer.end(), footer.epochs()));
         }
     }
+}
 
+impl Partition {
     /// Returns the first corrupt range of the log and the tier, if the range begins in the tier.
     pub(crate) fn corruption_in_tier(&self) -> Option<(CorruptRange, Tier)> {
         let state = self.lock();

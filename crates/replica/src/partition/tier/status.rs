@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use highwater_types::{TierProblem, TierProblemKind, TierStatus};
 
+use super::TierHandle;
 use crate::partition::Partition;
 use crate::partition::fetch::last_stable;
 
@@ -106,11 +107,13 @@ impl Partition {
             problem: no_bucket.or_else(|| tier.problems.worst(now)),
         })
     }
+}
 
+impl TierHandle {
     /// Notes the outcome of an activity. `None`: it has succeeded.
     pub(crate) fn set_tier_problem(&self, activity: Activity, failure: Option<(TierProblemKind, String)>) {
-        if let Some(tier) = &mut self.lock().tier {
-            tier.problems.set(activity, failure, self.context.clock.now());
+        if let Some(tier) = &mut self.partition.lock().tier {
+            tier.problems.set(activity, failure, self.partition.context.clock.now());
         }
     }
 }

@@ -8,9 +8,9 @@ use highwater_tier::Aborted;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Offset, TopicConfig};
 
-use super::{TierTerm, TierView, continues};
+use super::{TierHandle, TierView, continues};
+use crate::partition::PartitionError;
 use crate::partition::fetch::last_stable;
-use crate::partition::{Partition, PartitionError};
 
 /// A short retention does not cause more frequent uploads than this, in milliseconds. Stores bill each call.
 const INTERVAL_MS_MIN: u64 = 10_000;
@@ -41,29 +41,29 @@ fn object_end(settings: &TierSettings, log: &Log, from: Offset, limit: Offset) -
     if is_backlog { log.segment_end_after(from, settings.object_bytes).min(limit) } else { limit }
 }
 
-impl Partition {
+impl TierHandle {
     /// Returns the next object, if it is due.
-    pub(crate) fn plan_upload(&self, term: TierTerm) -> Option<UploadPlan> {
-        let tiering = self.tiering().ok().filter(|tiering| !tiering.settings.read_only)?;
+    pub(crate) fn plan_upload(&self) -> Option<UploadPlan> {
+        let tiering = self.partition.tiering().ok().filter(|tiering| !tiering.settings.read_only)?;
         let settings = &tiering.settings;
-        let state = &mut *self.lock();
-        state.tier_in(term).filter(|tier| !tier.view.is_in_doubt)?;
+        let state = &mut *self.partition.lock();
+        state.tier_in(self.term).filter(|tier| !tier.view.is_in_doubt)?;
         let start = state.log_start();
         let committed = state.role.leader()?.high_watermark();
         let tier = state.tier.as_mut()?;
         let log = state.log.open()?;
         let from = tier.view.state.end().max(start);
         let is_waiting = from < committed && state.config.tier.uploads();
-        tier.waiting_since = is_waiting.then(|| tier.waiting_since.unwrap_or(self.context.clock.now()));
+        tier.waiting_since = is_waiting.then(|| tier.waiting_since.unwrap_or(self.partition.context.clock.now()));
 
         let uncommitted = mutation::is_on(Mutation::TierUploadsUncommitted);
         let stable = if uncommitted { log.end_offset() } else { last_stable(log, committed) };
         let (bytes, interval_ms) = upload_limits(settings, &state.config);
         let waiting = log.estimate_bytes(from, stable);
-        let now = self.context.clock.cluster_timestamp();
+        let now = self.partition.context.clock.cluster_timestamp();
         let newest = tier.view.state.newest.as_ref();
         let is_time = newest.is_none_or(|newest| now.get().abs_diff(newest.uploaded_at.get()) >= interval_ms);
-        let is_due = tiering.is_flush_pending(self.tp, from) || is_time || waiting >= bytes;
+        let is_due = tiering.is_flush_pending(self.partition.tp, from) || is_time || waiting >= bytes;
         (from < stable && state.config.tier.uploads() && is_due).then(|| {
             let end = object_end(settings, log, from, stable);
             UploadPlan { view: tier.view.clone(), start, from, end }
@@ -73,8 +73,8 @@ impl Partition {
     /// Returns the next of the objects that replace those of `view` after `earlier`, or all of them if that is `None`. Returns
     /// `None` unless the log has all these records and the outcomes of their transactions, and agrees with `earlier`.
     pub(crate) fn plan_replacement(&self, view: &TierView, earlier: Option<&TierObject>) -> Option<UploadPlan> {
-        let settings = &self.tiering().ok().filter(|tiering| !tiering.settings.read_only)?.settings;
-        let state = self.lock();
+        let settings = &self.partition.tiering().ok().filter(|tiering| !tiering.settings.read_only)?.settings;
+        let state = self.partition.lock();
         let log = state.log.open()?;
         let start = view.state.start;
         let from = earlier.map_or(start, |earlier| earlier.end);
@@ -90,12 +90,11 @@ impl Partition {
     /// Plans the read of the next block of an object that ends at `end`, and returns its aborted transactions.
     pub(crate) fn read_for_upload(
         &self,
-        term: TierTerm,
         (from, end): (Offset, Offset),
         bytes_max: usize,
     ) -> Result<(ReadPlan, Vec<Aborted>), PartitionError> {
-        let mut state = self.lock();
-        let (_, log) = state.as_leader(self.context.me, term.leader_epoch)?;
+        let mut state = self.partition.lock();
+        let (_, log) = state.as_leader(self.partition.context.me, self.term.leader_epoch)?;
         let plan = log.read(from, end, bytes_max, true)?;
         let aborted = log.aborted_among(&plan, from, end).into_iter().map(|aborted| Aborted {
             producer_id: aborted.producer_id,
@@ -107,14 +106,16 @@ impl Partition {
 
     /// Returns the producers' states for an object that ends at `end`. Fails if the leadership has ended, because the
     /// log may then have been truncated while the upload read it.
-    pub(crate) fn producers_for_upload(&self, term: TierTerm, end: Offset) -> Result<Bytes, PartitionError> {
-        Ok(self.lock().as_leader(self.context.me, term.leader_epoch)?.1.batches_before(end).into())
+    pub(crate) fn producers_for_upload(&self, end: Offset) -> Result<Bytes, PartitionError> {
+        let mut state = self.partition.lock();
+        let (_, log) = state.as_leader(self.partition.context.me, self.term.leader_epoch)?;
+        Ok(log.batches_before(end).into())
     }
 
     /// Returns the bytes of the segments that have no record below `tier_end`. With the tier's, they count toward
     /// `retention.bytes`; no record counts twice (KAFKA-17062).
     pub(crate) fn bytes_beyond(&self, tier_end: Offset) -> u64 {
         let from = if mutation::is_on(Mutation::TierSizeCountedTwice) { Offset::ZERO } else { tier_end };
-        self.lock().log.open().map_or(0, |log: &Log| log.segment_bytes_from(from))
+        self.partition.lock().log.open().map_or(0, |log: &Log| log.segment_bytes_from(from))
     }
 }

@@ -11,7 +11,7 @@ use highwater_env::Backoff;
 use highwater_metadata::{NewestObject, TierCommit, TierScrub, UnreadableObjects};
 use highwater_tier::{Footer, TierError, list_directory};
 use highwater_types::{Offset, TierProblemKind};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use self::schedule::{Checked, Purpose, Schedule, is_milestone, period, with_loss};
 use super::task::{StepError, TierTask};
@@ -33,8 +33,7 @@ const ERROR_CHARS_MAX: usize = 500;
 /// A scrubber that has found objects in its tier.
 struct Scrubber {
     schedule: Schedule,
-    /// The progress that this leader knows to be committed. A controller of an older version accepts it and drops it, so the
-    /// metadata can't tell.
+    /// The progress that this leader knows to be committed.
     saved: Option<TierScrub>,
     saved_at: Instant,
 }
@@ -60,7 +59,7 @@ impl TierTask {
 
     /// Checks one object, and returns the pause after it. Returns `None` if no check is due.
     async fn scrub_next(&self, scrubber: &mut Option<Scrubber>, interval: Duration) -> Option<Duration> {
-        let (view, leaving) = self.partition.tier_to_scrub(self.term)?;
+        let (view, leaving) = self.partition.tier_to_scrub()?;
         let tier = view.state.start..view.state.end();
         if tier.is_empty() {
             *scrubber = None;
@@ -262,10 +261,11 @@ impl TierTask {
         &self,
         read: impl Future<Output = Result<(T, u64), TierError>>,
     ) -> Result<(T, u64), TierError> {
-        let _turn = self.tiering.scrubs.acquire().await;
+        let mut pacer = self.tiering.scrubs.lock().await;
         let began = Instant::now();
         let (result, bytes) = read.await?;
-        sleep_until(began + Duration::from_secs_f64(bytes as f64 / self.scrub_bytes_per_second_max as f64)).await;
+        pacer.charge(bytes, self.scrub_bytes_per_second_max, began);
+        pacer.ready().await;
         Ok((result, bytes))
     }
 }

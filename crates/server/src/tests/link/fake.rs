@@ -151,7 +151,6 @@ impl Fake {
             feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: None,
             clean_shutdown: false,
-            kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::NONE,
             data_dir_lock: None,
             data_dirs: Default::default(),
@@ -215,7 +214,13 @@ fn on_heartbeat(
 ) -> HeartbeatAck {
     fake.state.lock().heartbeats.push(heartbeat.clone());
     let replicas = heartbeat.replicas.iter().map(|wire| {
-        let availability = [Availability::Online, Availability::Unusable, Availability::Unopened];
+        let availability = [
+            Availability::Online,
+            Availability::Unusable,
+            Availability::Unopened,
+            Availability::Unrepairable,
+            Availability::Unreadable,
+        ];
         let presence = [LogPresence::AsKnown, LogPresence::Missing, LogPresence::Gone, LogPresence::Returned];
         let report = ReplicaReport {
             availability: availability[wire.availability as usize],
@@ -227,9 +232,10 @@ fn on_heartbeat(
     let ends = heartbeat.log_ends.iter().map(|end| PartitionLogEnd {
         partition: end.partition.as_ref().unwrap().topic_partition().unwrap(),
         last_epoch: LeaderEpoch::new(end.last_epoch),
+        log_start_offset: Offset::new(end.log_start_offset),
+        high_watermark: Offset::new(end.high_watermark),
         log_end_offset: Offset::new(end.log_end_offset),
-        emptied_in: end.emptied_in.map(LeaderEpoch::new),
-        read_in: end.read_in.map(LeaderEpoch::new),
+        read_in: LeaderEpoch::new(end.read_in),
     });
     let mut commands = vec![NodeCommand::ReportReplicas { broker, broker_epoch, replicas: replicas.collect() }];
     let epochs = heartbeat.later_epochs.iter().map(|known| {
@@ -273,6 +279,7 @@ impl Controller for Node {
             name: it.name.clone(),
             endpoint: endpoint(&it.endpoint),
         };
+        let data_dir = |dir: &RegisteredDataDir| (DataDirId::from_slice(&dir.id).unwrap(), dir.path.clone());
         let broker = BrokerId::new(register.broker_id);
         let response = self.run(&NodeCommand::RegisterBroker(Registration {
             broker,
@@ -285,10 +292,9 @@ impl Controller for Node {
             feature_level: highwater_types::FeatureLevel::new(register.feature_level),
             rack: Some(register.rack.clone()).filter(|rack| !rack.is_empty()),
             clean_shutdown: register.clean_shutdown,
-            kept_page_cache: None,
             previous_broker_epoch: BrokerEpoch::new(register.previous_broker_epoch),
             data_dir_lock: None,
-            data_dirs: Default::default(),
+            data_dirs: register.data_dirs.iter().map(data_dir).collect(),
             known_metadata: known_metadata(&register),
         }))?;
         let CommandResponse::Registered { broker_epoch, cluster_id } = response else { panic!("{response:?}") };
@@ -391,6 +397,7 @@ impl Controller for Node {
                 })
                 .collect(),
             recovered: p.recovered,
+            inherited_epoch: p.inherited_epoch.map(LeaderEpoch::new),
         };
         let response = self.run(&NodeCommand::AlterPartitions {
             broker: BrokerId::new(request.broker_id),

@@ -32,7 +32,6 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
         rack: None,
         cluster_id: None,
         clean_shutdown: None,
-        kept_page_cache: None,
         cluster_time: Arc::default(),
         data_dir_lock: None,
         data_dirs: Default::default(),

@@ -411,15 +411,17 @@ async fn elect_leaders_responds_for_each_partition_and_waits_for_an_unclean_elec
         partition_epoch: state.partition_epoch,
         new_isr: vec![highwater_metadata::IsrMember { broker, broker_epoch: BrokerEpoch::NONE }],
         recovered: false,
+        inherited_epoch: None,
     };
     fake.run(&NodeCommand::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
     fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     assert_eq!(fake.image().partition(tp).unwrap().leader, None);
     caught_up(&fake, &link).await;
     let report = async {
-        image_where(&link, |image| image.partition(tp).is_some_and(|state| state.unclean_asked)).await;
+        let image = image_where(&link, |image| image.partition(tp).is_some_and(|state| state.unclean_asked)).await;
         let last_epoch = highwater_types::LeaderEpoch::FIRST;
-        link.report_log_ends([highwater_metadata::PartitionLogEnd::new(tp, last_epoch, Offset::new(3), None)]);
+        let end = highwater_metadata::PartitionLogEnd::new(tp, last_epoch, Offset::ZERO..Offset::new(3), Offset::ZERO);
+        link.report_log_ends([end.read_in(image.partition(tp).unwrap().leader_epoch)]);
     };
     let (elected, ()) = tokio::join!(within(elect(true, 0, 30_000)), report);
     assert_eq!(elected.unwrap().into_inner().partitions[0].outcome(), ElectionOutcome::Elected);

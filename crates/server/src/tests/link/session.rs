@@ -21,6 +21,7 @@ fn proposal(image: &ClusterImage, tp: TopicPartition, isr: &[u32]) -> AlterParti
             .map(|id| IsrMember { broker: BrokerId::new(*id), broker_epoch: BrokerEpoch::NONE })
             .collect(),
         recovered: false,
+        inherited_epoch: None,
     }
 }
 
@@ -307,11 +308,13 @@ async fn corruption_and_log_ends_are_reported_until_the_metadata_shows_them() {
     let image = caught_up(&fake, &link).await;
     assert_eq!(image.awaited_log_ends(one), [awaited]);
     let last_epoch = LeaderEpoch::FIRST;
-    let log_end_offset = Offset::new(17);
+    let [start, high_watermark, log_end_offset] = [5, 11, 17].map(Offset::new);
     let leader_epoch = image.partition(awaited).unwrap().leader_epoch;
-    link.report_log_ends([PartitionLogEnd::new(awaited, last_epoch, log_end_offset, None).read_in(leader_epoch)]);
+    let end = PartitionLogEnd::new(awaited, last_epoch, start..log_end_offset, high_watermark);
+    link.report_log_ends([end.read_in(leader_epoch)]);
     let image = image_where(&link, |image| image.partition(awaited).unwrap().leader == Some(one)).await;
     let report = image.partition(awaited).unwrap().unclean.clone().unwrap();
+    assert_eq!((report.chosen.log_start_offset, report.chosen.high_watermark), (start, high_watermark));
     assert_eq!((report.chosen.log_end_offset, report.not_heard), (log_end_offset, vec![two]));
     let heard = fake.state.lock().heartbeats.len();
     within(async {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::FutureExt;
 use highwater_env::{Entropy, Env};
-use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
+use highwater_metadata::{Availability, BrokerState, ClusterImage, NodeCommand, PartitionState, Record, TopicState};
 use highwater_record::{BatchBuilder, Compression};
 use highwater_replication_core::ProposalOutcome;
 use highwater_storage::sim::SimDisk;
@@ -28,6 +28,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::tests::harness::{DataServer, broker_state, config};
 pub(super) use crate::tests::harness::{batch, eventually, soon};
+
+/// Held while a broker applies an image or opens logs again.
+static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// One broker of the cluster.
 pub(super) struct Node {
@@ -90,7 +93,6 @@ impl Cluster {
         let mut config = config(id);
         change(&mut config);
         let streams = config.settings.replica_fetchers;
-        let metadata = Arc::clone(&self.image);
         let (server, _, ReplicaEvents { proposals, following, .. }) = DataServer::start(config, &disk).await;
         let DataServer { parts, port, internal_port, stop_accepting: stop } = server;
         let replicas = parts.replicas;
@@ -105,9 +107,6 @@ impl Cluster {
             entropy: pauses.clone(),
             broker_epoch: Box::new(move || epoch_of(id)),
             streams,
-            feature_level: Box::new(move |id| {
-                metadata.lock().broker(id).map(|broker| broker.feature_level).unwrap_or_default()
-            }),
             set_unreachable: Box::new(move |leader, is_unreachable| {
                 let mut told = told.lock();
                 let changed = if is_unreachable { told.insert(leader) } else { told.remove(&leader) };
@@ -162,6 +161,22 @@ impl Cluster {
         publish(&self.image, &self.receiving_metadata).await;
     }
 
+    /// Lets the broker open the logs that wait for it, and report its replicas. The controllers' real rules decide.
+    pub async fn report_replicas(&self, id: u32) {
+        let partitions = &self.nodes[&id].replicas.partitions;
+        {
+            let _turn = ONE_AT_A_TIME.lock().await;
+            partitions.reopen().await;
+            let replicas = partitions.replica_reports(&partitions.faults()).into_iter().collect();
+            let report =
+                NodeCommand::ReportReplicas { broker: BrokerId::new(id), broker_epoch: epoch_of(id), replicas };
+            let mut image = self.image.lock();
+            let decision = highwater_metadata::decide(&image, &report, 0).unwrap();
+            image.replay_all(&decision.records).unwrap();
+        }
+        publish(&self.image, &self.receiving_metadata).await;
+    }
+
     pub async fn create_topic(&mut self, partitions: u32, replicas: &[u32], configs: &[(&str, &str)]) -> TopicId {
         self.create_topic_with_isr(partitions, replicas, replicas, configs).await
     }
@@ -198,6 +213,15 @@ impl Cluster {
             state
         };
         self.decide(Record::PartitionChanged { partition: tp, state }).await;
+    }
+
+    /// Waits until the replica on broker `id` is unusable or usable, and publishes that, as its report would.
+    pub async fn report_availability(&self, id: u32, tp: TopicPartition, availability: Availability) {
+        let is_usable = availability == Availability::Online;
+        eventually(|| self.partition(id, tp).unusable_because().is_none() == is_usable).await;
+        let broker = BrokerId::new(id);
+        self.change(tp, |state| state.update_condition(broker, |condition| condition.availability = availability))
+            .await;
     }
 
     pub fn isr(&self, tp: TopicPartition) -> Vec<u32> {
@@ -291,6 +315,9 @@ async fn run_controller(
             let mut state = image.partition(tp).unwrap().clone();
             if state.partition_epoch == proposal.partition_epoch && state.leader_epoch == proposal.leader_epoch {
                 state.isr = proposal.new_isr.iter().map(|member| member.broker).collect();
+                if let Some(inherited) = proposal.inherited_epoch {
+                    state.abandoned_epochs = Some(inherited.next()..state.leader_epoch);
+                }
                 state.partition_epoch = state.partition_epoch.next();
                 let partition_epoch = state.partition_epoch;
                 image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
@@ -308,7 +335,6 @@ async fn run_controller(
 
 /// Sends the metadata to the brokers that receive it. Images arrive in order.
 async fn publish(image: &Mutex<ClusterImage>, receiving_metadata: &Mutex<BTreeMap<u32, Arc<Partitions>>>) {
-    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _turn = ONE_AT_A_TIME.lock().await;
     let receivers: Vec<_> = receiving_metadata.lock().values().cloned().collect();
     let image = Arc::new(image.lock().clone());

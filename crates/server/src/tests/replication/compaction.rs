@@ -6,13 +6,12 @@ use bytes::Bytes;
 use highwater_broker::BrokerConfig;
 use highwater_broker::produce::Acks;
 use highwater_record::{BatchBuilder, Compression, split};
-use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
-use highwater_types::{BrokerId, ErrorCode, Offset, TimestampMs, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, TimestampMs, TopicPartition};
 
 use super::cluster::*;
 
-const CONFIGS: [(&str, &str); 5] = [
+pub(super) const CONFIGS: [(&str, &str); 5] = [
     ("cleanup.policy", "compact"),
     ("segment.bytes", "1024"),
     ("min.cleanable.dirty.ratio", "0.01"),
@@ -20,19 +19,19 @@ const CONFIGS: [(&str, &str); 5] = [
     ("min.insync.replicas", "1"),
 ];
 
-fn often(config: &mut BrokerConfig) {
+pub(super) fn often(config: &mut BrokerConfig) {
     config.settings.compaction_interval_ms = 10;
     config.settings.checkpoint_interval_ms = 10;
 }
 
-fn keyed(key: &str, value: Option<&str>) -> Bytes {
+pub(super) fn keyed(key: &str, value: Option<&str>) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.append(TimestampMs::new(1_000), Some(key.as_bytes()), value.map(str::as_bytes), &[]).unwrap();
     builder.build().unwrap()
 }
 
 /// Builds a table from the log, and counts the records that were read for it.
-async fn table(cluster: &Cluster, id: u32, tp: TopicPartition) -> (BTreeMap<Bytes, Bytes>, usize) {
+pub(super) async fn table(cluster: &Cluster, id: u32, tp: TopicPartition) -> (BTreeMap<Bytes, Bytes>, usize) {
     let mut table = BTreeMap::new();
     let mut count = 0;
     for batch in split(cluster.bytes(id, tp).await.into()).unwrap() {
@@ -48,7 +47,7 @@ async fn table(cluster: &Cluster, id: u32, tp: TopicPartition) -> (BTreeMap<Byte
 }
 
 /// Waits until each broker's log has at most `records_max` records.
-async fn compacted(cluster: &Cluster, ids: &[u32], tp: TopicPartition, records_max: usize) {
+pub(super) async fn compacted(cluster: &Cluster, ids: &[u32], tp: TopicPartition, records_max: usize) {
     let start = tokio::time::Instant::now();
     loop {
         let mut counts = Vec::new();
@@ -61,27 +60,6 @@ async fn compacted(cluster: &Cluster, ids: &[u32], tp: TopicPartition, records_m
         assert!(start.elapsed() < std::time::Duration::from_secs(20), "{counts:?} records are left");
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-}
-
-#[tokio::test]
-async fn a_deleted_key_stays_deleted_on_a_follower_that_is_healed_from_a_leader_that_has_compacted_more() {
-    let mut cluster = Cluster::start(0).await;
-    cluster.start_node(1, SimDisk::new(1), often).await;
-    let disk = SimDisk::new(2);
-    cluster.start_node(2, disk.clone(), |config| config.settings.compaction_interval_ms = 3_600_000).await;
-    let tp = tp(cluster.create_topic(1, &[1, 2], &CONFIGS).await, 0);
-    cluster.commit(1, tp, keyed("gone", Some("secret"))).await;
-    let tombstone = Offset::new(cluster.commit(1, tp, keyed("gone", None)).await);
-    // This batch begins a new segment.
-    cluster.commit(1, tp, keyed("other", Some(&"v".repeat(900)))).await;
-    compacted(&cluster, &[1], tp, 1).await;
-    assert_eq!(table(&cluster, 2, tp).await.1, 3);
-    let first = disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).min().unwrap();
-    disk.flip_bit(&first, keyed("gone", Some("secret")).len() as u64 + 65, 3).unwrap();
-    let follower = cluster.partition(2, tp);
-    follower.note_corruption(CorruptRange { start: tombstone, end: tombstone.next() });
-    eventually(|| follower.unusable_because().is_none()).await;
-    assert_eq!(table(&cluster, 2, tp).await, table(&cluster, 1, tp).await);
 }
 
 #[tokio::test]

@@ -104,6 +104,7 @@ async fn a_leader_replaces_corruption_that_nobody_has_a_copy_of_if_the_policy_al
     cluster.start_node(1, disk.clone(), |_| {}).await;
     disk.flip_bit(&logs[1], 8_000, 3).unwrap();
     cluster.start_node(2, empty, |_| {}).await;
+    cluster.report_availability(1, tp, Availability::Unusable).await;
     cluster.converged(tp).await;
     assert_eq!(cluster.partition(1, tp).unusable_because(), None);
     let bytes = cluster.bytes(2, tp).await;
@@ -130,16 +131,15 @@ async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_rang
         let partition = cluster.partition(1, tp);
         partition.note_corruption(CorruptRange { start: Offset::new(0), end: Offset::new(1) });
         assert_eq!(cluster.commit(1, tp, large(20, 100)).await, 20, "{policy}");
+        cluster.report_availability(1, tp, Availability::Unusable).await;
         if policy == "proactive" {
             eventually(|| partition.unusable_because().is_none()).await;
             assert!(contents() != corrupt);
         } else {
             assert!(partition.unusable_because().is_some(), "{policy}");
-            let found = partition.corruption_to_give_up();
-            assert!(
-                !found.is_some_and(|(range, epoch, now)| partition.has_only_copy(range, epoch, now, &[])),
-                "{policy}"
-            );
+            let repair = partition.repair_handle();
+            let found = repair.corruption_to_give_up();
+            assert!(!found.is_some_and(|(range, epoch, now)| repair.has_only_copy(range, epoch, now, &[])), "{policy}");
         }
     }
 }
@@ -155,10 +155,15 @@ async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
         let partition = cluster.partition(1, tp);
         let range = CorruptRange { start: Offset::new(0), end: Offset::new(1) };
         partition.note_corruption(range);
-        let found = partition.corruption_to_give_up();
+        assert!(
+            partition.repair_handle().corruption_to_give_up().is_none(),
+            "the metadata does not show the corruption yet"
+        );
+        cluster.report_availability(1, tp, Availability::Unusable).await;
+        let found = partition.repair_handle().corruption_to_give_up();
         assert_eq!(found.is_some(), goes_on, "{policy}");
         if let Some((range, epoch, noted)) = found {
-            assert!(!partition.has_only_copy(range, epoch, noted, &[]), "2 has not said what it has");
+            assert!(!partition.repair_handle().has_only_copy(range, epoch, noted, &[]), "2 has not said what it has");
         }
     }
 }

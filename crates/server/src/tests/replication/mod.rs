@@ -6,4 +6,5 @@ mod compaction;
 mod follower;
 mod healing;
 mod read_back;
+mod refetch;
 mod session;

@@ -1,6 +1,6 @@
 //! A former replica reads the copy of a single leader back before it deletes its own.
 
-use highwater_metadata::{LeaderConfirmation, Record};
+use highwater_metadata::{Availability, LeaderConfirmation, Record};
 use highwater_types::{BrokerId, Offset, TimestampMs, TopicPartition};
 
 use super::cluster::*;
@@ -26,6 +26,15 @@ async fn moved(policy: &str, is_corrupt: bool) -> (Cluster, TopicPartition) {
         disk.flip_bit(&logs[1], 8_000, 3).unwrap();
     }
     leave_to(&cluster, tp, 2).await;
+    (cluster, tp)
+}
+
+/// Like [`moved`], but a read-back has found the corruption, and broker 2 has given up these records.
+async fn moved_and_given_up() -> (Cluster, TopicPartition) {
+    let (cluster, tp) = moved("proactive", true).await;
+    eventually(|| !confirm(&cluster, tp).is_empty() && cluster.partition(2, tp).unusable_because().is_some()).await;
+    cluster.report_availability(2, tp, Availability::Unusable).await;
+    cluster.report_availability(2, tp, Availability::Online).await;
     (cluster, tp)
 }
 
@@ -81,13 +90,13 @@ async fn a_log_stays_if_its_single_successor_has_corruption_that_nobody_has_noti
 
 #[tokio::test]
 async fn a_log_is_set_aside_if_its_successor_has_given_up_corrupt_records() {
-    let (cluster, tp) = moved("proactive", true).await;
+    let (cluster, tp) = moved_and_given_up().await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
 }
 
 #[tokio::test]
 async fn a_log_is_deleted_if_it_has_the_same_gap_as_its_successor() {
-    let (cluster, tp) = moved("proactive", true).await;
+    let (cluster, tp) = moved_and_given_up().await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
     cluster.change(tp, |state| state.replicas.push(BrokerId::new(1))).await;
     eventually(|| cluster.image.lock().partition(tp).unwrap().isr.len() == 2).await;
@@ -98,7 +107,7 @@ async fn a_log_is_deleted_if_it_has_the_same_gap_as_its_successor() {
 
 #[tokio::test]
 async fn a_log_that_was_set_aside_is_deleted_with_its_topic() {
-    let (cluster, tp) = moved("proactive", true).await;
+    let (cluster, tp) = moved_and_given_up().await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
     cluster.decide(Record::TopicDeleted { topic: tp.topic, at: TimestampMs::NONE }).await;
     eventually(|| !cluster.nodes[&1].disk.files().iter().any(|path| path.ends_with("topic-id"))).await;

@@ -5,6 +5,7 @@ use std::io;
 use highwater_types::TimestampMs;
 
 use super::{SimRandom, View};
+use crate::disk::bad_blocks::BLOCK_BYTES;
 
 /// A change that is not on the device yet.
 #[derive(Clone)]
@@ -85,10 +86,14 @@ impl FileContent {
     }
 
     pub(super) fn write(&mut self, offset: u64, data: Vec<u8>) {
+        // A device remaps a bad block when all of it is written.
+        let written = offset.next_multiple_of(BLOCK_BYTES)..(offset + data.len() as u64) / BLOCK_BYTES * BLOCK_BYTES;
+        self.bad_bytes.retain(|byte| !written.contains(byte));
         self.change(ChangeKind::Write { offset: offset as usize, data });
     }
 
     pub(super) fn set_len(&mut self, len: u64) {
+        self.bad_bytes.retain(|byte| *byte < len);
         if len != self.len() {
             self.change(ChangeKind::SetLen(len as usize));
         }

@@ -98,7 +98,6 @@ struct SimState {
     capacity: u64,
     /// The number of crashes so far. A mount from before the last one is unusable.
     run: u64,
-    power_losses: u64,
     locks: Vec<PathBuf>,
     /// The wall clock, for the time at which a file was last written to.
     time: Option<TimestampMs>,
@@ -133,7 +132,6 @@ impl SimDisk {
             latency: SimLatency::default(),
             capacity: u64::MAX,
             run: 0,
-            power_losses: 0,
             locks: Vec::new(),
             time: None,
             calls_left: None,
@@ -161,7 +159,6 @@ impl SimDisk {
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state();
         state.run += 1;
-        state.power_losses += u64::from(!matches!(crash, Crash::Process));
         state.locks.clear();
         state.calls_left = None;
         state.open_files = 0;
@@ -286,8 +283,8 @@ impl SimDisk {
         self.state().faults.fail_reads = path_part.map(str::to_owned);
     }
 
-    /// Lets all reads of a file fail that include the position `byte`, as a bad sector does, until the file is
-    /// replaced.
+    /// Lets all reads of a file fail that include the position `byte`, as a bad sector does, until that block
+    /// is overwritten or freed.
     pub fn make_unreadable(&self, path: &Path, byte: u64) -> io::Result<()> {
         let mut state = self.state();
         let file = state.tree.file_at(path)?;

@@ -10,6 +10,7 @@ use highwater_types::TimestampMs;
 
 use super::tree::NodeId;
 use super::{Discard, Faults, SimDisk, SimState};
+use crate::disk::bad_blocks::failed_read;
 use crate::disk::{DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode};
 
 pub(super) struct Mount {
@@ -124,10 +125,6 @@ impl Disk for Mount {
         Ok(Box::new(SimLock { disk: self.disk.clone(), run: self.run, path: path.to_owned() }))
     }
 
-    fn page_cache_id(&self, _path: &Path) -> Option<String> {
-        Some(self.disk.state().power_losses.to_string())
-    }
-
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()> {
         let time = self.with_state(|state| Ok(state.random.between(state.latency.read)));
         let disk = self.disk.clone();
@@ -232,7 +229,7 @@ impl DiskFile for SimFile {
             let wanted = offset..content.len().min(offset.saturating_add(len as u64));
             let is_bad = content.bad_bytes.iter().any(|byte| wanted.contains(byte));
             if is_bad || SimState::is_hit(&state.faults.fail_reads, &self.path) {
-                return Err(io::Error::other("simulated: the device failed to read"));
+                return Err(failed_read(io::Error::other("simulated: the device failed to read")));
             }
             Ok(state.tree.content(self.node).read(offset, len))
         })

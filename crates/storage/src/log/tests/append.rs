@@ -128,7 +128,7 @@ fn a_full_disk_does_not_hide_that_the_log_has_a_later_epoch_than_a_new_leader() 
 #[should_panic(expected = "invariant: ")]
 fn a_change_of_a_log_checks_its_invariants() {
     let mut f = Fixture::new();
-    f.log.durable = offset(5);
+    f.log.sync.on_replayed(offset(5));
     f.fill(1);
 }
 

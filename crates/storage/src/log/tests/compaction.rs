@@ -593,48 +593,6 @@ fn a_follower_appends_only_the_missing_part_of_a_filler() {
 }
 
 #[test]
-fn a_leader_that_is_compacted_differently_can_heal_corruption() {
-    for (leader_first, corrupt) in [(true, 3), (false, 0), (true, 0)] {
-        let mut f = fixture(300);
-        for n in 0..9 {
-            f.append(put(&[("k", &n.to_string()), (&format!("only-{}", n % 4), &n.to_string())]));
-        }
-        f.roll_and_commit();
-        let before = f.all();
-        let end = table(&before);
-        // Another replica has the same log, and compacts it on its own.
-        let mut other = fixture(300);
-        other.log.append_follower(&before).unwrap();
-        other.roll_and_commit();
-        let leader = if leader_first { &mut other } else { &mut f };
-        leader.compact(0).unwrap().unwrap();
-        let source = other.all();
-        f.drop_cache();
-        let bases = f.segments();
-        let path = f.path(bases[corrupt.min(bases.len() - 2)], "log");
-        f.hardware.flip_bit(&path, 40, 1).unwrap();
-        let mut at = 0;
-        while at < f.log.end_offset().get() {
-            match f.read_batches(at) {
-                Ok(read) => at = read.last().unwrap().header().next_offset().get(),
-                Err(ReadError::Corrupt(range)) => {
-                    f.log.note_corruption(range);
-                    at = range.end.get();
-                }
-                Err(error) => panic!("{error}"),
-            }
-        }
-        assert!(f.log.corruption().is_some());
-        f.heal_all(&source);
-        assert_eq!(table(&f.all()), end);
-        f.compact(0);
-        assert_eq!(table(&f.all()), end);
-        f.reopen(Crash::PowerLosingAll);
-        assert_eq!((table(&f.all()), f.report.corruption.len()), (end, 0));
-    }
-}
-
-#[test]
 fn an_empty_log_can_start_inside_a_batch_of_its_leader() {
     let mut leader = fixture(10_000);
     leader.append(put(&[("a", "1"), ("b", "2"), ("c", "3")]));

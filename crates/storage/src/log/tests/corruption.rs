@@ -264,6 +264,19 @@ fn a_truncation_stops_a_running_heal_job() {
 }
 
 #[test]
+fn a_truncation_removes_no_corrupt_record_before_its_offset() {
+    let (mut f, all) = committed();
+    // The base offsets of the second and third batch in the segment with the offsets 6 to 11.
+    for batches_before in [1, 2] {
+        f.hardware.flip_bit(&f.path(6, "log"), batches_before * all[3].bytes().len() as u64 + 6, 0).unwrap();
+    }
+    assert!(matches!(f.log.truncate_to(offset(10)), Err(crate::LogError::TruncatesIntoCorruption(_))));
+    assert_eq!((f.log.end_offset(), f.log.corruption()), (offset(40), Some(range(8, 12))));
+    f.log.truncate_to(offset(8)).unwrap();
+    assert_eq!((f.log.end_offset(), f.log.corruption()), (offset(8), None));
+}
+
+#[test]
 fn truncation_and_retention_remove_corrupt_ranges() {
     let (mut f, _) = committed();
     f.log.note_corruption(range(6, 8));

@@ -150,7 +150,7 @@ fn uncommitted_snapshots_do_not_replace_the_one_that_knows_deleted_batches() {
 }
 
 fn snapshots(f: &Fixture) -> usize {
-    f.hardware.files().iter().filter(|path| path.extension().is_some_and(|end| end == "producers")).count()
+    f.hardware.files().iter().filter(|path| is_snapshot(path)).count()
 }
 
 #[test]
@@ -166,4 +166,67 @@ fn a_snapshot_that_a_full_disk_has_prevented_is_written_once_the_segments_are_de
     assert_eq!(f.segments(), [15]);
     f.reopen(Crash::PowerLosingAll);
     check_producers(&f, "full disk");
+}
+
+fn is_snapshot(file: &Path) -> bool {
+    file.extension().is_some_and(|end| end == "producers")
+}
+
+#[test]
+fn a_log_asks_for_a_new_copy_if_the_snapshots_with_its_deleted_batches_are_corrupt_or_missing() {
+    for (start, is_removed) in [(0, false), (0, true), (15, false), (15, true)] {
+        let mut f = with_producers(1);
+        f.commit();
+        f.log.advance_start(offset(start)).unwrap();
+        sync_all(&mut f.log);
+        for file in f.hardware.files().iter().filter(|file| is_snapshot(file)) {
+            f.hardware.flip_bit(file, 12, 0).unwrap();
+        }
+        f.hardware.remove_files(|file| is_removed && is_snapshot(file));
+        f.reopen(Crash::Process);
+        assert_eq!(f.log.has_lost_state(), start > 0);
+    }
+}
+
+#[test]
+fn a_truncation_notices_that_the_snapshots_were_removed_while_the_log_was_open() {
+    let mut f = with_unsynced_segments(0);
+    f.hardware.remove_files(is_snapshot);
+    f.log.truncate_to(offset(17)).unwrap();
+    assert!(f.log.has_lost_state());
+}
+
+/// Returns a log that has deleted its first segment, and could not store that segment's producers.
+fn without_snapshots() -> Fixture {
+    let mut f = Fixture::small();
+    f.hardware.fail_writes(Some(".producers"));
+    f.append(numbered(1, 0, 0, 2, false));
+    f.commit();
+    f.log.advance_start(offset(2)).unwrap();
+    f.append(numbered(2, 0, 0, 2, false));
+    sync_all(&mut f.log);
+    f.hardware.fail_writes(None);
+    assert_eq!((f.segments(), f.log.has_lost_state()), (vec![2], false));
+    f
+}
+
+#[test]
+fn a_log_asks_for_a_new_copy_if_it_truncates_before_its_deleted_batches_are_stored() {
+    let mut f = without_snapshots();
+    f.log.truncate_to(offset(2)).unwrap();
+    assert!(f.log.has_lost_state());
+}
+
+#[test]
+fn a_log_asks_for_a_new_copy_until_its_loss_is_accepted() {
+    let mut f = without_snapshots();
+    f.reopen(Crash::Process);
+    // This writes a snapshot, which does not have the lost producer.
+    f.log.flush_and_close(f.log.end_offset()).unwrap();
+    f.reopen(Crash::PowerLosingAll);
+    assert!(f.log.has_lost_state());
+    f.log.accept_lost_state().unwrap();
+    sync_all(&mut f.log);
+    f.reopen(Crash::PowerLosingAll);
+    assert!(!f.log.has_lost_state());
 }

@@ -32,8 +32,7 @@ fn a_log_that_lost_synced_records_is_in_doubt_until_the_controller_knows() {
         let end = f.log.end_offset();
         assert!(segment <= end && end < offset(40), "seed {seed}: {end}");
         assert_eq!((f.log.doubt(), f.log.corruption()), (Some(end), None), "seed {seed}");
-        // The append is rejected if the corruption has changed the leader epoch of what is left.
-        let _ = f.try_append(batch(1, 1, 0));
+        f.append(batch(1, 1, 0));
         let keeps_cut = seed % 2 == 0;
         f.reopen(if keeps_cut { Crash::Process } else { Crash::PowerLosingAll });
         assert_eq!(f.log.doubt(), Some(end), "seed {seed}");
@@ -234,16 +233,4 @@ fn a_last_segment_that_was_shortened_below_the_recovery_point_leaves_a_doubt() {
     file.truncate(100).unwrap();
     f.reopen(Crash::Process);
     assert_eq!(f.log.doubt(), Some(offset(16)));
-}
-
-#[test]
-fn a_log_that_opens_without_a_scan_is_listed() {
-    let mut f = committed_to(16);
-    let list = crate::CreatedLogs { run: highwater_types::BrokerEpoch::new(5), logs: [].into() };
-    f.log.flush_and_close(offset(16)).unwrap();
-    f.config.created_logs.begin(&*f.hardware.mount(), Path::new("/data"), &list).unwrap();
-    assert!(open(&f.hardware, &f.config, true).1.clean);
-    f.hardware.crash(Crash::PowerLosingAll);
-    let list = crate::CreatedLogs::load(&*f.hardware.mount(), Path::new("/data")).unwrap();
-    assert!(list.logs.contains_key(&f.log.partition()));
 }

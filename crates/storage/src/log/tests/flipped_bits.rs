@@ -7,7 +7,7 @@ use highwater_types::{ProducerEpoch, ProducerId, Sequence};
 
 use super::*;
 use crate::disk::sim::View;
-use crate::disk::{OpenMode, write_file};
+use crate::disk::write_file;
 use crate::{CompactionConfig, TimestampFound};
 
 /// A time in 2023. Its bit 40 is set.
@@ -76,32 +76,23 @@ impl Fixture {
         Results { batches, by_time, newest, starts: starts.collect() }
     }
 
-    /// Returns a bit of each byte of the files beside the segments, and every third bit of the time indexes. `topic-id`
-    /// is left out, because a log that names another partition is rejected. The journal's tests flip its other bits.
+    /// Returns a bit of each byte of the files beside the segments, and every third bit of the time indexes.
     fn bits_to_flip(&self) -> Vec<(PathBuf, u64, u8)> {
         let mut bits = Vec::new();
         for (name, content) in self.hardware.files_in(Path::new(DIR), View::Cached) {
             let step = if name.ends_with(".timeindex") { 3 } else { 7 };
-            // The slots of the checkpoint have 80 bytes, and begin at multiples of 4096.
-            let is_used = |bit: &usize| name != "checkpoint" || bit / 8 % 4096 < 80;
-            if !name.ends_with(".log") && name != "topic-id" {
+            // The slots of the checkpoint begin at multiples of 4096.
+            let is_used = |bit: &usize| name != "checkpoint" || bit / 8 % 4096 < crate::checkpoint::SLOT_LEN;
+            if !name.ends_with(".log") {
                 let of_file = (0..content.len() * 8).step_by(step).filter(is_used);
                 bits.extend(of_file.map(|bit| (Path::new(DIR).join(&name), bit as u64 / 8, bit as u8 % 8)));
             }
         }
         bits
     }
-
-    /// Leaves the time indexes as versions up to 0.4.0 write them.
-    fn remove_time_index_crcs(&self) {
-        for base in self.segments() {
-            let file = self.hardware.mount().open(&self.path(base, "timeindex"), OpenMode::ReadWrite).unwrap();
-            file.truncate(file.len().unwrap() / 12 * 12).unwrap();
-        }
-    }
 }
 
-fn check_flips(when: When, has_crcs: bool) {
+fn check_flips(when: When) {
     let mut f = fixture();
     for (index, minute) in MINUTES.into_iter().enumerate() {
         f.append_at(batch(1, 10, timestamp(minute)), LeaderEpoch::new(1 + index as i32 / 10)).unwrap();
@@ -110,11 +101,7 @@ fn check_flips(when: When, has_crcs: bool) {
     f.log.active.save_indexes(&*f.log.disk).unwrap();
     f.stop(when);
     let mut limits = vec![Offset::MAX];
-    if has_crcs {
-        limits.extend([3, 9, 11, 15, 17, 21].map(offset));
-    } else {
-        f.remove_time_index_crcs();
-    }
+    limits.extend([3, 9, 11, 15, 17, 21].map(offset));
     let bits = f.bits_to_flip();
     let mut results_with = |flipped: Option<&(PathBuf, u64, u8)>| {
         f.hardware.keep_copy();
@@ -142,14 +129,7 @@ fn check_flips(when: When, has_crcs: bool) {
 #[test]
 fn a_flipped_bit_beside_the_segments_changes_no_read_search_or_retention() {
     for when in [When::AfterShutdown, When::AfterKill, When::WhileRunning] {
-        check_flips(when, true);
-    }
-}
-
-#[test]
-fn a_flipped_bit_changes_no_result_with_the_time_indexes_of_0_4() {
-    for when in [When::AfterShutdown, When::AfterKill, When::WhileRunning] {
-        check_flips(when, false);
+        check_flips(when);
     }
 }
 
@@ -212,4 +192,80 @@ fn a_corrupt_offset_index_does_not_hide_that_compaction_has_removed_a_marker() {
     f.hardware.flip_bit(&f.path(0, "index"), 15, 0).unwrap();
     f.start(When::AfterShutdown);
     assert_eq!((f.log.producers().len(), f.log.aborted_in(Offset::ZERO, Offset::MAX)), (1, vec![]));
+}
+
+#[test]
+fn a_corrupt_batch_with_the_newest_timestamp_keeps_its_segment_before_and_after_the_repair() {
+    let mut f = fixture();
+    for time in [BEGIN - 2 * RETENTION_MS, BEGIN, BEGIN - 2 * RETENTION_MS] {
+        f.append(batch(1, 10, time));
+    }
+    let all = f.all();
+    f.stop(When::AfterKill);
+    f.hardware.flip_bit(&f.path(0, "log"), 2 * all[0].bytes().len() as u64 - 3, 0).unwrap();
+    f.start(When::AfterKill);
+    assert_eq!(f.log.corruption(), Some(range(1, 2)));
+    assert_eq!(f.log.apply_retention(ms(BEGIN), offset(3)).unwrap(), []);
+    f.heal_all(&all);
+    assert_eq!(f.log.apply_retention(ms(BEGIN), offset(3)).unwrap(), []);
+    let found = block_on(f.log.offset_for_timestamp(ms(BEGIN), Offset::MAX).run()).unwrap();
+    assert_eq!(found.map(|found| found.offset), Some(offset(1)));
+}
+
+#[test]
+fn a_log_without_a_valid_checkpoint_is_in_doubt_after_a_clean_shutdown() {
+    let mut f = fixture();
+    f.append(batch(1, 10, BEGIN));
+    f.stop(When::AfterShutdown);
+    for slot in [0, 4096] {
+        f.hardware.flip_bit(&Path::new(DIR).join("checkpoint"), slot + 20, 0).unwrap();
+    }
+    f.start(When::AfterShutdown);
+    assert_eq!(f.log.doubt(), Some(offset(0)));
+}
+
+#[test]
+fn only_the_loss_of_a_synced_leader_epoch_asks_for_a_new_log() {
+    // The second record of the file is for an epoch without records, as a power loss can tear it.
+    for (byte, is_lost) in [(7, true), (24 + 7, false)] {
+        let mut f = fixture();
+        f.append(batch(1, 10, BEGIN));
+        f.log.begin_epoch(EPOCH.next()).unwrap();
+        f.stop(When::AfterKill);
+        f.hardware.flip_bit(&Path::new(DIR).join("leader-epochs"), byte, 0).unwrap();
+        f.start(When::AfterKill);
+        assert_eq!(f.log.has_lost_state(), is_lost);
+        f.reopen(Crash::PowerLosingAll);
+        assert_eq!(f.log.has_lost_state(), is_lost);
+    }
+}
+
+#[test]
+fn a_log_that_is_truncated_behind_an_unconfirmed_epoch_asks_for_a_new_log() {
+    let mut f = fixture();
+    f.fill(1);
+    f.append(batch(1, 10, BEGIN));
+    f.sync();
+    f.hardware.flip_bit(&Path::new(DIR).join("leader-epochs"), 7, 0).unwrap();
+    // The leader epoch is in the bytes 12 to 15 of a header.
+    f.hardware.flip_bit(&f.path(0, "log"), 15, 6).unwrap();
+    f.reopen(Crash::Process);
+    assert_eq!((f.log.end_offset(), f.log.has_lost_state()), (offset(2), true));
+}
+
+#[test]
+fn a_committed_batch_whose_epoch_nothing_confirms_asks_for_a_new_log() {
+    for is_committed in [false, true] {
+        let mut f = fixture();
+        f.fill(1);
+        f.commit();
+        f.log.append_leader(&[batch(1, 10, BEGIN)], EPOCH.next(), TimestampType::CreateTime, ms(0)).unwrap();
+        if is_committed {
+            f.log.note_positions(f.log.end_offset()).unwrap();
+        }
+        // This looks like a torn write of the file's last record.
+        f.hardware.flip_bit(&Path::new(DIR).join("leader-epochs"), 24 + 7, 0).unwrap();
+        f.reopen(Crash::Process);
+        assert_eq!(f.log.has_lost_state(), is_committed);
+    }
 }

@@ -108,6 +108,42 @@ fn lost_or_corrupt_leader_epochs_are_rebuilt_from_the_batches() {
 }
 
 #[test]
+fn a_batch_with_a_flipped_leader_epoch_is_truncated_above_the_recovery_point() {
+    for (flipped, bit) in (0..4).flat_map(|flipped| (0..32).map(move |bit| (flipped, bit))) {
+        let mut f = Fixture::new();
+        f.fill(1);
+        let batch_bytes = f.log.size_bytes();
+        f.commit();
+        f.fill(3);
+        f.sync();
+        // The leader epoch is in the bytes 12 to 15 of a header.
+        f.hardware.flip_bit(&f.path(0, "log"), flipped * batch_bytes + 12 + bit / 8, (bit % 8) as u8).unwrap();
+        f.reopen(Crash::PowerLosingAll);
+        let expected = [(8, false), (2, true), (4, true), (6, false)][flipped as usize];
+        assert_eq!((f.log.end_offset().get(), f.log.doubt().is_some()), expected, "batch {flipped}, bit {bit}");
+        assert_eq!(f.log.epochs().entries(), [(EPOCH, offset(0))], "batch {flipped}, bit {bit}");
+    }
+}
+
+#[test]
+fn lost_or_corrupt_leader_epochs_cost_no_record_above_the_recovery_point() {
+    let path = Path::new(DIR).join("leader-epochs");
+    for is_removed in [false, true] {
+        let mut f = Fixture::new();
+        for epoch in 0..3 {
+            f.append_at(batch(2, 100, 0), LeaderEpoch::new(epoch)).unwrap();
+        }
+        if is_removed {
+            f.hardware.mount().remove_file(&path).unwrap();
+        } else {
+            f.hardware.flip_bit(&path, 24 + 6, 1).unwrap();
+        }
+        f.reopen(Crash::Process);
+        assert_eq!(f.offsets(), [0, 2, 4], "removed: {is_removed}");
+    }
+}
+
+#[test]
 fn a_crash_during_recovery_loses_no_leader_epochs() {
     for calls in 1.. {
         let mut f = with_eight_epochs();
@@ -137,6 +173,23 @@ fn the_directory_of_another_topic_is_rejected() {
     let opened =
         Log::open(f.hardware.mount(), Path::new(DIR), other, f.config.clone(), LogOpenOptions::default(), ms(0));
     assert!(matches!(opened.err(), Some(OpenError::WrongPartition { .. })));
+}
+
+#[test]
+fn a_corrupt_topic_id_is_written_again_and_does_not_make_the_log_look_new() {
+    let mut f = Fixture::small();
+    f.fill(3);
+    f.commit();
+    f.hardware.crash(Crash::Process);
+    // Without the checksum, the file would name another topic.
+    f.hardware.flip_bit(&Path::new(DIR).join("topic-id"), 0, 0).unwrap();
+    let now = crate::LogOrigin { run: highwater_types::BrokerEpoch::new(9), leader_epoch: LeaderEpoch::FIRST };
+    let options = LogOpenOptions { origin: Some(now), ..LogOpenOptions::default() };
+    let partition = f.log.partition();
+    let (log, _) = Log::open(f.hardware.mount(), Path::new(DIR), partition, f.config.clone(), options, ms(0)).unwrap();
+    assert_eq!((log.end_offset(), log.origin()), (f.log.end_offset(), None));
+    let stored = crate::log_directory::origin(&*f.hardware.mount(), Path::new(DIR), partition).unwrap();
+    assert_eq!(stored, Some(crate::LogOrigin::OLDEST));
 }
 
 #[test]

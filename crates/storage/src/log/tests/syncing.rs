@@ -147,21 +147,22 @@ fn a_log_that_can_t_be_closed_for_lack_of_file_descriptors_stays_usable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_free_file_descriptors_appends_succeed_and_syncs_wait() {
+async fn without_free_file_descriptors_only_syncs_and_appends_in_a_new_epoch_wait() {
     let mut f = Fixture::small();
     f.fill(3);
     f.commit();
     let segments = f.segments();
     f.hardware.set_open_files_max(f.hardware.open_files());
     f.fill(10);
-    f.append_at(batch(2, 100, 0), LeaderEpoch::new(2)).unwrap();
+    assert!(matches!(f.append_at(batch(2, 100, 0), LeaderEpoch::new(2)), Err(AppendError::OutOfDescriptors)));
     f.log.checkpoint(f.log.end_offset()).unwrap();
     assert!(!f.log.roll_if_due(TimestampMs::new(i64::MAX)).unwrap(), "the segment is old enough, and stays");
-    assert_eq!((f.segments(), f.log.end_offset()), (segments, offset(28)), "no new segment, and no append rejected");
+    assert_eq!((f.segments(), f.log.end_offset()), (segments, offset(26)), "no new segment");
     assert!(f.log.begin_sync().is_none(), "the leader epoch can't be written yet");
     assert!(f.log.has_deferred_sync());
     // File descriptors are free for a moment, and none is when the sync itself begins.
     f.hardware.set_open_files_max(usize::MAX);
+    f.append_at(batch(2, 100, 0), LeaderEpoch::new(2)).unwrap();
     let job = f.log.begin_sync().unwrap();
     f.hardware.set_open_files_max(f.hardware.open_files());
     let hardware = f.hardware.clone();

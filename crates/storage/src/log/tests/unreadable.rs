@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::LogError;
+use crate::disk::OpenMode;
 
 /// Returns a log with a sealed and an active segment of several blocks each, and its batches.
 fn two_segments() -> (Fixture, Vec<Batch>) {
@@ -56,6 +57,20 @@ fn a_read_error_that_passes_costs_no_record() {
         f.hardware.fail_reads(None);
         assert!(salvage(&mut f, may_discard));
         assert!(bytes(&f.all()) == bytes(&all));
+    }
+}
+
+#[test]
+fn a_truncation_that_finds_a_bad_block_leaves_the_data_dir_online() {
+    // The first block is read for the producer states, and the last one in the search for the offset.
+    for is_first_block in [true, false] {
+        let (mut f, _) = two_segments();
+        let [_, base] = f.segments()[..] else { unreachable!("the log has two segments") };
+        let path = f.path(base, "log");
+        let len = f.hardware.mount().open(&path, OpenMode::Read).unwrap().len().unwrap();
+        f.hardware.make_unreadable(&path, if is_first_block { 0 } else { len - 100 }).unwrap();
+        assert!(f.log.truncate_to(offset(268)).is_err());
+        assert_eq!((f.log.is_failed(), f.log.config().status.offline_reason()), (is_first_block, None));
     }
 }
 

@@ -9,11 +9,24 @@ use highwater_types::TopicPartition;
 
 const PAGE_BYTES: usize = 4096;
 
-/// Returns the batches that the journal keeps for a log, whose file `topic-id` has the text `owner`.
-pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, owner: &[u8]) -> Vec<Batch> {
-    // A log that has lost its origin writes entries with the epochs -1.
-    let origin = owner.strip_prefix(format!("{partition}\n").as_bytes()).filter(|lines| !lines.is_empty());
-    let origin = origin.unwrap_or(b"-1\n-1\n");
+/// The broker epoch and the leader epoch in which a log was created.
+pub type Origin = (i64, i32);
+
+/// The origin in the entries of a log that has lost its own.
+pub(super) const NO_ORIGIN: Origin = (-1, -1);
+
+/// Returns the origin in a `topic-id` file, unless the file is corrupt or has none.
+pub(super) fn origin_in(topic_id: &[u8]) -> Option<Origin> {
+    let lines: Vec<&str> = str::from_utf8(topic_id).ok()?.split_inclusive('\n').collect();
+    let [_, broker_epoch, leader_epoch, crc] = lines[..] else { return None };
+    if crc != format!("{:08x}\n", crc32c::crc32c(lines[..3].concat().as_bytes())) {
+        return None;
+    }
+    Some((broker_epoch.trim_end().parse().ok()?, leader_epoch.trim_end().parse().ok()?))
+}
+
+/// Returns the batches that the journal keeps for a log.
+pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, origin: Origin) -> Vec<Batch> {
     let mut run: Vec<Batch> = Vec::new();
     for mut entries in needed_groups(journal) {
         while entries.has_remaining() {
@@ -24,7 +37,7 @@ pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, owner
             entries.advance(12);
             let len = entries.get_u32() as usize;
             let batches = entries.split_to(len);
-            if is_own && format!("{broker_epoch}\n{leader_epoch}\n").as_bytes() == origin {
+            if is_own && (broker_epoch, leader_epoch) == origin {
                 let batches = split(batches).unwrap_or_default();
                 if batches.first().map(|one| one.header().base_offset)
                     != run.last().map(|one| one.header().next_offset())
@@ -52,4 +65,21 @@ fn needed_groups(journal: &[u8]) -> impl Iterator<Item = Bytes> {
     }
     let needed = groups.split_off(&needed_from).into_values();
     needed.filter(|(len, bytes)| bytes.len() >= *len).map(|(len, bytes)| Bytes::from(bytes).slice(..len))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_id_file_with_a_flipped_bit_has_no_origin() {
+        let lines = "topic-0\n7\n3\n";
+        let file = format!("{lines}{:08x}\n", crc32c::crc32c(lines.as_bytes())).into_bytes();
+        assert_eq!(origin_in(&file), Some((7, 3)));
+        for bit in 0..8 * file.len() {
+            let mut flipped = file.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(origin_in(&flipped), None, "bit {bit}");
+        }
+    }
 }

@@ -16,8 +16,11 @@ use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 pub enum Harm {
     /// The log has lost records that its topic does not fsync.
     PowerLoss,
-    /// The disk was replaced, emptied, or put back to an older state.
+    /// The disk was replaced, emptied, or restored from a backup of the stopped broker.
     Destroyed,
+    /// The disk was restored from a snapshot of the running broker, or one file is gone. To the broker, that can look
+    /// like a crash.
+    RolledBack,
     /// The disk is not mounted, and will return.
     Withheld,
     /// Files were removed under the running broker, which may restore them without leaving the ISR.
@@ -25,8 +28,21 @@ pub enum Harm {
     /// The broker appends to removed files, so it can lose records that it did not have at the fault. The ledger adds this to each
     /// [`Self::FilesRemoved`], and keeps it until the files are restored.
     Unlinked,
-    /// Bits have flipped. That excuses no loss, but the log is no substitute for the others until it is healed.
+    /// Bits have flipped in a segment. This lasts until the records are repaired.
     Corrupt,
+    /// Bits have flipped in a file that describes the log, or in the journal; or a block of any file is unreadable.
+    /// Most of these are read only at a start.
+    CorruptMetadata,
+}
+
+impl Harm {
+    /// Returns whether a replica can stay in the ISR with this harm, because its broker has not noticed it yet.
+    pub fn is_latent(self) -> bool {
+        match self {
+            Self::FilesRemoved | Self::Unlinked | Self::Corrupt | Self::CorruptMetadata => true,
+            Self::PowerLoss | Self::Destroyed | Self::RolledBack | Self::Withheld => false,
+        }
+    }
 }
 
 /// The impairment of one replica.
@@ -62,14 +78,6 @@ pub struct ImpairmentLedger {
     fsynced_outside: BTreeMap<BrokerId, Offset>,
     /// The lowest offset from which records were given up, and the leader epoch that began with the newest such loss.
     given_up: Option<(Offset, LeaderEpoch)>,
-    /// The replicas whose segments a power loss has torn, each with its broker's epoch at that time.
-    torn: BTreeMap<BrokerId, BrokerEpoch>,
-    /// The replicas that have not been in the ISR since the metadata was restored.
-    restored: BTreeSet<BrokerId>,
-    /// The brokers that have registered without their log and then got it back, each with its epoch at that time.
-    remounted: BTreeMap<BrokerId, BrokerEpoch>,
-    /// The replicas whose process has registered with a destroyed log, and has ended before it was in sync again.
-    interrupted_refills: BTreeSet<BrokerId>,
 }
 
 impl ImpairmentLedger {
@@ -86,17 +94,17 @@ impl ImpairmentLedger {
         self.impairments_of(broker).any(|impairment| impairment.harm != Harm::Unlinked)
     }
 
-    pub fn is_unlinked(&self, broker: BrokerId) -> bool {
-        self.impairments_of(broker).any(|impairment| impairment.harm == Harm::Unlinked)
+    pub fn has(&self, broker: BrokerId, harm: Harm) -> bool {
+        self.impairments_of(broker).any(|impairment| impairment.harm == harm)
     }
 
-    pub fn is_corrupt(&self, broker: BrokerId) -> bool {
-        self.impairments_of(broker).any(|impairment| impairment.harm == Harm::Corrupt)
+    pub fn has_latent_harm(&self, broker: BrokerId) -> bool {
+        self.impairments_of(broker).any(|impairment| impairment.harm.is_latent())
     }
 
-    /// Returns whether a fault has hit the replica's log or the metadata, so that the controllers may not count on it.
-    pub(super) fn is_hit(&self, broker: BrokerId) -> bool {
-        self.may_lack_records(broker) || self.torn.contains_key(&broker) || self.restored.contains(&broker)
+    /// Returns whether the replica is bad in the sense of the fault model. A power loss is not a fault of the disk.
+    pub fn is_bad(&self, broker: BrokerId) -> bool {
+        self.impairments_of(broker).any(|impairment| impairment.harm != Harm::PowerLoss)
     }
 
     /// Returns whether the replica's disk may lack records that the broker has acknowledged, before or after a fault.
@@ -111,9 +119,6 @@ impl ImpairmentLedger {
             isr.contains(&broker) && !self.isr.contains(&broker) && epoch_of(broker) != hit_in
         };
         self.impairments.retain(|one| !has_joined(one.broker, one.broker_epoch) || one.harm == Harm::Corrupt);
-        self.torn.retain(|broker, hit_in| !has_joined(*broker, *hit_in));
-        self.restored.retain(|broker| !isr.contains(broker));
-        self.interrupted_refills.retain(|broker| self.impairments.iter().any(|one| one.broker == *broker));
         self.fsynced_outside.retain(|broker, _| !isr.contains(broker));
         self.isr = isr.to_vec();
         self.holders = isr.iter().chain(eligible).copied().collect();
@@ -166,49 +171,9 @@ impl ImpairmentLedger {
         self.repair(|impairment| impairment.broker == broker && impairment.harm == Harm::Unlinked);
     }
 
-    /// Notes that a power loss has taken batches from the segments of `broker`. Recovery can't always tell that they were not
-    /// fsynced. That excuses no loss.
-    pub fn on_torn(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) {
-        self.torn.insert(broker, broker_epoch);
-    }
-
-    /// Notes a restore of the metadata, which does not tell which of the `brokers` have complete logs.
-    pub fn on_restore(&mut self, brokers: impl IntoIterator<Item = BrokerId>) {
-        self.restored.extend(brokers);
-    }
-
-    /// Notes that `broker` has got its disk back in `broker_epoch`. Returns whether the log was withheld.
-    pub fn on_remount(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) -> bool {
-        let has_registered = self.has_registered_since_loss(broker, broker_epoch);
-        let was_withheld = self.repair(|impairment| impairment.broker == broker && impairment.harm == Harm::Withheld);
-        if was_withheld && has_registered {
-            self.remounted.insert(broker, broker_epoch);
-        }
-        was_withheld
-    }
-
-    /// Returns whether the controllers can have learned that `broker` has lost its log, and not yet what it has now: a backup, or
-    /// a disk that is mounted again. The broker is fenced in `broker_epoch`, and was last unfenced in `served_epoch`.
-    pub fn has_registered_without_log(
-        &self,
-        broker: BrokerId,
-        broker_epoch: BrokerEpoch,
-        served_epoch: BrokerEpoch,
-    ) -> bool {
-        self.has_registered_since_destruction(broker, broker_epoch)
-            || self.remounted.get(&broker).is_some_and(|epoch| served_epoch <= *epoch)
-    }
-
-    /// Notes that a process of `broker` has ended, while the metadata has `broker_epoch`.
-    pub fn on_process_end(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) {
-        if self.has_registered_since_destruction(broker, broker_epoch) {
-            self.interrupted_refills.insert(broker);
-        }
-    }
-
-    /// Returns whether a process of `broker` can have set the log of a backup aside, and has ended. No later one puts it back.
-    pub fn is_refill_interrupted(&self, broker: BrokerId) -> bool {
-        self.interrupted_refills.contains(&broker)
+    /// Notes that `broker` has got its disk back. Returns whether the log was withheld.
+    pub fn on_remount(&mut self, broker: BrokerId) -> bool {
+        self.repair(|impairment| impairment.broker == broker && impairment.harm == Harm::Withheld)
     }
 
     /// Forgets the impairment for which `is_repaired` returns true. Returns whether there was any.
@@ -218,62 +183,33 @@ impl ImpairmentLedger {
         self.impairments.len() < before
     }
 
-    /// Returns whether the committed records survive the loss of the log of `broker`, even if only `remaining` of
-    /// the holders stay eligible.
-    pub fn can_spare(&self, broker: BrokerId, remaining: usize) -> bool {
-        let impaired = self.holders.iter().filter(|holder| **holder == broker || self.is_impaired(**holder)).count();
-        !self.holders.contains(&broker) || impaired < remaining.min(self.holders.len())
-    }
-
-    /// Returns whether no holder is left that certainly has every committed record. Only then may the partition wait
-    /// for an operator.
-    pub fn is_without_copy(&self) -> bool {
-        !self.holders.is_empty() && self.holders.iter().all(|holder| self.losses_of(*holder).next().is_some())
-    }
-
-    /// Returns whether a holder may lack records, and faults have left no other that can prove that it has all. After a restore
-    /// no holder can, so the controllers must elect the longest log by themselves.
-    pub fn has_only_doubtful_copies(&self, epoch_of: impl Fn(BrokerId) -> BrokerEpoch) -> bool {
-        // Recovery truncates a corrupt log only when its broker restarts.
-        let is_truncated = |one: &Impairment| one.harm == Harm::Corrupt && one.broker_epoch != epoch_of(one.broker);
-        let is_doubtful = |id: &BrokerId| {
-            self.torn.contains_key(id) || self.restored.contains(id) || self.impairments_of(*id).any(is_truncated)
-        };
-        self.holders.iter().any(|id| self.may_lack_records(*id) && !self.restored.contains(id))
-            && self.holders.iter().any(is_doubtful)
-            && self.holders.iter().all(|id| self.may_lack_records(*id) || is_doubtful(id))
+    /// Returns whether power losses have left a bad replica as the only holder that may have all records. That can
+    /// happen only with `durability=replicated`.
+    pub fn depends_on_bad_replica(&self) -> bool {
+        let (bad, others): (Vec<BrokerId>, Vec<BrokerId>) = self.holders.iter().partition(|id| self.is_bad(**id));
+        !bad.is_empty() && !others.is_empty() && others.iter().all(|id| self.has(*id, Harm::PowerLoss))
     }
 
     /// Returns the records that may be lost now. `waits_for_disks`: the topic has `unclean.leader.election=none`, so a
     /// disk that will return has lost nothing.
     pub fn excused_loss(&self, waits_for_disks: bool) -> Option<ExcusedLoss> {
         let counts = |impairment: &&Impairment| !(waits_for_disks && impairment.harm == Harm::Withheld);
-        let kept = |impairment: &Impairment| match impairment.harm {
-            Harm::PowerLoss => impairment.kept.max(self.fsynced_by(impairment.broker)),
-            Harm::Destroyed | Harm::Withheld | Harm::FilesRemoved | Harm::Unlinked | Harm::Corrupt => impairment.kept,
+        let kept = |impairment: &Impairment| {
+            if impairment.harm == Harm::PowerLoss {
+                impairment.kept.max(self.fsynced_by(impairment.broker))
+            } else {
+                impairment.kept
+            }
         };
-        let kept_by = |holder: &BrokerId| self.losses_of(*holder).filter(counts).map(kept).min();
+        let kept_by = |holder: &BrokerId| self.impairments_of(*holder).filter(counts).map(kept).min();
         let from = self.holders.iter().map(kept_by).collect::<Option<Vec<Offset>>>()?.into_iter().max()?;
-        let losses = || self.holders.iter().flat_map(|holder| self.losses_of(*holder));
+        let losses = || self.holders.iter().flat_map(|holder| self.impairments_of(*holder));
         let by_power_loss = losses().all(|impairment| impairment.harm == Harm::PowerLoss);
         losses().any(|impairment| impairment.had > from).then_some(ExcusedLoss { from, by_power_loss })
     }
 
     fn fsynced_by(&self, holder: BrokerId) -> Offset {
         self.fsynced_outside.get(&holder).map_or(self.fsynced, |own| self.fsynced.min(*own))
-    }
-
-    fn has_registered_since_destruction(&self, broker: BrokerId, broker_epoch: BrokerEpoch) -> bool {
-        self.losses_of(broker).any(|impairment| impairment.harm == Harm::Destroyed)
-            && self.has_registered_since_loss(broker, broker_epoch)
-    }
-
-    fn has_registered_since_loss(&self, broker: BrokerId, broker_epoch: BrokerEpoch) -> bool {
-        self.losses_of(broker).any(|impairment| impairment.broker_epoch != broker_epoch)
-    }
-
-    fn losses_of(&self, broker: BrokerId) -> impl Iterator<Item = &Impairment> {
-        self.impairments_of(broker).filter(|impairment| impairment.harm != Harm::Corrupt)
     }
 
     fn impairments_of(&self, broker: BrokerId) -> impl Iterator<Item = &Impairment> {
@@ -308,10 +244,9 @@ mod tests {
     fn only_what_no_holder_has_kept_is_excused() {
         let one = impaired(&[(ONE, Harm::Destroyed, 0)]);
         assert_eq!(lost_from(&one), None);
-        assert!(one.can_spare(ONE, 2) && !one.can_spare(ONE, 1) && !one.can_spare(TWO, 2) && !one.is_without_copy());
         assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 40)])), Some(40));
         assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 100)])), None);
-        assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Corrupt, 40)])), None);
+        assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Corrupt, 40)])), Some(40));
     }
 
     #[test]
@@ -337,7 +272,7 @@ mod tests {
         ledger.on_decided(&[], &[ONE, TWO], |_| BrokerEpoch::new(1));
         ledger.on_registered_without_files(ONE, BrokerEpoch::new(2));
         ledger.on_decided(&[ONE], &[TWO], |_| BrokerEpoch::new(2));
-        assert!(ledger.is_impaired(ONE) && ledger.is_unlinked(ONE));
+        assert!(ledger.is_impaired(ONE) && ledger.has(ONE, Harm::Unlinked));
     }
 
     #[test]
@@ -358,60 +293,18 @@ mod tests {
         assert_eq!(lost_from(&ledger), None);
         ledger.on_decided(&[TWO], &[], |_| broker_epoch);
         assert_eq!(lost_from(&ledger), Some(0));
-        assert!(ledger.is_without_copy());
         ledger.on_files_restored(TWO);
         assert_eq!(lost_from(&ledger), None);
     }
 
     #[test]
-    fn only_a_fault_makes_a_copy_doubtful_and_only_until_it_joins_the_isr() {
-        let first = BrokerEpoch::new(1);
-        let second = BrokerEpoch::new(2);
-        let faults: [fn(&mut ImpairmentLedger); 2] =
-            [|ledger| ledger.on_torn(TWO, BrokerEpoch::new(1)), |ledger| ledger.on_restore([TWO])];
-        for fault in faults {
-            let mut ledger = impaired(&[(ONE, Harm::Destroyed, 0)]);
-            assert!(!ledger.has_only_doubtful_copies(|_| second));
-            fault(&mut ledger);
-            ledger.on_decided(&[], &[ONE, TWO], |_| second);
-            assert!(ledger.has_only_doubtful_copies(|_| second));
-            assert_eq!(lost_from(&ledger), None);
-            ledger.on_decided(&[TWO], &[ONE], |_| second);
-            assert!(!ledger.has_only_doubtful_copies(|_| second));
-        }
-        let corrupt = impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Corrupt, 40)]);
-        assert!(!corrupt.has_only_doubtful_copies(|_| first) && corrupt.has_only_doubtful_copies(|_| second));
-    }
-
-    #[test]
-    fn an_election_passes_over_a_log_only_if_its_broker_has_registered_without_it() {
-        let [first, second, third] = [1, 2, 3].map(BrokerEpoch::new);
-        let backup = impaired(&[(ONE, Harm::Destroyed, 40)]);
-        assert!(!backup.has_registered_without_log(ONE, first, first));
-        assert!(backup.has_registered_without_log(ONE, second, first));
-        assert!(!backup.has_registered_without_log(TWO, second, first));
-        let remounted_in = |broker_epoch| {
-            let mut ledger = impaired(&[(ONE, Harm::Withheld, 0)]);
-            assert!(ledger.on_remount(ONE, broker_epoch) && !ledger.is_impaired(ONE));
-            ledger
-        };
-        assert!(!remounted_in(first).has_registered_without_log(ONE, third, first));
-        assert!(remounted_in(second).has_registered_without_log(ONE, third, second));
-        assert!(!remounted_in(second).has_registered_without_log(ONE, third, third), "it has served with its disk");
-    }
-
-    #[test]
-    fn a_refill_is_interrupted_only_between_the_registration_with_a_backup_and_the_isr() {
-        let [first, second, third] = [1, 2, 3].map(BrokerEpoch::new);
-        let mut ledger = impaired(&[(ONE, Harm::Destroyed, 40)]);
-        ledger.on_process_end(ONE, first);
-        ledger.on_process_end(TWO, second);
-        assert!(!ledger.is_refill_interrupted(ONE) && !ledger.is_refill_interrupted(TWO));
-        ledger.on_process_end(ONE, second);
-        ledger.on_decided(&[TWO], &[ONE], |_| third);
-        assert!(ledger.is_refill_interrupted(ONE));
-        ledger.on_decided(&[ONE, TWO], &[], |_| third);
-        assert!(!ledger.is_refill_interrupted(ONE));
+    fn only_power_losses_on_all_other_holders_explain_that_a_bad_replica_is_the_last_one() {
+        assert!(impaired(&[(ONE, Harm::RolledBack, 40), (TWO, Harm::PowerLoss, 90)]).depends_on_bad_replica());
+        assert!(!impaired(&[(ONE, Harm::PowerLoss, 40), (TWO, Harm::PowerLoss, 90)]).depends_on_bad_replica());
+        let mut ledger = impaired(&[(ONE, Harm::RolledBack, 40)]);
+        assert!(!ledger.depends_on_bad_replica());
+        ledger.on_decided(&[ONE], &[], |_| BrokerEpoch::new(1));
+        assert!(!ledger.depends_on_bad_replica(), "the controllers have forgotten the intact replica");
     }
 
     #[test]

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use highwater_record::{Batch, BatchHeader, EndTransactionMarker, Record, TransactionResult};
+use bytes::{Buf, Bytes};
+use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory, Record, TransactionResult};
 use highwater_storage::sim::Files;
 use highwater_types::{LeaderEpoch, Offset, ProducerId, TopicPartition};
 
-use super::journal_image::journaled_batches;
+use super::journal_image::{NO_ORIGIN, Origin, journaled_batches, origin_in};
 
 const CHECKPOINT_SLOTS: [usize; 2] = [0, 4096];
-const CHECKPOINT_SLOT_BYTES: usize = 64;
+const CHECKPOINT_SLOT_BYTES: usize = 77;
+const EPOCH_RECORD_BYTES: usize = 24;
 
 /// The intact batches of a log. The default is a log that does not exist.
 #[derive(Debug, Clone, Default)]
@@ -28,7 +29,7 @@ pub struct LogImage {
 
 impl LogImage {
     pub fn parse(files: Files) -> Self {
-        let (start, high_watermark) = files.get("checkpoint").and_then(|bytes| checkpoint(bytes)).unwrap_or_default();
+        let Checkpoint { start, high_watermark, .. } = Checkpoint::newest_in(&files).unwrap_or_default();
         let has_files = files.contains_key("checkpoint") && files.keys().any(|name| name.ends_with(".log"));
         let mut log = Self { start, high_watermark, batches: Vec::new(), has_files };
         // The names of segments sort as their base offsets do.
@@ -51,9 +52,27 @@ impl LogImage {
     }
 
     /// Parses the log of `partition`, with the batches that only the `journal` of its data dir has.
-    pub fn parse_with_journal(files: Files, partition: TopicPartition, journal: &[u8]) -> Self {
-        let journaled = journaled_batches(journal, partition, files.get("topic-id").map_or(&[], Vec::as_slice));
+    /// `placeholder` is the origin in the name of the log's placeholder, if it has one.
+    pub fn parse_with_journal(
+        files: Files,
+        partition: TopicPartition,
+        placeholder: Option<Origin>,
+        journal: &[u8],
+    ) -> Self {
+        let origin = placeholder
+            .or_else(|| Checkpoint::newest_in(&files)?.entry_origin)
+            .or_else(|| origin_in(files.get("topic-id")?));
+        let journaled = journaled_batches(journal, partition, origin.unwrap_or(NO_ORIGIN));
+        let recovery_point = Checkpoint::newest_in(&files).unwrap_or_default().recovery_point;
+        let epochs = epochs_in(&files).filter(|epochs| epochs.epoch_at(recovery_point).is_some());
         let mut log = Self::parse(files);
+        if let Some(epochs) = epochs {
+            // A power loss can keep a batch and lose its leader epoch. Only a copy in the journal counts then.
+            log.batches.retain(|batch| {
+                let last = batch.header().last_offset();
+                last < recovery_point || epochs.epoch_at(last) == Some(batch.header().leader_epoch)
+            });
+        }
         for batch in journaled {
             let BatchHeader { base_offset, .. } = *batch.header();
             let index = log.batches.partition_point(|own| own.header().next_offset() <= base_offset);
@@ -218,24 +237,73 @@ impl LogImage {
     }
 }
 
-/// Returns the log start offset and the high watermark of the newest intact slot.
-fn checkpoint(file: &[u8]) -> Option<(Offset, Offset)> {
-    let slots = CHECKPOINT_SLOTS.into_iter().filter_map(|at| {
-        let (body, crc) = file.get(at..at + CHECKPOINT_SLOT_BYTES)?.split_last_chunk()?;
-        let field = |index: usize| body[4 + 8 * index..].first_chunk().copied().map(i64::from_be_bytes);
-        (body.starts_with(b"HWCP") && crc32c::crc32c(body) == u32::from_be_bytes(*crc)).then_some((
-            field(0)?,
-            field(1)?,
-            field(3)?,
-        ))
-    });
-    slots.max().map(|(_, start, high_watermark)| (Offset::new(start), Offset::new(high_watermark)))
+/// Replays the file `leader-epochs`. Returns `None` if it is missing or corrupt.
+fn epochs_in(files: &Files) -> Option<EpochHistory> {
+    let (records, torn) = files.get("leader-epochs")?.as_chunks::<EPOCH_RECORD_BYTES>();
+    let mut epochs = EpochHistory::new();
+    for (index, record) in records.iter().enumerate() {
+        let (body, crc) = record.split_last_chunk::<4>()?;
+        if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
+            return None;
+        }
+        let mut fields = &body[4..];
+        let epoch = LeaderEpoch::new(fields.get_i32());
+        let offset = Offset::new(fields.get_i64());
+        match body[0] {
+            1 => _ = epochs.assign(epoch, offset).ok()?,
+            2 => _ = epochs.truncate_from(offset),
+            // The offset of this kind is the number of records that must follow.
+            3 if index + (offset.get() as usize) < records.len() => epochs.clear(),
+            _ => return None,
+        }
+    }
+    torn.is_empty().then_some(epochs)
+}
+
+/// A slot of the file `checkpoint`.
+#[derive(Default)]
+struct Checkpoint {
+    sequence: u64,
+    start: Offset,
+    recovery_point: Offset,
+    high_watermark: Offset,
+    /// The origin in the log's journal entries.
+    entry_origin: Option<Origin>,
+}
+
+impl Checkpoint {
+    /// Returns the newest intact slot.
+    fn newest_in(files: &Files) -> Option<Self> {
+        let file = files.get("checkpoint")?;
+        let slots = CHECKPOINT_SLOTS.into_iter().filter_map(|at| file.get(at..at + CHECKPOINT_SLOT_BYTES));
+        slots.filter_map(Self::parse).max_by_key(|slot| slot.sequence)
+    }
+
+    fn parse(slot: &[u8]) -> Option<Self> {
+        let (body, crc) = slot.split_last_chunk::<4>()?;
+        if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
+            return None;
+        }
+        let mut fields = body.strip_prefix(b"HWCP")?;
+        let sequence = fields.get_u64();
+        let start = Offset::new(fields.get_i64());
+        let recovery_point = Offset::new(fields.get_i64());
+        let high_watermark = Offset::new(fields.get_i64());
+        fields.advance(24);
+        let origin = (fields.get_i64(), fields.get_i32());
+        let entry_origin = (origin != NO_ORIGIN).then_some(origin);
+        Some(Self { sequence, start, recovery_point, high_watermark, entry_origin })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use highwater_record::{BatchBuilder, Compression, stamp};
-    use highwater_types::TimestampMs;
+    use highwater_storage::sim::{SimDisk, View};
+    use highwater_storage::{Log, LogConfig, LogOpenOptions};
+    use highwater_types::{PartitionId, TimestampMs, TopicId};
 
     use super::*;
 
@@ -259,6 +327,19 @@ mod tests {
     fn log(start: i64, high_watermark: i64, epochs: &[i32]) -> LogImage {
         let batches: Vec<_> = (start..).zip(epochs).map(|(offset, epoch)| (offset, *epoch, "k", Some("v"))).collect();
         LogImage::parse(files(start, high_watermark, &batches))
+    }
+
+    /// An unparsed checkpoint says that nothing is committed, so most checks of the disks would pass.
+    #[test]
+    fn the_checkpoint_of_a_real_log_is_parsed() {
+        let (disk, directory) = (SimDisk::new(1), Path::new("/log"));
+        let partition = TopicPartition::new(TopicId::from_u128(7), PartitionId::new(0));
+        let options = LogOpenOptions::default();
+        let (mut log, _) =
+            Log::open(disk.mount(), directory, partition, LogConfig::default(), options, TimestampMs::new(0)).unwrap();
+        log.restart_at(Offset::new(5), &[]).unwrap();
+        let image = LogImage::parse(disk.files_in(directory, View::Cached));
+        assert_eq!([image.start(), image.committed_end()], [Offset::new(5); 2]);
     }
 
     #[test]

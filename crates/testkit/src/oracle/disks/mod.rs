@@ -3,7 +3,6 @@
 //! - [`LogImage`] is a log as a disk has it, and compares logs.
 //! - [`ObjectImage`] is an object of a tier as the bucket has it.
 //! - [`ImpairmentLedger`] knows which copies of a partition the injected faults have impaired, and so which loss is excusable.
-//! - [`Restarts`] knows which intact copies can't prove that they are complete, and so why a partition may need an operator.
 //! - [`UnnoticedFaults`] knows which faults a broker can have missed when it deleted a log.
 //!
 //! The simulation adds their verdicts to the history, as [`Event::Destroyed`] and [`Event::WrongOnDisk`].
@@ -12,13 +11,12 @@ mod journal_image;
 mod ledger;
 mod log_image;
 mod object_image;
-mod restarts;
 mod unnoticed;
 
+pub use journal_image::Origin;
 pub use ledger::{ExcusedLoss, Harm, Impairment, ImpairmentLedger};
 pub use log_image::LogImage;
 pub use object_image::ObjectImage;
-pub use restarts::{RecentDiskFaults, Restart, Restarts};
 pub use unnoticed::UnnoticedFaults;
 
 use super::facts::Facts;

@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use highwater_types::{BrokerId, Offset};
 
-use super::{Harm, Impairment};
-use crate::oracle::Excuse;
+use super::Impairment;
 
 /// The faults that have hit the logs of one partition.
 #[derive(Debug, Clone, Default)]
@@ -27,17 +26,6 @@ struct UnnoticedFault {
     until: Duration,
 }
 
-impl UnnoticedFault {
-    /// The excuse for a fault under which the broker keeps running. `None` for other faults.
-    fn silent_excuse(&self) -> Option<Excuse> {
-        match self.impairment.harm {
-            Harm::Corrupt => Some(Excuse::UnnoticedCorruption),
-            Harm::FilesRemoved | Harm::Unlinked => Some(Excuse::UnnoticedRemoval),
-            Harm::PowerLoss | Harm::Destroyed | Harm::Withheld => None,
-        }
-    }
-}
-
 impl UnnoticedFaults {
     pub fn on_impairment(&mut self, impairment: Impairment, now: Duration) {
         self.0.push(UnnoticedFault { impairment, until: now });
@@ -46,26 +34,24 @@ impl UnnoticedFaults {
     /// Notes that the replicas which `is_overrated` selects have counted as intact up to `now`, although they are not.
     pub fn prolong(&mut self, now: Duration, is_overrated: impl Fn(BrokerId) -> bool) {
         for fault in &mut self.0 {
-            if fault.silent_excuse().is_some() && is_overrated(fault.impairment.broker) {
+            if fault.impairment.harm.is_latent() && is_overrated(fault.impairment.broker) {
                 fault.until = now;
             }
         }
     }
 
-    /// Returns why a proof from `proof_since` or later may have counted on a copy of the record at `offset`, on one of the
-    /// brokers that `is_relevant` selects.
-    pub fn excuse(
+    /// Returns whether a proof from `proof_since` or later may have counted on a copy of the record at `offset`, on
+    /// one of the brokers that `is_relevant` selects.
+    pub fn may_have_missed(
         &self,
         offset: Offset,
         proof_since: Duration,
         is_relevant: impl Fn(BrokerId) -> bool,
-    ) -> Option<Excuse> {
+    ) -> bool {
         let mut missed =
             self.0.iter().filter(|fault| fault.until >= proof_since && is_relevant(fault.impairment.broker));
-        // A silent fault can also take records that were appended after it.
-        missed.find_map(|fault| {
-            fault.silent_excuse().or((offset < fault.impairment.had).then_some(Excuse::FaultAfterProof))
-        })
+        // A latent fault can also take records that were appended after it.
+        missed.any(|fault| fault.impairment.harm.is_latent() || offset < fault.impairment.had)
     }
 }
 
@@ -74,34 +60,34 @@ mod tests {
     use highwater_types::BrokerEpoch;
 
     use super::*;
+    use crate::oracle::disks::Harm;
 
     const TWO: BrokerId = BrokerId::new(2);
 
     /// A fault hits the log of broker 2 at 10 s, which ends at 100. The replica counts as intact up to 14 s.
-    fn excuse(harm: Harm, offset: i64, proof_since: u64, broker: BrokerId) -> Option<Excuse> {
+    fn is_excused(harm: Harm, offset: i64, proof_since: u64, broker: BrokerId) -> bool {
         let mut faults = UnnoticedFaults::default();
         let had = Offset::new(100);
         let impairment = Impairment { broker: TWO, harm, had, kept: Offset::ZERO, broker_epoch: BrokerEpoch::new(1) };
         faults.on_impairment(impairment, Duration::from_secs(10));
         faults.prolong(Duration::from_secs(14), |id| id == TWO);
         faults.prolong(Duration::from_secs(20), |id| id != TWO);
-        faults.excuse(Offset::new(offset), Duration::from_secs(proof_since), |id| id == broker)
+        faults.may_have_missed(Offset::new(offset), Duration::from_secs(proof_since), |id| id == broker)
     }
 
     #[test]
-    fn a_silent_fault_excuses_a_deletion_only_while_the_replica_counts_as_intact() {
-        let silent = [(Harm::Corrupt, Excuse::UnnoticedCorruption), (Harm::FilesRemoved, Excuse::UnnoticedRemoval)];
-        for (harm, expected) in silent {
-            assert_eq!(excuse(harm, 500, 14, TWO), Some(expected));
-            assert_eq!(excuse(harm, 50, 15, TWO), None);
-            assert_eq!(excuse(harm, 50, 14, BrokerId::new(3)), None);
+    fn a_latent_fault_excuses_a_deletion_only_while_the_replica_counts_as_intact() {
+        for harm in [Harm::Corrupt, Harm::FilesRemoved] {
+            assert!(is_excused(harm, 500, 14, TWO));
+            assert!(!is_excused(harm, 50, 15, TWO));
+            assert!(!is_excused(harm, 50, 14, BrokerId::new(3)));
         }
     }
 
     #[test]
     fn a_destroyed_log_excuses_only_an_earlier_proof_of_records_that_it_had() {
-        assert_eq!(excuse(Harm::Destroyed, 99, 10, TWO), Some(Excuse::FaultAfterProof));
-        assert_eq!(excuse(Harm::Destroyed, 99, 11, TWO), None);
-        assert_eq!(excuse(Harm::Destroyed, 100, 10, TWO), None);
+        assert!(is_excused(Harm::Destroyed, 99, 10, TWO));
+        assert!(!is_excused(Harm::Destroyed, 99, 11, TWO));
+        assert!(!is_excused(Harm::Destroyed, 100, 10, TWO));
     }
 }
