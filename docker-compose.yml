@@ -7,6 +7,9 @@
 #   HIGHWATER_IMAGE=NAME HIGHWATER_PULL_POLICY=if_not_present docker compose up -d # with an existing image
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
+# The build is hardly optimized (profile `quick`), and takes a third of the time of a release build. Its brokers need two
+# to three times the CPU, and their latency is about four times as high. For production, set HIGHWATER_PROFILE=release.
+#
 # The cluster has no TLS and no authentication. deploy/compose.tls.yml adds both: see docs/guides/deployment.md.
 #
 # Who reaches it how (Kafka clients and gRPC clients alike):
