@@ -5,6 +5,7 @@ import json
 import re
 
 import confluent_kafka
+from confluent_kafka.admin import AdminClient
 
 import wire
 from backups import attempt, kill
@@ -132,7 +133,9 @@ def create_topic(cluster, topic, partitions=1, **configs):
 
 
 def topics(cluster):
-    return set(Confluent(cluster.kafka).consumer().list_topics(timeout=SOON_S).topics)
+    # A consumer would look for its coordinator in the background, which creates __consumer_offsets.
+    admin = AdminClient({"bootstrap.servers": cluster.kafka})
+    return set(admin.list_topics(timeout=SOON_S).topics)
 
 
 def numbered(sequence):

@@ -429,6 +429,11 @@ class FencedLoad(ConfluentLoad):
         # Few records are in flight, so that the producer leaves CPU time to the two clusters.
         return super().waiting() + 480
 
+    def error_codes(self):
+        """librdkafka fails the whole topic, so `produce` can raise the error before a delivery report has it."""
+        errors = [it.args[0] if isinstance(it, confluent_kafka.KafkaException) else it for it in self.failures]
+        return {it.code() for it in errors if isinstance(it, confluent_kafka.KafkaError)}
+
 
 def test_a_cut_over_keeps_all_acknowledged_records_despite_kills(source, cluster, mirror):
     topic = create_topic(source, mirror.named("orders"), 6)
@@ -450,7 +455,7 @@ def test_a_cut_over_keeps_all_acknowledged_records_despite_kills(source, cluster
         until("the fence stops the producer", lambda: not load.is_alive())
     finally:
         load.stopping.set()
-    assert load.failures[0].code() == confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED, load.failures[:3]
+    assert confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED in load.error_codes(), load.failures[:3]
     records = [record for partition in range(6) for record in read(cluster, topic, partition)]
     assert records == [record for partition in range(6) for record in read(source, topic, partition)]
     stored = {(record.key, record.value) for record in records}
