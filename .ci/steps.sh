@@ -42,6 +42,7 @@ summary() { # name, file with its output
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
     workflows | dist | dist-test | from-source) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     progress) grep -aE '^(SKIPPED|Longest|FAULT)| ok$' "$2" ;;
+    power-loss) tail -n 1 "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | simulation-mirror | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
@@ -103,6 +104,7 @@ install_for() { # step
       install_for kafka
       { has iptables && has ip && has mkfs.ext4; } || debian iptables iproute2 e2fsprogs
       ;;
+    power-loss) python_with_venv; has mkfs.ext4 || debian e2fsprogs ;;
     from-source | hosted-setup) has debootstrap || debian debootstrap ;;
     lint | fuzz) has c++ || debian g++ ;;
   esac
@@ -121,6 +123,7 @@ hash_inputs() { # step
     fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
     progress) paths=("${product[@]}" tests/{install.sh,progress,python,kafka} :^crates/testkit) ;;
+    power-loss) paths=("${product[@]}" tests/{install.sh,power-loss,python} :^crates/testkit) ;;
     kafka | kubernetes | chart | containers | console | from-source) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
     *) paths=(.) ;;
   esac
@@ -188,8 +191,8 @@ check_change() { # step...
   start_lane extra 19 "$@"
   # These steps call cargo, so they must not wait for its lock behind `lint` and `doc`.
   steps code-blocks s3
-  start_lane source 19 lint doc simulation
-  steps kafka quickstart containers deploy chart console thin-client conformance dist-test
+  start_lane source 19 lint simulation
+  steps kafka quickstart containers deploy console thin-client conformance dist-test
   join_lane source
 }
 

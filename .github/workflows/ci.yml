@@ -33,6 +33,7 @@ jobs:
           init-shell: none
       - run: .ci/prepare-container
       - run: .ci/run
+      - run: .ci/run doc chart
 
   containers-and-advisories:
     runs-on: ubuntu-24.04
