@@ -15,6 +15,8 @@ from kafka.coordinator.assignors import cooperative_sticky, roundrobin
 from kafka.coordinator.assignors import range as range_assignor
 from kafka.coordinator.assignors.sticky import sticky_assignor
 
+from cluster import until
+
 
 class Member(threading.Thread):
     def __init__(self, bootstrap, group, topic, assignor, instance=None):
@@ -115,6 +117,9 @@ class KafkaPythonMember(PythonMember):
             "cooperative-sticky": cooperative_sticky.CooperativeStickyAssignor,
         }
         consumer = kafka.KafkaConsumer(self.topic, **self.config(strategies))
+        # kafka-python 3.0.12 joins again if the topic's metadata arrives after its assignment. If a poll times out
+        # during that join, it never completes it, and stays without partitions.
+        until("kafka-python has the topic's metadata", lambda: consumer.partitions_for_topic(self.topic))
         while not self.stopping.is_set():
             if self.saw_polled(consumer, consumer.poll(timeout_ms=100)):
                 try:
