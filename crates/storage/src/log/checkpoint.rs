@@ -95,7 +95,7 @@ impl Log {
     pub fn accept_lost_state(&mut self) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
-            log.write_producer_snapshot();
+            log.write_producer_snapshot().map_err(LogError::Io)?;
             log.write_state_to_sync(Checkpoint { has_lost_state: false, ..log.state_to_checkpoint() })
         })
     }

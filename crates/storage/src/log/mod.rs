@@ -416,18 +416,11 @@ impl Log {
             return Ok(());
         }
         self.write_first_files()?;
+        let sealed = self.active.seal(&*self.disk)?;
+        // With this snapshot, the segment can be deleted on a full disk (T30).
+        self.write_producer_snapshot()?;
         let next = ActiveSegment::create(&*self.disk, &self.dir, self.active.end)?;
         self.sync.add_file_names();
-        self.write_producer_snapshot();
-        let sealed = match self.active.seal(&*self.disk) {
-            Ok(sealed) => sealed,
-            Err(error) => {
-                // The active segment goes on past this offset. If the file of the new segment stayed, the next start
-                // would take its base offset for the end of the active one.
-                remove_files(&*self.disk, &[next.segment.log_path()])?;
-                return Err(error);
-            }
-        };
         self.sync.add_sealed(&sealed, Some(self.active.file.clone()));
         self.sealed.push_back(sealed);
         self.active = next;

@@ -9,7 +9,7 @@ use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampM
 
 use super::{Appended, Log, ReadPlan};
 use crate::checkpoint::Checkpoint;
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{self, Disk, OpenMode};
 use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
 use crate::producers::{
@@ -187,29 +187,28 @@ impl Log {
         }
     }
 
-    /// Writes a snapshot of the producer states at the log's end. If that fails, the next start has more to read.
-    pub(super) fn write_producer_snapshot(&mut self) {
+    /// Writes a snapshot of the producer states at the log's end. Without it, the next start has more to read.
+    ///
+    /// Fails only if disk space or file descriptors run out. A bad disk or a corrupt batch also prevents the snapshot,
+    /// but must not stop deletions: the other replicas have the states then ([`Self::has_lost_state`]).
+    pub(super) fn write_producer_snapshot(&mut self) -> io::Result<()> {
         let end = self.end_offset();
         let epoch = epoch_before(&self.epochs, end);
         // No power loss and no clean election takes a snapshot below this offset away.
         let settled = self.sync.flushed().min(self.high_watermark);
-        let LogProducers { states, snapshots: Some(snapshots), gaps, .. } = &mut self.producers else { return };
+        let LogProducers { states, snapshots: Some(snapshots), gaps, .. } = &mut self.producers else { return Ok(()) };
         if !gaps.is_empty() {
-            return;
+            return Ok(());
         }
         match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled) {
             Ok(path) => {
                 self.sync.add_closed_files([path]);
                 self.sync.add_file_names();
             }
-            Err(error) => {
-                tracing::debug!(
-                    partition = %self.partition,
-                    %error,
-                    "can't write a snapshot of the producers; the next start has more to read"
-                )
-            }
+            Err(error) if disk::is_shortage(&error) => return Err(error),
+            Err(error) => tracing::debug!(partition = %self.partition, %error, "can't write a producer snapshot"),
         }
+        Ok(())
     }
 
     /// Returns whether a durable snapshot has the producer states of all batches before `offset`.
@@ -227,7 +226,7 @@ impl Log {
     }
 
     /// Notes durably if the states were just rebuilt without the producers of deleted segments. Their snapshot is
-    /// corrupt or missing, or a full disk or a corrupt batch has prevented it. Blocks on an fsync in that case.
+    /// corrupt or missing, or a bad disk or a corrupt batch has prevented it. Blocks on an fsync in that case.
     fn note_lost_producers(&mut self) -> io::Result<()> {
         if !self.lacks_snapshot_of_deleted() || self.has_lost_state() {
             return Ok(());
@@ -339,7 +338,7 @@ impl Log {
     /// transactions of those markers would count as open forever.
     pub(super) fn replace_outdated_snapshots(&mut self) {
         let Some(last) = self.producers.last_removed_marker.take() else { return };
-        self.write_producer_snapshot();
+        let _ = self.write_producer_snapshot();
         if let Some(snapshots) = &mut self.producers.snapshots
             && let Err(error) = snapshots.remove_until(&*self.disk, &self.dir, last)
         {

@@ -4,7 +4,7 @@
 //! - The files of removed segments are deleted only once the new log start offset is durable. So a missing first
 //!   segment always means corruption, and never a retention that a crash has interrupted.
 //! - A checkpoint states a log start offset only once the producer states before it are durable (T30), because a
-//!   checkpoint can reach the disk at any time. Only if no snapshot can be written does the start move without one.
+//!   checkpoint can reach the disk at any time. Only a bad disk or a corrupt batch lets the start move without them.
 //!
 //! **Example**: a log has one segment with the offsets 0 to 9, and all records are deleted. Readers see the start 10
 //! immediately. The first sync makes the snapshot at offset 10 durable, while the checkpoint still has the start 0. The
@@ -223,8 +223,8 @@ impl Log {
             self.sealed.pop_front();
         }
         if self.sealed.len() < segments {
-            // The removed records can't be read again, and the last snapshot of the producers may have failed (T30).
-            self.write_producer_snapshot();
+            // The removed records can't be read again, and the last snapshot may have become corrupt since (T30).
+            let _ = self.write_producer_snapshot();
         }
         if self.has_durable_snapshot_from(start) {
             self.checkpoint_start = self.current_start();

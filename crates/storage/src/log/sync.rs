@@ -89,6 +89,8 @@ impl Log {
                 return None;
             }
         }
+        // A power loss can have taken the snapshot of a sealed segment. Its deletion then waits for a new one (T30).
+        let can_delete = !self.lacks_snapshot_of_deleted() || self.write_producer_snapshot().is_ok();
         let unsynced = match self.checkpoint.write_waiting(&*self.disk) {
             Ok(written) => self.sync.take_files(written),
             Err(error) => {
@@ -96,6 +98,10 @@ impl Log {
                 return None;
             }
         };
+        if !can_delete {
+            self.sync.add_checkpoint();
+            self.sync.defer();
+        }
         let covers_checkpoint = unsynced.checkpoint;
         let mut files = unsynced.files;
         if unsynced.active || self.sync.flushed().max(self.active.base()) < self.end_offset() {
@@ -121,7 +127,7 @@ impl Log {
             paths,
             dirs,
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
-            next_start: self.current_start(),
+            next_start: if can_delete { self.current_start() } else { self.checkpoint_start },
             covers_names: unsynced.directory_name,
             placeholder: self.directory.placeholder().cloned(),
             removals: covers_checkpoint.then(|| (self.removals.clone(), self.checkpoint_start.removals)),
@@ -168,10 +174,6 @@ impl Log {
             // somebody removed the file.
             if let Err(error) = written {
                 log.fail_after("writing the checkpoint of", &error);
-            }
-            // On a full disk there is space for the snapshot only once the segments are deleted.
-            if sync.removals.is_some() && log.lacks_snapshot_of_deleted() && log.check_open().is_ok() {
-                log.write_producer_snapshot();
             }
             log.sync.durable()
         })
@@ -230,8 +232,8 @@ impl Log {
             }
             // A small log is read quickly, but only a snapshot keeps the outcome of a marker that becomes corrupt.
             let is_small = log.active.is_small() && log.sealed.is_empty();
-            if !is_small || log.producers.states.has_transactions() || log.lacks_snapshot_of_deleted() {
-                log.write_producer_snapshot();
+            if !is_small || log.producers.states.has_transactions() {
+                let _ = log.write_producer_snapshot();
             }
             log.state = LogState::Closed;
             log.sync.leave_journal();

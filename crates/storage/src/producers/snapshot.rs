@@ -105,7 +105,8 @@ impl Snapshots {
             let bytes = encode(epoch_before, states);
             let file = disk.open(&path, OpenMode::Create)?;
             file.truncate(0)?;
-            file.write_at(0, &[IoSlice::new(&bytes)])?;
+            // After a restart, an incomplete file would pass for the older snapshot that has to be kept.
+            file.write_at(0, &[IoSlice::new(&bytes)]).inspect_err(|_| _ = disk.remove_file(&path))?;
         }
         if !is_listed {
             self.offsets.push(offset);

@@ -1,4 +1,4 @@
-//! A replica whose compacted log is corrupt gets the same bytes again, or else a new log.
+//! A replica whose compacted log is corrupt gets the same bytes again, or else a new log. So does one that lost state.
 
 use std::time::Duration;
 
@@ -142,4 +142,19 @@ async fn compacted_replicas_that_are_all_corrupt_keep_their_logs() {
         assert!(cluster.partition(id, tp).is_unrepairable() && !has_old_log(&cluster, id), "broker {id}");
     }
     assert!(cluster.consumer_can_read(2, tp, 2), "broker 2 leads, and has the last copy of this record");
+}
+
+#[tokio::test]
+async fn a_leader_accepts_the_loss_of_its_producer_states_only_once_the_controllers_know_of_it() {
+    let mut cluster = Cluster::start(1).await;
+    let tp = tp(cluster.create_topic(1, &[1], &[("min.insync.replicas", "1")]).await, 0);
+    cluster.commit(1, tp, large(1, 100)).await;
+    cluster.partition(1, tp).delete_records(None).await.unwrap();
+    let disk = cluster.kill(1).await;
+    disk.remove_files(|file| file.extension().is_some_and(|extension| extension == "producers"));
+    cluster.start_node(1, disk, |_| {}).await;
+    cluster.commit(1, tp, large(2, 100)).await;
+    assert!(cluster.partition(1, tp).is_unrepairable(), "the controllers may have a better replica");
+    cluster.report_replicas(1).await;
+    eventually(|| cluster.partition(1, tp).unusable_because().is_none()).await;
 }

@@ -48,13 +48,16 @@ fn check_producers(f: &Fixture, case: &str) {
     assert_eq!(f.log.first_unstable_offset(offset(end)), unstable, "{case}");
 }
 
-/// Syncs until nothing is left to sync, or the process has ended.
+/// Syncs until nothing is left to sync, the rest has to wait for space, or the process has ended.
 fn sync_all(log: &mut Log) {
     while let Some(job) = log.begin_sync() {
         if block_on(job.run()).is_err() {
             return;
         }
         log.finish_sync(job);
+        if log.has_deferred_sync() {
+            return;
+        }
     }
 }
 
@@ -154,16 +157,45 @@ fn snapshots(f: &Fixture) -> usize {
 }
 
 #[test]
-fn a_snapshot_that_a_full_disk_has_prevented_is_written_once_the_segments_are_deleted() {
+fn a_deletion_on_a_nearly_full_disk_completes_and_keeps_the_producers_of_the_deleted_batches() {
+    for (name, delete) in DELETIONS {
+        for free in (0..400).step_by(40) {
+            for calls in 0.. {
+                let mut f = with_producers(calls);
+                f.commit();
+                f.hardware.set_capacity(f.hardware.used_bytes() + free);
+                f.hardware.end_run_after(calls);
+                if delete(&mut f.log).is_ok() {
+                    sync_all(&mut f.log);
+                }
+                let case = format!("{name}, {free} bytes free, call {calls}");
+                let is_done = !f.hardware.is_run_over();
+                assert!(!is_done || f.log.durable_start_offset() == f.log.start_offset(), "{case}");
+                f.hardware.set_capacity(u64::MAX);
+                f.reopen(Crash::Process);
+                check_producers(&f, &case);
+                if is_done {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_segment_whose_snapshot_is_gone_is_deleted_once_there_is_space_for_a_new_one() {
     let mut f = with_producers(0);
     f.commit();
-    f.hardware.fail_writes(Some(".producers"));
-    f.log.roll().unwrap();
-    f.hardware.fail_writes(None);
+    f.hardware.remove_files(is_snapshot);
+    f.reopen(Crash::Process);
     f.hardware.set_capacity(f.hardware.used_bytes());
-    f.log.advance_start(offset(15)).unwrap();
+    f.log.advance_start(offset(10)).unwrap();
+    (0..2).for_each(|_| _ = f.sync());
+    assert_eq!((f.log.durable_start_offset(), f.segments()), (offset(0), vec![0, 10]));
+    assert!(f.log.has_deferred_sync());
+    f.hardware.set_capacity(u64::MAX);
     sync_all(&mut f.log);
-    assert_eq!(f.segments(), [15]);
+    assert_eq!((f.log.durable_start_offset(), f.segments()), (offset(10), vec![10]));
     f.reopen(Crash::PowerLosingAll);
     check_producers(&f, "full disk");
 }
