@@ -231,6 +231,16 @@ fn without_a_cluster_commands_print_one_line_and_exit_with_3() {
 }
 
 #[test]
+fn an_address_is_accepted_in_each_usual_place() {
+    let commands = ["health 127.0.0.1:2", "health -b 127.0.0.1:2", "topic list --brokers 127.0.0.1:2"];
+    for args in commands {
+        let said = fails("127.0.0.1:1", &format!("{args} --timeout 0.3"), "", 3);
+        assert!(said.contains("127.0.0.1:2"), "{said}");
+    }
+    assert!(fails("", "health a -b b", "", 2).contains("one address"));
+}
+
+#[test]
 fn version_is_a_command_and_a_flag() {
     assert_eq!(succeeds("", "version", ""), succeeds("", "--version", ""));
 }

@@ -219,7 +219,7 @@ impl ConnectArgs {
 }
 
 /// Appends Kafka's default port to each address of a comma-separated list that has no port.
-fn add_default_port(addresses: &str) -> String {
+pub fn add_default_port(addresses: &str) -> String {
     let complete = |address: &str| {
         let host = address.trim();
         // A number alone is a port without a host, which the client rejects.

@@ -10,7 +10,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::args::{TlsArgs, block_on, parse_seconds};
+use crate::args::{TlsArgs, add_default_port, block_on, parse_seconds};
 use crate::failure::{Failure, Outcome};
 
 /// Check a node's health. Exits with 0 if it is serving.
@@ -27,9 +27,9 @@ Examples:
   highwater health localhost:9092 --tls-ca cluster-ca.pem
   highwater health localhost:9093 --tls-ca cluster-ca.pem --tls-certificate node-1.pem --tls-key node-1.key")]
 pub struct Health {
-    /// Node address.
-    #[arg(default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
-    address: HostPort,
+    /// Node address; also accepted with -b [default: 127.0.0.1:9092].
+    #[arg(value_name = "HOST:PORT")]
+    address: Option<String>,
     /// Response timeout, in seconds.
     #[arg(long, default_value = "3", value_parser = parse_seconds, value_name = "SECONDS")]
     timeout: Duration,
@@ -38,12 +38,17 @@ pub struct Health {
 }
 
 impl Health {
-    pub fn run(self) -> Outcome {
-        block_on(self.check())
+    pub fn run(mut self, bootstrap: Option<String>, has_context: bool) -> Outcome {
+        let given: Vec<String> = self.address.take().into_iter().chain(bootstrap).collect();
+        let address = if given.is_empty() { "127.0.0.1".to_owned() } else { given.join(",") };
+        if has_context || address.contains(',') {
+            return Err(Failure::usage("health checks one node, so give it one address; see also `cluster health`"));
+        }
+        block_on(self.check(add_default_port(&address).parse().map_err(Failure::usage)?))
     }
 
-    async fn check(self) -> Outcome {
-        let Self { address, timeout, tls } = self;
+    async fn check(self, address: HostPort) -> Outcome {
+        let Self { timeout, tls, .. } = self;
         let net = tls.net()?;
         let mut client = HealthClient::new(channel(&net, &address.host, address.port));
         let asked = client.check(HealthCheckRequest::default());

@@ -103,7 +103,7 @@ pub fn run(cli: Cli) -> Outcome {
     use Command as C;
     let talks_to_none = match &cli.command {
         C::Quickstart(_) | C::Server(_) | C::Config(_) | C::Certificates(_) => true,
-        C::Health(_) | C::Use(_) | C::Completions(_) | C::Version => true,
+        C::Use(_) | C::Completions(_) | C::Version => true,
         C::Context(command) => !command.takes_address(),
         _ => false,
     };
@@ -135,7 +135,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Acl(command) => command.run(),
         Command::Quota(command) => command.run(),
         Command::Kubernetes(command) => command.run(),
-        Command::Health(command) => command.run(),
+        Command::Health(command) => command.run(cli.bootstrap, cli.context.is_some()),
         Command::Log(command) => command.run(),
         Command::Debug(command) => command.run(),
         Command::Bench(command) => command.run(),
