@@ -1,5 +1,5 @@
 # A cluster of 3 controllers and 3 brokers on one machine, with either generation of Compose (docker compose, docker-compose).
-#   docker compose up -d --wait                      # builds the image from source, if that has changed
+#   docker compose up -d --wait                      # first; builds the image from source, if that has changed
 #   docker compose run --rm cli topic create orders --partitions 6
 #   docker compose run --rm -T cli produce orders < lines.txt
 #   docker compose --profile observability up -d     # with Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000
@@ -8,7 +8,8 @@
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
 # The build is hardly optimized (profile `quick`), and takes a third of the time of a release build. Its brokers need two
-# to three times the CPU, and their latency is about four times as high. For production, set HIGHWATER_PROFILE=release.
+# to three times the CPU, and their latency is about four times as high. For production, put HIGHWATER_PROFILE=release
+# into the file .env.
 #
 # The cluster has no TLS and no authentication. deploy/compose.tls.yml adds both: see docs/guides/deployment.md.
 #

@@ -9,9 +9,12 @@ rm -rf "$root"
 mkdir -p "$root/etc" "$root/bin" "$root/opt/kafka/bin"
 install -d -m 1777 "$root/tmp"
 # A new volume gets the owner and the mode of its directory in the image. The Dockerfile gives these to group 0, so any user
-# in that group can write. All but /data are directories in which Compose files keep Kafka's data.
-for directory in data var/lib/kafka var/lib/kafka/data tmp/kafka-logs tmp/kraft-combined-logs; do
-  install -d -m 775 "$root/$directory"
+# in that group can write.
+install -d -m 775 "$root/data"
+# Compose files keep Kafka's data here. They also use other groups, and a tmpfs, which belongs to root.
+for directory in var/lib/kafka var/lib/kafka/data tmp/kafka-logs tmp/kraft-combined-logs \
+  bitnami bitnami/kafka bitnami/kafka/data var/lib/redpanda/data kafka; do
+  install -d -m 1777 "$root/$directory"
 done
 symbols=$(dirname "$root")/highwater.debug
 objcopy --only-keep-debug "$binary" "$symbols"
@@ -36,6 +39,8 @@ install -m 755 "$(dirname "$0")/kafka-tools.sh" "$root/bin/"
 ln -s kafka-tools.sh "$root/bin/nc"
 for tool in topics cluster broker-api-versions; do
   ln -s ../../../bin/kafka-tools.sh "$root/opt/kafka/bin/kafka-$tool.sh"
+  # Confluent's images have the scripts without the extension.
+  ln -s kafka-tools.sh "$root/bin/kafka-$tool"
 done
 # Docker needs an entry for `user: root`, which some Compose files for Kafka have.
 printf '%s\n' 'root:x:0:0:root:/:/bin/sh' 'highwater:x:65532:65532:highwater:/data:/highwater' > "$root/etc/passwd"

@@ -55,7 +55,7 @@ done
 [ -n "$address" ] || unsupported "a call without the broker's address"
 [ -z "$options" ] || [ "$action" = --create ] || unsupported "${options# } without --create"
 
-case "$tool $action" in
+case "${tool%.sh}.sh $action" in
   'kafka-topics.sh --list') print_field name '' topic list --bootstrap "$address" ;;
   'kafka-topics.sh --create')
     # shellcheck disable=SC2086 # Topic names and configs have no spaces.

@@ -37,6 +37,7 @@ at="--bootstrap-server $name:9092"
 beside "kafka-topics.sh $at --create --if-not-exists --topic=orders --partitions 2 --config cleanup.policy=compact"
 prints $'greetings\norders' beside "/opt/kafka/bin/kafka-topics.sh --list $at"
 prints 'Cluster ID: test-cluster' beside "kafka-cluster.sh cluster-id $at"
+prints $'greetings\norders' beside "kafka-topics --list $at"
 prints '' inside "kafka-broker-api-versions.sh $at; nc -z -w 2 localhost 9092"
 fails_with localhost:1 inside nc -z localhost 1
 fails_with localhost:1 inside kafka-broker-api-versions.sh --bootstrap-server localhost:1

@@ -227,7 +227,7 @@ async fn run_until_end(
                 && broker.ready().await
             {
                 if let Some(dev) = dev {
-                    dev.set_topic_defaults(broker.api()).await;
+                    dev.on_broker_started(broker.api()).await;
                 }
                 info!(broker = %id, port = broker.port(), after_ms = millis(started), "serving");
                 if let Some(console) = &observers.console {

@@ -95,6 +95,7 @@ impl Translation {
         }
         this.take_listeners(&mut variables)?;
         this.take_authorizer(&mut variables)?;
+        this.take_zookeeper(&mut variables)?;
         for (key, variable) in variables {
             if !this.apply(&key, &variable)? {
                 ignored.push(variable.name);
@@ -176,6 +177,20 @@ impl Translation {
                  KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true",
             ));
         }
+        Ok(())
+    }
+
+    /// With ZooKeeper, no variable lists the other brokers. If each became a cluster of its own, a client that has
+    /// several addresses would split its records among them. So this fails at any sign of a second broker.
+    fn take_zookeeper(&mut self, variables: &mut Variables) -> Result<(), String> {
+        let Some(zookeeper) = variables.remove("zookeeper.connect") else { return Ok(()) };
+        let mut counts =
+            variables.iter().filter(|(key, _)| *key == "broker.id" || key.ends_with(".replication.factor"));
+        if let Some((_, variable)) = counts.find(|(_, variable)| variable.value.parse().is_ok_and(|n: i64| n > 1)) {
+            let advice = format!("remove {} if this is the only broker", zookeeper.name);
+            return Err(variable.error(&format!("it suggests several nodes, and --dev is one; {advice}")));
+        }
+        self.warnings.push(format!("{} has no effect: this node is a cluster of its own", zookeeper.name));
         Ok(())
     }
 
@@ -295,6 +310,8 @@ mod tests {
             ("AUTHORIZER_CLASS_NAME=OpaAuthorizer ALLOW_EVERYONE_IF_NO_ACL_FOUND=true", "no security"),
             ("SSL_KEY_PASSWORD=hunter2", "no security"),
             ("PROCESS_ROLES=broker", "several nodes"),
+            ("ZOOKEEPER_CONNECT=z:2181 BROKER_ID=2", "several nodes"),
+            ("ZOOKEEPER_CONNECT=z:2181 BROKER_ID=1 OFFSETS_TOPIC_REPLICATION_FACTOR=3", "several nodes"),
             ("CONTROLLER_QUORUM_VOTERS=1@a:1,2@b:1", "several nodes"),
         ] {
             let error = translate(variables).err().unwrap_or_default();

@@ -5,9 +5,9 @@
 
 mod container_net;
 mod kafka_variables;
+mod volumes;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,17 +20,14 @@ use highwater_types::HostPort;
 use tracing::warn;
 
 use self::container_net::ContainerNet;
-use self::kafka_variables::{Translation, kafka_data_warning};
+use self::kafka_variables::Translation;
+use self::volumes::Volumes;
 use crate::config::{Origin, SettingFlags, load_over};
 
 const LOOPBACK: &str = "127.0.0.1";
 const ALL_ADDRESSES: &str = "0.0.0.0";
 /// The file in the first data directory with the topic defaults from the variables of the last start, as lines of `KEY=VALUE`.
 const LAST_DEFAULTS_FILE: &str = "kafka-variables";
-/// The volume of Kafka's images.
-const KAFKA_VOLUME: &str = "/var/lib/kafka/data";
-/// The volume of Highwater's image. The Dockerfile puts the data directories there.
-const IMAGE_VOLUME: &str = "/data";
 
 type Configs = BTreeMap<String, String>;
 
@@ -39,6 +36,8 @@ pub struct DevNode {
     warnings: Vec<String>,
     /// The cluster configs from Kafka's variables.
     topic_defaults: Configs,
+    /// Kafka's variables are read, and name no authorizer. Kafka would then ignore its ACLs.
+    lacks_authorizer: bool,
     net: Option<Arc<ContainerNet>>,
 }
 
@@ -66,12 +65,13 @@ impl DevNode {
             config.security.super_users = vec![super_user.parse().expect("the principal is valid")];
             config.security.allow_everyone_if_no_acl = true;
         }
-        let device = |path| std::fs::metadata(path).map(|found| found.dev()).ok();
-        if is_container && device(KAFKA_VOLUME).is_some_and(|volume| Some(volume) != device("/")) {
-            warnings.extend(use_kafka_volume(&mut config, Path::new(IMAGE_VOLUME)));
+        if is_container {
+            let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+            warnings.extend(Volumes::in_mounts(&mounts).place_data(&mut config)?);
         }
         let net = is_container.then(|| ContainerNet::add_listener(&mut config)).flatten().map(Arc::new);
-        Ok((config, Self { warnings, topic_defaults, net }))
+        let lacks_authorizer = is_container && super_user.is_none();
+        Ok((config, Self { warnings, topic_defaults, lacks_authorizer, net }))
     }
 
     pub(crate) fn log_warnings(&self) {
@@ -85,7 +85,18 @@ impl DevNode {
         self.net.clone().map_or_else(Env::real, |net| Env { net, ..Env::real() })
     }
 
-    pub(crate) async fn set_topic_defaults(&self, broker: &BrokerApi) {
+    /// Applies what needs the metadata, once the broker has it.
+    pub(crate) async fn on_broker_started(&self, broker: &BrokerApi) {
+        if self.lacks_authorizer && !broker.link.image().access.acls.is_empty() {
+            warn!(
+                "the ACLs of an earlier start still apply; to delete them, set \
+                 KAFKA_AUTHORIZER_CLASS_NAME=StandardAuthorizer and KAFKA_SUPER_USERS=User:ANONYMOUS"
+            );
+        }
+        self.set_topic_defaults(broker).await;
+    }
+
+    async fn set_topic_defaults(&self, broker: &BrokerApi) {
         let file = broker.config.settings.data_dirs[0].join(LAST_DEFAULTS_FILE);
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let last = text.lines().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into()));
@@ -101,21 +112,6 @@ impl DevNode {
             warn!(error, "the defaults for topics in Kafka's variables can't be stored");
         }
     }
-}
-
-/// Puts the data directories into Kafka's volume, as `KAFKA_LOG_DIRS` would. They stay where they are if the user has
-/// chosen them, or if `image_volume` already has data. Returns a warning for the log, if there is one.
-fn use_kafka_volume(config: &mut Config, image_volume: &Path) -> Option<String> {
-    let directories = |root: &Path| (vec![root.join("broker")], root.join("controller"));
-    let (of_broker, of_controller) = directories(image_volume);
-    if config.broker.data_dirs == of_broker && config.controller.data_dir == of_controller && !of_controller.exists() {
-        (config.broker.data_dirs, config.controller.data_dir) = directories(&Path::new(KAFKA_VOLUME).join("highwater"));
-        return kafka_data_warning(KAFKA_VOLUME);
-    }
-    let is_used = config.broker.data_dirs.iter().any(|directory| directory.starts_with("/var/lib/kafka"));
-    (!is_used).then(|| {
-        format!("the volume at {KAFKA_VOLUME} is not used; KAFKA_LOG_DIRS={KAFKA_VOLUME} keeps the data there")
-    })
 }
 
 /// Returns the changes by which the `stored` configs follow the variables from their `last` values to their `current` ones.
@@ -149,23 +145,6 @@ fn defaults(is_container: bool) -> Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn kafkas_volume_is_used_unless_the_data_is_elsewhere() {
-        let image_volume = tempfile::tempdir().unwrap();
-        let root = image_volume.path();
-        let is_used = |broker_directory: &str| {
-            let mut config = Config::default();
-            config.broker.data_dirs = vec![root.join(broker_directory)];
-            config.controller.data_dir = root.join("controller");
-            use_kafka_volume(&mut config, root);
-            [&config.broker.data_dirs[0], &config.controller.data_dir].map(|path| path.starts_with(KAFKA_VOLUME))
-        };
-        assert_eq!(is_used("broker"), [true, true]);
-        assert_eq!(is_used("chosen"), [false, false]);
-        std::fs::create_dir(root.join("controller")).unwrap();
-        assert_eq!(is_used("broker"), [false, false]);
-    }
 
     #[test]
     fn defaults_follow_their_variables_unless_an_administrator_has_set_them() {
