@@ -116,11 +116,13 @@ impl World {
     }
 
     /// Returns whether all replicas are in sync and have committed the same log, no move is left, and no retired log
-    /// waits for a confirmation. The `silent` broker may stay in the ISR while it lacks nothing.
+    /// waits for a confirmation. The `silent` broker may stay in the ISR while it lacks nothing. Retired logs may wait
+    /// for it then, because it does not report its fsyncs.
     fn has_converged(&self, silent: Option<usize>) -> bool {
         let metadata = self.controller.newest();
         let Some(leader) = metadata.view.leader.map(|id| self.broker(id)) else { return false };
         let (Some(leadership), Some(log)) = (leader.leadership(), &leader.dir.log) else { return false };
+        let is_silent_in_sync = metadata.view.isr.iter().any(|id| Some(position(*id)) == silent);
         let mut active = self.brokers.iter().filter(|broker| Some(position(broker.id)) != silent);
         !metadata.state().is_moving()
             && !metadata.view.recovering
@@ -133,7 +135,7 @@ impl World {
                 });
                 let is_in_sync = metadata.view.isr.contains(&broker.id) && broker.high_watermark() == offset(log.end());
                 broker.metadata().is_some_and(|known| known.index == metadata.index)
-                    && broker.leader_to_ask().is_none()
+                    && (broker.leader_to_ask().is_none() || is_silent_in_sync)
                     && (is_equal && is_in_sync || !metadata.view.replicas.contains(&broker.id))
             })
     }
