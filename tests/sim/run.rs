@@ -310,6 +310,7 @@ fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress) -> bool {
         Ok(Ok(is_over)) => is_over,
         // A client has given up, which is no failure beyond the fault model.
         Ok(Err(_)) if progress.is_beyond_model() => true,
+        Err(_) if progress.is_beyond_model() && progress.history.has_failed_client() => true,
         Ok(Err(error)) => give_up_recovery(progress, sim.elapsed(), &error.to_string()),
         // The panic's place and message are printed already.
         Err(_) => give_up(progress, &format!("at {:?}: a panic", sim.elapsed()), ""),

@@ -11,6 +11,7 @@ mod restore;
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -31,11 +32,12 @@ use crate::oracle::{Expectations, Report, check};
 pub struct History {
     clock: Clock,
     events: Arc<Mutex<Vec<Timed>>>,
+    has_failed_client: Arc<AtomicBool>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        Self { clock: Clock::Since(Instant::now()), events: Arc::default() }
+        Self { clock: Clock::Since(Instant::now()), events: Arc::default(), has_failed_client: Arc::default() }
     }
 }
 
@@ -53,7 +55,7 @@ impl History {
     /// Creates a history that takes its times from `clock`. In a simulation each host has a tokio clock of its own,
     /// so the history needs one that all hosts share.
     pub fn timed_by(clock: fn() -> Duration) -> Self {
-        Self { clock: Clock::Of(clock), events: Arc::default() }
+        Self { clock: Clock::Of(clock), ..Self::default() }
     }
 
     pub fn record(&self, event: Event) {
@@ -79,6 +81,19 @@ impl History {
 
     pub fn fault(&self, what: impl Into<String>) {
         self.record(Event::Fault { what: what.into() });
+    }
+
+    /// Ends a workload whose client has got an error that no fault inside the fault model may cause.
+    ///
+    /// # Panics
+    /// Always. [`Self::has_failed_client`] tells this panic from one of the product.
+    pub fn fail_client(&self, why: &str) -> ! {
+        self.has_failed_client.store(true, Ordering::Relaxed);
+        panic!("{why}")
+    }
+
+    pub fn has_failed_client(&self) -> bool {
+        self.has_failed_client.load(Ordering::Relaxed)
     }
 
     /// A copy of all events so far.

@@ -115,7 +115,7 @@ pub async fn run_member(
                 match consumer.seek(topic, partition, StartAt::Offset(diverged_at)).await {
                     // The partition belongs to another member by now.
                     Ok(()) | Err(ConsumeError::NotAssigned { .. }) => {}
-                    Err(error) => panic!("member {number} can't go back: {error}"),
+                    Err(error) => recorder.history.fail_client(&format!("member {number} can't go back: {error}")),
                 }
             }
             // The error is fatal, as in Kafka, and the application starts a new consumer. The oracle decides whether it was
@@ -125,7 +125,7 @@ pub async fn run_member(
                 let _ = consumer.close().await;
                 consumer = join();
             }
-            Err(error) => panic!("member {number} can't go on: {error}"),
+            Err(error) => recorder.history.fail_client(&format!("member {number} can't go on: {error}")),
         }
         if recorder.uncommitted() >= COMMIT_EVERY || last_commit.elapsed() >= COMMIT_AT_LEAST {
             last_commit = Instant::now();

@@ -110,10 +110,10 @@ pub async fn run_pipeline(
                 match consumer.seek(from, partition, StartAt::Offset(diverged_at)).await {
                     // The partition belongs to another member by now.
                     Ok(()) | Err(ConsumeError::NotAssigned { .. }) => continue,
-                    Err(error) => panic!("pipeline {number} can't go back: {error}"),
+                    Err(error) => history.fail_client(&format!("pipeline {number} can't go back: {error}")),
                 }
             }
-            Err(error) => panic!("pipeline {number} can't read on: {error}"),
+            Err(error) => history.fail_client(&format!("pipeline {number} can't read on: {error}")),
         };
         if records.is_empty() {
             continue;
@@ -129,7 +129,9 @@ pub async fn run_pipeline(
             let partitions: BTreeSet<_> =
                 records.iter().map(|record| (record.topic.clone(), record.partition)).collect();
             if let Err((code, why)) = rewind(&mut consumer, &Vec::from_iter(partitions)).await {
-                assert!(is_withdrawn(code), "pipeline {number} can't go back: {why}");
+                if !is_withdrawn(code) {
+                    history.fail_client(&format!("pipeline {number} can't go back: {why}"));
+                }
                 // A new member starts at the committed offsets.
                 let _ = consumer.close().await;
                 consumer = join();

@@ -72,7 +72,7 @@ async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bo
                 }
                 // The coordinator is unavailable for a while.
                 Err(error) if !error.is_fatal() => continue,
-                Err(error) => panic!("{}: {error}", load.producer),
+                Err(error) => load.history.fail_client(&format!("{}: {error}", load.producer)),
             },
         };
         let transaction = load.transact(open, instance, turn, turn % 3 != 2);
