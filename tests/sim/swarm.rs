@@ -138,7 +138,7 @@ impl Swarm {
             lasting: has(Kind::Lasting).then(|| Rng::new(seed, "lasting fault").pick(NodeFault::value_variants())),
             tier_scenario: (*asked == Kind::swarm()).then(|| draw_tier_scenario(seed, &kinds)).flatten(),
             is_reckless: has(Kind::DivergedFromTier)
-                || (kinds.iter().any(|kind| kind.damages_disks()) && rng.chance(RECKLESS_PERCENT)),
+                || (kinds.iter().any(|kind| kind.harms_disks()) && rng.chance(RECKLESS_PERCENT)),
             brokers: if is_shaped { rng.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
             data_dirs: if has(Kind::LogMoves) || (is_shaped && rng.chance(15)) { 2 } else { 1 },
             internal_partitions: (*asked == Kind::swarm() || is_shaped || size == Size::Small)
@@ -190,7 +190,7 @@ impl Swarm {
         let loses_disks = self.kinds.iter().any(|kind| kind.destroys_disks())
             || has_any(&[Kind::Scaling, Kind::BucketOutage, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
         // With one copy in one topic, most faults of disks would have to be left out.
-        let needs_copies = !self.is_reckless && (loses_disks || self.kinds.iter().any(|kind| kind.damages_disks()));
+        let needs_copies = !self.is_reckless && (loses_disks || self.kinds.iter().any(|kind| kind.harms_disks()));
         shape.replicas = rng.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
         let min_insync = rng.pick(if needs_copies { &["2", "2", "2", "3"] } else { &["1", "2", "2", "3"] });
         shape.segment_bytes = rng.pick(&[32_768, 32_768, 131_072, 4 << 20]);

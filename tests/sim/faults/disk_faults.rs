@@ -51,9 +51,9 @@ impl DiskFaults {
     pub fn apply(&mut self, fault: &Fault, is_down: bool) -> Injected {
         match fault {
             Fault::NewDisk { host } if broker_of(host).is_none() => self.wipe_controller(host),
-            Fault::NewDisk { host } => self.damage(host, Harm::Destroyed, |_| true, SimDisk::replace),
+            Fault::NewDisk { host } => self.harm(host, Harm::Destroyed, |_| true, SimDisk::replace),
             Fault::Broker { id, change: BrokerChange::Lose } => {
-                self.damage(&broker_host(*id), Harm::Destroyed, |_| true, SimDisk::replace)
+                self.harm(&broker_host(*id), Harm::Destroyed, |_| true, SimDisk::replace)
             }
             Fault::RemoveFiles { host } => self.remove_files(host, is_down),
             Fault::CopyDisk { host } => {
@@ -149,7 +149,7 @@ impl DiskFaults {
     }
 
     /// Lets `change` harm the replicas on a broker that `is_hit` selects.
-    fn damage(
+    fn harm(
         &self,
         host: &str,
         harm: Harm,
@@ -169,7 +169,7 @@ impl DiskFaults {
             disk.put_back();
             disk.sync_all();
         };
-        self.damage(host, harm, |_| true, restore)
+        self.harm(host, harm, |_| true, restore)
     }
 
     fn remove_files(&self, host: &str, is_down: bool) -> Injected {
@@ -180,7 +180,7 @@ impl DiskFaults {
                 disk.sync_all();
             }
         };
-        self.damage(host, if is_down { Harm::Destroyed } else { Harm::FilesRemoved }, |_| true, remove)
+        self.harm(host, if is_down { Harm::Destroyed } else { Harm::FilesRemoved }, |_| true, remove)
     }
 
     fn flip_any_bit(&self, host: &str, seed: u64) -> Injected {
@@ -207,7 +207,7 @@ impl DiskFaults {
         };
         // Like a snapshot, a missing file can look like a crash. A bad block goes unnoticed until it is read.
         let harm = if is_removed { Harm::RolledBack } else { Harm::CorruptMetadata };
-        self.damage(host, harm, |partition| owner.is_none_or(|owner| owner == partition), hit)
+        self.harm(host, harm, |partition| owner.is_none_or(|owner| owner == partition), hit)
     }
 
     /// Counts as injected if any log can be spared.
@@ -239,7 +239,7 @@ impl DiskFaults {
     fn corrupt(&self, host: &str, file: &Path, change: impl FnOnce(&SimDisk)) -> Injected {
         let owner = file.parent().and_then(partition_of);
         let harm = if corruption::is_segment(file) { Harm::Corrupt } else { Harm::CorruptMetadata };
-        self.damage(host, harm, |partition| owner.is_none_or(|owner| owner == partition), change)
+        self.harm(host, harm, |partition| owner.is_none_or(|owner| owner == partition), change)
     }
 
     fn unmount(&mut self, host: &str, data_dirs: &[&'static str]) -> Injected {

@@ -142,7 +142,7 @@ impl Kind {
     }
 
     /// Returns whether faults of this kind make replicas bad, in the sense of the fault model.
-    pub fn damages_disks(self) -> bool {
+    pub fn harms_disks(self) -> bool {
         self.destroys_disks() || matches!(self, Self::Bits | Self::Unmounted | Self::RemovedFiles)
     }
 

@@ -19,7 +19,7 @@ states! {
     Election = "another replica is elected from the ISR";
     ElectionFromElr = "a replica is elected from the ELR";
     Compared = "an unverified replica is elected cleanly";
-    DamagedLogOutranked = "a comparison passes over a log that has silently lost committed records";
+    IncompleteLogOutranked = "a comparison passes over a log that has silently lost committed records";
     TimedOut = "an election stops waiting for a replica";
     EpochsAbandoned = "a leader needs the controller to commit the records of an earlier epoch";
     UncleanElection = "an unclean election is held";

@@ -126,7 +126,7 @@ fn one_bad_replica_does_not_erase_two_good_ones() {
     for fault in [DiskFault::FlipBit { records: 1 }, DiskFault::PutBackBackup] {
         let mut steps = vec![Step::Backup(0), append(3), Step::Calm { rounds: 3 }, Step::CrashAll { last: 0 }];
         steps.extend([Step::Disk { brokers: 1, fault, restart: true }, Step::Calm { rounds: 3 }, Step::Recover]);
-        assert_passes(&setup(3, 2, Durability::Sync), &steps, State::DamagedLogOutranked, 1);
+        assert_passes(&setup(3, 2, Durability::Sync), &steps, State::IncompleteLogOutranked, 1);
     }
 }
 

@@ -195,9 +195,9 @@ impl World {
         let Some(leader) = new.leader.filter(|_| new.leader != old.leader) else { return };
         if new.unclean == old.unclean && old.last_known_elr.contains(&leader) {
             let mut short = old.log_ends.iter().filter(|end| index(end.log_end_offset) < self.committed.end());
-            let is_damaged =
+            let is_incomplete =
                 short.any(|end| old.is_candidate(end.broker) && old.condition(end.broker) == Default::default());
-            self.coverage.count_if(is_damaged, State::DamagedLogOutranked);
+            self.coverage.count_if(is_incomplete, State::IncompleteLogOutranked);
             return self.coverage.count(State::Compared);
         }
         if new.unclean == old.unclean {
