@@ -55,13 +55,13 @@ done
 [ -n "$address" ] || unsupported "a call without the broker's address"
 [ -z "$options" ] || [ "$action" = --create ] || unsupported "${options# } without --create"
 
-case "${tool%.sh}.sh $action" in
-  'kafka-topics.sh --list') print_field name '' topic list --bootstrap "$address" ;;
-  'kafka-topics.sh --create')
+case "${tool%.sh} $action" in
+  'kafka-topics --list') print_field name '' topic list --bootstrap "$address" ;;
+  'kafka-topics --create')
     # shellcheck disable=SC2086 # Topic names and configs have no spaces.
     exec /highwater topic create --bootstrap "$address" $options
     ;;
-  'kafka-cluster.sh cluster-id') print_field cluster_id 'Cluster ID: ' cluster describe --bootstrap "$address" ;;
-  'kafka-broker-api-versions.sh ' | 'nc -z') exec /highwater health "${address%%,*}" ;;
+  'kafka-cluster cluster-id') print_field cluster_id 'Cluster ID: ' cluster describe --bootstrap "$address" ;;
+  'kafka-broker-api-versions ' | 'nc -z') exec /highwater health "${address%%,*}" ;;
   *) unsupported "this call" ;;
 esac
