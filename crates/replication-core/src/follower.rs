@@ -86,7 +86,7 @@ pub struct Follower {
     high_watermark: Offset,
     /// The leader's high watermark in its last response. The log of this follower may end before it.
     leader_high_watermark: Offset,
-    /// The log has been neither empty nor eligible in this leader epoch; see [`Self::on_compacted_response`].
+    /// The log has been neither empty nor eligible while following this leader; see [`Self::on_compacted_response`].
     may_be_outdated: bool,
     needs_new_log: bool,
     violation: Option<Violation>,
@@ -110,6 +110,19 @@ impl Follower {
             needs_new_log: false,
             violation: None,
         }
+    }
+
+    /// Lets a copy of a compacted log go on where `previous` has left it, if its leader has led without a break.
+    ///
+    /// **Example**: two followers replace their logs. The controllers begin an epoch for each of them. If that ended
+    /// the copy of the other one, it would ask for a new log too, and so on without end.
+    #[must_use]
+    pub fn after(mut self, previous: Option<&Self>) -> Self {
+        let same_leader = previous.filter(|previous| {
+            previous.view.leader == self.view.leader && previous.view.leader_epoch.next() == self.view.leader_epoch
+        });
+        self.may_be_outdated &= same_leader.is_none_or(|previous| previous.may_be_outdated);
+        self
     }
 
     /// Returns the safety invariant that a response would have broken. That response has had no effects, and the caller

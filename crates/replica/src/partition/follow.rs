@@ -369,6 +369,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn an_unfinished_copy_goes_on_in_the_next_epoch_of_its_leader() {
+        let (mut test, tp) = begin_copy(4).await;
+        test.change(tp, |state| state.leader_epoch = state.leader_epoch.next()).await;
+        assert_eq!([(); 2].map(|()| send(&test, tp, None, 4)), [3, 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_restarted_replica_begins_again_only_if_it_lacks_committed_records() {
         for (high_watermark, end) in [(9, 0), (2, 3)] {
             let (test, tp) = begin_copy(2).await;

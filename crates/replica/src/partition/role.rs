@@ -234,6 +234,7 @@ impl LockedState {
         wakeups: &mut DeferredWakeups,
     ) {
         let high_watermark = self.high_watermark();
+        let previous = self.role.follower().cloned();
         self.end_role(partition, wakeups);
         self.waiting.notify(PartitionChange::ROLE, wakeups);
         let Some(log) = self.log.open_mut() else { return };
@@ -256,7 +257,7 @@ impl LockedState {
             partition = %partition.tp, epoch = %view.leader_epoch, %leader,
             "this broker follows the partition's leader"
         );
-        self.role.follow(follower);
+        self.role.follow(follower.after(previous.as_ref()));
         let change = FollowChange { partition: Arc::clone(partition), leader: Some(leader) };
         // Sending fails only while the broker stops.
         let _ = partition.context.following.send(change);

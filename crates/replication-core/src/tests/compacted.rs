@@ -50,6 +50,20 @@ fn a_log_that_has_been_eligible_in_this_leader_epoch_is_continued() {
 }
 
 #[test]
+fn a_copy_outlasts_a_leader_epoch_only_if_its_leader_has_led_without_a_break() {
+    let now = view(&[1], 7);
+    let epoch_before = |epochs: i32| e(now.leader_epoch.get() - epochs);
+    let cases =
+        [(1, 1, log(10, 10), false), (1, 1, log(10, 20), true), (3, 1, log(10, 10), true), (1, 2, log(10, 10), true)];
+    for (leader, epochs, began_with, needs_new_log) in cases {
+        let before = PartitionView { leader: Some(b(leader)), leader_epoch: epoch_before(epochs), ..now.clone() };
+        let mut follower = follower(&now).after(Some(&Follower::new(b(2), &before, began_with, o(10))));
+        respond(&mut follower, &next_records(90), true);
+        assert_eq!(follower.needs_new_log(), needs_new_log, "{before:?} {began_with:?}");
+    }
+}
+
+#[test]
 fn a_log_that_has_to_begin_again_is_kept_without_two_other_copies() {
     for view in [view(&[1], 7), PartitionView { unusable: vec![b(1), b(3)], ..view(&[1, 3], 7) }] {
         let mut follower = follower(&view);
