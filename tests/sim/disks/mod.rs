@@ -188,7 +188,6 @@ impl DiskWatch {
     /// Lets `remount` give `broker` its disk back. Logs that were withheld count again. Those that `is_replaced` selects
     /// and that have joined the ISR in the meantime are replaced by older ones.
     pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
-        self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = false);
         let returned: Vec<TopicPartition> = self
             .partitions
             .iter_mut()
@@ -200,6 +199,7 @@ impl DiskWatch {
             |partition| !returned.contains(&partition) && is_replaced(partition),
             remount,
         );
+        self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = false);
     }
 
     /// Exchanges the contents of two brokers' disks. The watch follows the contents, so that it does not take the logs
@@ -329,7 +329,10 @@ impl DiskWatch {
         });
         let has_flipped_epoch = |broker: BrokerId| watched.flipped_epochs.iter().any(|(id, _)| *id == broker);
         watched.ledger.repair(|impairment| {
+            // A corrupt batch returns with its disk, whatever the broker has fetched without that disk.
+            let is_away = impairment.harm == Harm::Corrupt && self.brokers[&impairment.broker].is_unmounted;
             matches!(impairment.harm, Harm::FilesRemoved | Harm::Corrupt)
+                && !is_away
                 && !has_flipped_epoch(impairment.broker)
                 && self.brokers[&impairment.broker].segments(partition).end() >= impairment.had
         });
