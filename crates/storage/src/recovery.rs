@@ -87,6 +87,31 @@ struct ScannedSegment {
     has_corrupt_tail: bool,
 }
 
+/// The segments that the scan has passed. Only the last one keeps its indexes in memory.
+#[derive(Default)]
+struct ScannedLog {
+    sealed: VecDeque<SealedSegment>,
+    last: Option<ScannedSegment>,
+}
+
+impl ScannedLog {
+    fn end(&self) -> Option<Offset> {
+        self.last.as_ref().map(|last| last.end).or(self.sealed.back().map(|sealed| sealed.end))
+    }
+}
+
+impl ScannedSegment {
+    fn to_sealed(&self) -> SealedSegment {
+        SealedSegment {
+            segment: Arc::clone(&self.segment),
+            end: self.end,
+            len: self.len,
+            max_timestamp: self.index.max_timestamp.unwrap_or(TimestampMs::NONE),
+            first_append_at: None,
+        }
+    }
+}
+
 /// Opens the log in `dir`, or creates it. Also returns the index files that were written, and are not synced yet.
 pub(crate) fn recover(
     disk: &dyn Disk,
@@ -191,18 +216,12 @@ impl Recovery<'_> {
                 remove_files(self.disk, &segment.paths())?;
                 continue;
             }
-            let len = self.disk.open(&segment.log_path(), OpenMode::Read)?.len()?;
-            let newest = time_index::TimeIndex::load(self.disk, &segment.path(time_index::EXTENSION))?.last();
-            let Some(newest) = newest.filter(|entry| u64::from(entry.relative) == end.distance_from(*base)) else {
-                return Ok(None);
+            let opened = match SealedSegment::open_by_seal(self.disk, &segment, end)? {
+                None => SealedSegment::open_by_index(self.disk, &segment, end)?,
+                opened => opened,
             };
-            sealed.push_back(SealedSegment {
-                segment,
-                end,
-                len,
-                max_timestamp: newest.max_timestamp,
-                first_append_at: None,
-            });
+            let Some(opened) = opened else { return Ok(None) };
+            sealed.push_back(opened);
         }
         let segment = Segment::new(self.dir.clone(), *last);
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite)?;
@@ -231,7 +250,7 @@ impl Recovery<'_> {
         bases: &[Offset],
         partition: TopicPartition,
         has_checkpoint: bool,
-    ) -> io::Result<Vec<ScannedSegment>> {
+    ) -> io::Result<ScannedLog> {
         let named = self.checkpoint.journal;
         let needs_previous = if has_checkpoint { self.names_previous_journal() } else { !bases.is_empty() };
         if !needs_previous {
@@ -246,7 +265,7 @@ impl Recovery<'_> {
         self.journaled = leftover.runs.into_iter().filter(|run| run.header.origin == origin).collect();
         self.has_journaled_batches = !self.journaled.is_empty();
         let segments = self.scan(bases)?;
-        let end = segments.last().map_or(Offset::ZERO, |scanned| scanned.end);
+        let end = segments.end().unwrap_or_default();
         if leftover.may_be_incomplete || journaled_to > Some(end) {
             reach::mark(Mark::JournalLeavesDoubt);
             tracing::error!(
@@ -282,11 +301,11 @@ impl Recovery<'_> {
     }
 
     /// Scans all segments in order. Truncates the log at the first fault above the recovery point, and notes the
-    /// corruption below it.
-    fn scan(&mut self, bases: &[Offset]) -> io::Result<Vec<ScannedSegment>> {
+    /// corruption below it. Segments that were sealed before the recovery point are not read.
+    fn scan(&mut self, bases: &[Offset]) -> io::Result<ScannedLog> {
         let start = self.checkpoint.start_offset;
         let recovery_point = self.checkpoint.recovery_point;
-        let mut segments: Vec<ScannedSegment> = Vec::new();
+        let mut segments = ScannedLog::default();
         let mut cut = false;
         for (index, &base) in bases.iter().enumerate() {
             let segment = Segment::new(self.dir.clone(), base);
@@ -297,7 +316,7 @@ impl Recovery<'_> {
             }
             // The end of the segments before this one. A log begins with its first segment, or at its start offset if
             // that segment is lost.
-            let expected = segments.last().map_or_else(|| base.min(start), |scanned: &ScannedSegment| scanned.end);
+            let expected = segments.end().unwrap_or(base.min(start));
             if !cut && base != expected && base.max(expected) > recovery_point {
                 reach::mark(Mark::TruncatedAtMissingSegment);
                 self.report.cut_because = Some(Fault::Offset { expected, found: base });
@@ -313,25 +332,47 @@ impl Recovery<'_> {
                 reach::mark(Mark::SyncedRangeMissing);
                 self.add_missing_range(&mut segments, expected, base)?;
             }
-            let scanned = self.scan_segment(segment, &bases[index + 1..], &mut cut)?;
-            segments.push(scanned);
+            self.seal_last(&mut segments)?;
+            if let Some(end) = next_base.filter(|end| *end < recovery_point)
+                && let Some(sealed) = SealedSegment::open_by_seal(self.disk, &segment, end)?
+            {
+                segments.sealed.push_back(sealed);
+                continue;
+            }
+            segments.last = Some(self.scan_segment(segment, &bases[index + 1..], &mut cut)?);
         }
-        self.check_end(segments.last())?;
-        let end = segments.last().map_or(start, |scanned| scanned.end);
+        self.check_end(segments.last.as_ref())?;
+        let end = segments.end().unwrap_or(start);
         if end < recovery_point {
             reach::mark(Mark::SyncedTailMissing);
             self.add_missing_range(&mut segments, end, recovery_point)?;
-            segments.push(self.empty_segment(recovery_point)?);
+            self.seal_last(&mut segments)?;
+            segments.last = Some(self.empty_segment(recovery_point)?);
         }
         // If the log was emptied and continued at another offset, a crash may have left old segments.
-        while segments.len() > 1 && segments[0].end <= start {
+        while let Some(old) = segments.sealed.pop_front_if(|old| old.end <= start) {
             reach::mark(Mark::InterruptedRestartFinished);
-            remove_files(self.disk, &segments.remove(0).segment.paths())?;
+            remove_files(self.disk, &old.segment.paths())?;
         }
-        if segments.is_empty() {
-            segments.push(self.empty_segment(start)?);
+        if segments.last.is_none() {
+            segments.last = Some(self.empty_segment(start)?);
         }
         Ok(segments)
+    }
+
+    /// Writes the indexes of the last segment, because another one follows it, and frees them.
+    fn seal_last(&mut self, segments: &mut ScannedLog) -> io::Result<()> {
+        let Some(mut last) = segments.last.take() else { return Ok(()) };
+        last.index.seal(last.segment.base, last.end);
+        // Corrupt ranges are not stored, so the next scan has to find them again.
+        if self.report.corruption.last().is_none_or(|range| range.end <= last.segment.base) {
+            last.index.times.seal(last.len);
+        }
+        if last.end > self.checkpoint.start_offset {
+            self.save_changed_indexes(&last)?;
+        }
+        segments.sealed.push_back(last.to_sealed());
+        Ok(())
     }
 
     /// Puts the log in doubt if it may have gone further than the recovery point and the segments. `last` is the last
@@ -358,13 +399,9 @@ impl Recovery<'_> {
 
     /// Notes that no file has a batch for offsets `from..to`, although they were synced. They become a corrupt range at
     /// the end of the segment before them, or in an empty segment.
-    fn add_missing_range(&mut self, segments: &mut Vec<ScannedSegment>, from: Offset, to: Offset) -> io::Result<()> {
-        if segments.is_empty() {
-            segments.push(self.empty_segment(from)?);
-        }
-        if let Some(last) = segments.last_mut() {
-            last.end = to;
-        }
+    fn add_missing_range(&mut self, segments: &mut ScannedLog, from: Offset, to: Offset) -> io::Result<()> {
+        let last = segments.last.take().map_or_else(|| self.empty_segment(from), Ok)?;
+        segments.last = Some(ScannedSegment { end: to, ..last });
         self.note_corruption(from, to);
         Ok(())
     }
@@ -403,27 +440,11 @@ impl Recovery<'_> {
         self.disk.sync_dir_blocking(self.dir)
     }
 
-    /// Writes the indexes that have changed, and makes the last segment the active one.
-    fn finish_segments(
-        &mut self,
-        mut segments: Vec<ScannedSegment>,
-    ) -> io::Result<(VecDeque<SealedSegment>, ActiveSegment)> {
-        let Some(last) = segments.pop() else {
+    /// Makes the last segment the active one.
+    fn finish_segments(&mut self, segments: ScannedLog) -> io::Result<(VecDeque<SealedSegment>, ActiveSegment)> {
+        let ScannedLog { sealed, last: Some(last) } = segments else {
             return Err(io::Error::other("recovery made no segment"));
         };
-        let mut sealed = VecDeque::new();
-        for mut scanned in segments {
-            scanned.index.seal(scanned.segment.base, scanned.end);
-            self.save_changed_indexes(&scanned)?;
-            let max_timestamp = scanned.index.max_timestamp.unwrap_or(TimestampMs::NONE);
-            sealed.push_back(SealedSegment {
-                segment: scanned.segment,
-                end: scanned.end,
-                len: scanned.len,
-                max_timestamp,
-                first_append_at: None,
-            });
-        }
         self.save_changed_indexes(&last)?;
         let file = self.disk.open(&last.segment.log_path(), OpenMode::ReadWrite)?;
         Ok((sealed, ActiveSegment::resume(last.segment, file, last.end, last.len, last.index)))

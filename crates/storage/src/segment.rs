@@ -157,6 +157,31 @@ pub(crate) struct SealedSegment {
 }
 
 impl SealedSegment {
+    /// Opens a segment that ends at offset `end`, without reading its batches. Returns `None` unless its time index is
+    /// sealed for that end and for the length of the file.
+    pub(crate) fn open_by_seal(disk: &dyn Disk, segment: &Arc<Segment>, end: Offset) -> io::Result<Option<Self>> {
+        let len = disk.open(&segment.log_path(), OpenMode::Read)?.len()?;
+        let last = TimeIndex::load_sealed_end(disk, &segment.path(time_index::EXTENSION), len);
+        Ok(last.and_then(|last| Self::ending_with(segment, end, len, last)))
+    }
+
+    /// Does the same by the whole time index, which need not be sealed.
+    pub(crate) fn open_by_index(disk: &dyn Disk, segment: &Arc<Segment>, end: Offset) -> io::Result<Option<Self>> {
+        let len = disk.open(&segment.log_path(), OpenMode::Read)?.len()?;
+        let last = TimeIndex::load(disk, &segment.path(time_index::EXTENSION))?.last();
+        Ok(last.and_then(|last| Self::ending_with(segment, end, len, last)))
+    }
+
+    fn ending_with(segment: &Arc<Segment>, end: Offset, len: u64, last: TimeEntry) -> Option<Self> {
+        (u64::from(last.relative) == end.distance_from(segment.base)).then(|| Self {
+            segment: Arc::clone(segment),
+            end,
+            len,
+            max_timestamp: last.max_timestamp,
+            first_append_at: None,
+        })
+    }
+
     pub(crate) fn base(&self) -> Offset {
         self.segment.base
     }
@@ -354,6 +379,7 @@ impl ActiveSegment {
             disk::trim(&*self.file, self.len)?;
         }
         self.index.seal(self.base(), self.end);
+        self.index.times.seal(self.len);
         self.save_indexes(disk)?;
         Ok(SealedSegment {
             segment: self.segment.clone(),

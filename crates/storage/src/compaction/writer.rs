@@ -118,6 +118,7 @@ impl SegmentWriter {
             self.file.set_modified(time)?;
         }
         self.index.seal(self.base, end);
+        self.index.times.seal(self.len);
         let [_, offsets, times] = &self.temporary;
         self.index.offsets.save(disk, offsets, 0)?;
         self.index.times.save(disk, times, 0)?;

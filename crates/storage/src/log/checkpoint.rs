@@ -6,9 +6,15 @@ use super::{Log, LogState};
 use crate::checkpoint::Checkpoint;
 use crate::disk;
 use crate::error::LogError;
+use crate::producers::Snapshots;
 
 /// A checkpoint is due once this many bytes were appended since the last one.
 const CHECKPOINT_BYTES: u64 = 16 << 20;
+/// A checkpoint writes a snapshot of the producers once the batches since the last one fill so many intervals of the
+/// index. That is 256 KiB by default.
+const SNAPSHOT_INDEX_INTERVALS: u64 = 16;
+/// The smallest ratio of those batches' size to the size of the snapshot.
+const SNAPSHOT_SAVING_MIN: u64 = 2;
 
 impl Log {
     /// Returns whether [`Log::checkpoint`] is due before its regular time. There are three reasons:
@@ -52,8 +58,22 @@ impl Log {
             log.request_flush();
             let changed = log.state_to_checkpoint() != *log.checkpoint.latest();
             log.save_indexes()?;
+            log.shorten_recovery();
             if changed || log.checkpoint.is_newer_unsynced() { log.write_checkpoint_to_sync() } else { Ok(()) }
         })
+    }
+
+    /// Lets a start after a crash skip the batches up to the log's end, if they are many: writes a snapshot of the
+    /// producers, and has it synced with the indexes.
+    fn shorten_recovery(&mut self) {
+        let interval = SNAPSHOT_INDEX_INTERVALS * u64::from(self.config.index_interval_bytes);
+        let snapshot_bytes = Snapshots::size_of(&self.producers.states) as u64;
+        let is_due = self.producers.bytes_since_snapshot >= interval.max(SNAPSHOT_SAVING_MIN * snapshot_bytes);
+        // Without disk space or a file descriptor, the next checkpoint tries again.
+        if is_due && !self.active.is_small() && self.write_producer_snapshot().is_ok() {
+            let [_, offsets, times] = self.active.segment.paths();
+            self.sync.add_closed_files([offsets, times]);
+        }
     }
 
     /// Writes the indexes of the active segment, unless it is small. Without disk space or a free file descriptor they

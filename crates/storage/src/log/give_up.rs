@@ -11,7 +11,7 @@ use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampM
 
 use super::Log;
 use super::heal::fillers;
-use super::producers::{Walked, walk_segment};
+use super::walk::{Walked, walk_segment};
 use crate::disk::{self, Disk};
 use crate::error::{CorruptRange, GiveUpError};
 use crate::producers::{LostMarkers, Markers, Placed};

@@ -34,6 +34,7 @@ mod sync_job;
 mod sync_state;
 mod truncate;
 mod upload;
+mod walk;
 
 pub use append::Appended;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
@@ -336,7 +337,7 @@ impl Log {
     pub fn note_high_watermark(&mut self, high_watermark: Offset) {
         self.checked(|log| {
             log.high_watermark = high_watermark.clamp(log.start, log.end_offset());
-            log.producers.states.on_high_watermark(log.high_watermark);
+            log.producers.on_high_watermark(log.high_watermark);
         });
     }
 
@@ -406,6 +407,7 @@ impl Log {
         self.checked(|log| {
             log.sync.free_batches_before(log.cache.aged_end());
             log.cache.drop_idle(log.end_offset());
+            log.producers.undo.shrink();
         });
     }
 

@@ -1,32 +1,34 @@
 //! The producer states of a log. They always agree with its batches: through appends, rolls, truncations and restarts
 //! (T3, T30).
 
+use std::collections::BTreeMap;
 use std::io;
 
-use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory, HEADER_LEN};
+use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TimestampType};
 
+use super::walk::{Walked, walk_segment_from};
 use super::{Appended, Log, ReadPlan};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{self, Disk, OpenMode};
 use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
 use crate::producers::{
-    AbortedTransaction, Gap, OngoingTransaction, ProducerDescription, ProducerStateError, ProducerStates,
-    SequenceCheck, Snapshots, marker_of,
+    AbortedTransaction, Gap, OngoingTransaction, ProducerDescription, ProducerGeneration, ProducerStateError,
+    ProducerStates, SequenceCheck, Snapshots, UndoList, marker_of,
 };
 use crate::scan::{Scanned, Scanner};
 use crate::segment::SealedSegment;
-
-/// No transaction marker is larger than this, also after compaction has given it a delete horizon.
-const MARKER_BYTES_MAX: usize = 96;
 
 #[derive(Debug, Default)]
 /// The producer states of a log, and their snapshots on the disk.
 pub(super) struct LogProducers {
     pub(super) states: ProducerStates,
     snapshots: Option<Snapshots>,
+    /// The size of the batches after the newest snapshot, which a start after a crash has to read.
+    pub(super) bytes_since_snapshot: u64,
+    pub(super) undo: UndoList,
     /// The batches that could not be read because they are corrupt. While there are any, the states are not written to
     /// snapshots. They are rebuilt once the corruption is healed.
     pub(super) gaps: Vec<Gap>,
@@ -53,11 +55,19 @@ impl LogProducers {
     /// Forgets the aborted transactions and the gaps before the log start offset `start`.
     pub(super) fn on_start_moved(&mut self, start: Offset) {
         self.states.on_start_moved(start);
+        self.undo.forget_before(start);
         self.gaps.retain(|gap| gap.range.end > start);
     }
 
+    pub(super) fn on_high_watermark(&mut self, high_watermark: Offset) {
+        self.states.on_high_watermark(high_watermark);
+        self.undo.forget_before(high_watermark);
+    }
+
     fn apply(&mut self, header: &BatchHeader, marker: Option<EndTransactionMarker>) {
+        self.bytes_since_snapshot += header.total_len() as u64;
         if header.producer_id != ProducerId::NONE {
+            self.undo.note_batch(&self.states, header);
             self.states.apply(header, marker);
             self.gaps.iter_mut().for_each(|gap| gap.observe(header, marker));
         }
@@ -125,6 +135,24 @@ impl Log {
     /// many it has forgotten.
     pub fn expire_producers(&mut self, has_gone: impl Fn(ProducerId) -> bool) -> usize {
         self.checked(|log| log.producers.states.expire(has_gone))
+    }
+
+    /// Stamps the producers of the next batches with `generation`. Returns the number of producers that the log knows.
+    pub fn begin_producer_generation(&mut self, generation: ProducerGeneration) -> usize {
+        self.checked(|log| {
+            log.producers.states.set_generation(generation);
+            log.producers.states.count()
+        })
+    }
+
+    /// Adds the producers without an open transaction to `counts`, by the generation in which they have last written.
+    pub fn count_producers(&self, counts: &mut BTreeMap<ProducerGeneration, usize>) {
+        self.producers.states.count_by_generation(counts);
+    }
+
+    /// Forgets the producers without an open transaction that have last written before `generation`.
+    pub fn forget_producers_before(&mut self, generation: ProducerGeneration) {
+        self.checked(|log| log.producers.states.forget_before(generation));
     }
 
     /// Encodes what the log remembers of batches before its start, for [`Self::restart_at`] of another replica.
@@ -200,8 +228,9 @@ impl Log {
         if !gaps.is_empty() {
             return Ok(());
         }
-        match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled) {
+        match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled, self.active.base()) {
             Ok(path) => {
+                self.producers.bytes_since_snapshot = 0;
                 self.sync.add_closed_files([path]);
                 self.sync.add_file_names();
             }
@@ -243,8 +272,22 @@ impl Log {
         self.sync.add_closed_files(unsynced.map(|at| Snapshots::path(&self.dir, at)));
     }
 
-    /// Rebuilds the producer states from the newest snapshot and the batches after it. This reads from the page cache,
-    /// usually no more than one segment.
+    /// Takes the batches from `end` on, which were just truncated, out of the producer states. This reads no batches
+    /// unless they were committed, or appended before the log was opened.
+    pub(super) fn truncate_producers(&mut self, end: Offset) -> io::Result<()> {
+        let LogProducers { states, snapshots, undo, gaps, is_outdated, .. } = &mut self.producers;
+        match snapshots {
+            Some(snapshots) if gaps.is_empty() && undo.undo_from(states, end) => {
+                snapshots.remove_after(&*self.disk, &self.dir, end)?;
+                *is_outdated = false;
+                Ok(())
+            }
+            _ => self.rebuild_producers(),
+        }
+    }
+
+    /// Rebuilds the producer states from the newest snapshot and the batches after it. Blocks while it reads them,
+    /// which are usually those since the last [checkpoint](Self::checkpoint).
     pub(super) fn rebuild_producers(&mut self) -> io::Result<()> {
         let end = self.end_offset();
         let mut snapshots = match self.producers.snapshots.take() {
@@ -258,12 +301,22 @@ impl Log {
         };
         self.drop_aborted_without_marker(&mut states, Offset::ZERO, from)?;
         let last_removed_marker = self.producers.last_removed_marker;
+        states.set_generation(self.producers.states.generation());
+        let undo = UndoList::beginning_at(from.max(self.high_watermark));
         let mut rebuilt =
-            LogProducers { states, snapshots: Some(snapshots), last_removed_marker, ..LogProducers::default() };
+            LogProducers { states, snapshots: Some(snapshots), undo, last_removed_marker, ..LogProducers::default() };
         let mut corrupt = Vec::new();
         let active = self.segment_at(end);
         for sealed in self.sealed.iter().chain(std::iter::once(&active)).filter(|sealed| sealed.end > from) {
-            walk_segment(&*self.disk, sealed, |walked| match walked {
+            let first = if from <= sealed.base() {
+                (sealed.base(), 0)
+            } else if sealed.base() == active.base() {
+                self.active.index.offsets.floor(sealed.base(), from)
+            } else {
+                OffsetIndex::load(&*self.disk, &sealed.segment.path(index::EXTENSION), sealed.len)?
+                    .floor(sealed.base(), from)
+            };
+            walk_segment_from(&*self.disk, sealed, first, |walked| match walked {
                 Walked::Batch(header, marker) if header.base_offset >= from => rebuilt.apply(&header, marker),
                 Walked::Batch(..) => {}
                 Walked::Corrupt { range, may_have_markers } => {
@@ -360,7 +413,10 @@ impl Log {
 
     /// Replaces the producer states of an empty log by `states`, which are those of the snapshot at its start.
     pub(super) fn restart_producers(&mut self, states: ProducerStates) -> io::Result<()> {
+        let generation = self.producers.states.generation();
         self.producers.states = states;
+        self.producers.states.set_generation(generation);
+        self.producers.undo = UndoList::beginning_at(self.start);
         self.producers.gaps.clear();
         self.keep_only_snapshot_at_start()
     }
@@ -419,48 +475,4 @@ fn missing_markers(
         }
     }
     Ok(missing)
-}
-
-/// A part of a segment.
-pub(super) enum Walked {
-    /// An intact batch, with the transaction marker in it.
-    Batch(BatchHeader, Option<EndTransactionMarker>),
-    /// Offsets that can't be read. `may_have_markers` is false if they are one batch that is too large for a marker.
-    Corrupt { range: CorruptRange, may_have_markers: bool },
-}
-
-/// Passes all parts of a segment to `visit`, in order.
-pub(super) fn walk_segment(disk: &dyn Disk, sealed: &SealedSegment, mut visit: impl FnMut(Walked)) -> io::Result<()> {
-    let file = disk.open(&sealed.segment.log_path(), OpenMode::Read)?;
-    // CRCs are checked here. Otherwise a corrupt header could be applied, or good batches beside it be taken for
-    // corrupt.
-    let mut scanner = Scanner::new(&*file, 0, sealed.base(), sealed.len).with_end_offset(Some(sealed.end));
-    loop {
-        match scanner.next().inspect_err(|error| sealed.segment.note_read_error(error))? {
-            Scanned::Batch { header, position } => {
-                let marker = if header.attributes.is_control() {
-                    Batch::from_bytes(scanner.batch_bytes(position, &header)?).ok().as_ref().and_then(marker_of)
-                } else {
-                    None
-                };
-                visit(Walked::Batch(header, marker));
-            }
-            Scanned::End if scanner.expected_offset() == sealed.end => return Ok(()),
-            Scanned::End | Scanned::Bad(_) => {
-                let next = scanner.find_next_good_batch(sealed.end)?;
-                let (position, end) = next.unwrap_or((sealed.len, sealed.end));
-                let range = CorruptRange { start: scanner.expected_offset(), end };
-                let bytes = position - scanner.position();
-                // The header has no valid CRC. It is believed only if the next good batch confirms both of its lengths.
-                let is_one_data_batch = |header: BatchHeader| {
-                    (header.base_offset, header.next_offset(), header.total_len() as u64) == (range.start, end, bytes)
-                        && (header.last_offset_delta > 0 || header.total_len() > MARKER_BYTES_MAX)
-                };
-                let head = file.read_at(scanner.position(), HEADER_LEN)?;
-                let may_have_markers = !BatchHeader::parse(&head).is_ok_and(is_one_data_batch);
-                visit(Walked::Corrupt { range, may_have_markers });
-                scanner.seek(position, end);
-            }
-        }
-    }
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use highwater_types::reach::{self, Mark};
 
-use super::producers::{Walked, walk_segment};
+use super::walk::{Walked, walk_segment};
 use super::{HealJob, Log};
 use crate::disk::{self, OpenMode, read_with_filler};
 use crate::error::{CorruptRange, LogError};

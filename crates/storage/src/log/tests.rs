@@ -9,6 +9,7 @@ mod descriptors;
 mod doubt;
 mod flipped_bits;
 mod giving_up;
+mod large;
 mod producers;
 mod reading;
 mod recovery;
@@ -188,6 +189,11 @@ impl Fixture {
         let files = self.hardware.files();
         let logs = files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "log"));
         logs.map(|path| path.file_stem().unwrap().to_str().unwrap().parse().unwrap()).collect()
+    }
+
+    /// Makes the next truncation rebuild the producer states from the disk.
+    fn drop_undo_list(&mut self) {
+        self.log.producers.undo.forget_before(self.log.end_offset());
     }
 
     /// Empties the cache, as if every append were long ago.

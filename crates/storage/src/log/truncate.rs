@@ -7,7 +7,7 @@ use highwater_record::EpochHistory;
 use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
-use super::producers::{Walked, walk_segment};
+use super::walk::{Walked, walk_segment};
 use super::{Log, remove_files};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{self, OpenMode};
@@ -29,7 +29,7 @@ impl Log {
     /// 3. The leader responds that epoch 3 ends at offset 100. So broker 1 calls `truncate_to(100)`, and offsets 100 to
     /// 104, which only it has, are gone.
     ///
-    /// This reads the batches around `offset` from the page cache. It blocks on a small fsync only if it truncates
+    /// This reads the batches around `offset`. It blocks on a small fsync only if it truncates
     /// below the high watermark of the checkpoint. That takes an unclean election, or a compacted log that is
     /// fetched again.
     ///
@@ -156,7 +156,7 @@ impl Log {
         self.producers.is_outdated = true;
         let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
         self.check_io(trimmed)?;
-        let learned = self.rebuild_producers();
+        let learned = self.truncate_producers(end);
         self.check_io(learned)
     }
 

@@ -40,6 +40,7 @@ impl ProducerState {
             // The offset of an earlier marker is not known. But without one, the producer would not count as transactional,
             // and its next batch would discard this state.
             last_marker: if has_later_marker { last_deleted } else { self.last_marker },
+            last_write: self.last_write,
         })
     }
 }

@@ -2,8 +2,8 @@
 //! transactions are open.
 //!
 //! The state follows from the batches alone ([`ProducerStates::apply`]), so every replica has the same. Leaders and
-//! followers update it as they append. Recovery and truncation rebuild it from a snapshot and the batches after it
-//! (T30). The rules are those of KIP-98, KIP-360 and KIP-890.
+//! followers update it as they append. A truncation takes uncommitted batches out again ([`undo`]). Recovery rebuilds the
+//! state from a snapshot and the batches after it (T30). The rules are those of KIP-98, KIP-360 and KIP-890.
 //!
 //! **Example: a marker raises the producer epoch.** Producer 7 has epoch 0, and writes offsets 10 and 11 in a
 //! transaction. The coordinator commits it with a marker at offset 12, which has epoch 1. From then on batches with
@@ -27,13 +27,17 @@ mod deleted;
 mod gap;
 mod invariants;
 mod lost_markers;
+mod recency;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 pub(crate) use gap::Gap;
 pub(crate) use lost_markers::{LostMarkers, Markers, Placed};
+pub use recency::ProducerGeneration;
 pub(crate) use snapshot::Snapshots;
+pub(crate) use undo::UndoList;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -77,6 +81,7 @@ struct ProducerState {
     transaction_start: Option<Offset>,
     /// The offset of its last transaction marker. Below the log start, it may be another offset of the producer.
     last_marker: Option<Offset>,
+    last_write: recency::LastWrite,
 }
 
 impl ProducerState {
@@ -88,6 +93,7 @@ impl ProducerState {
             batches: VecDeque::new(),
             transaction_start: None,
             last_marker: None,
+            last_write: recency::LastWrite::default(),
         }
     }
 
@@ -214,6 +220,8 @@ pub struct ProducerStates {
     ended: BTreeMap<Offset, Offset>,
     /// The aborted transactions, in the order of their markers.
     aborted: Vec<ListedAborted>,
+    /// The stamp for the producers of the next batches.
+    current: recency::LastWrite,
 }
 
 /// Returns the sequence number that comes `records` after `sequence`. Sequence numbers wrap to 0 after `i32::MAX`.
@@ -315,7 +323,7 @@ impl ProducerStates {
         if id == ProducerId::NONE {
             return;
         }
-        if self.producers.len() >= PRODUCERS_MAX + PRODUCERS_SLACK && !self.producers.contains_key(&id) {
+        if self.is_full_for(id) {
             self.forget_oldest();
         }
         let producer = self.producers.entry(id).or_insert_with(|| ProducerState::new(header));
@@ -327,6 +335,7 @@ impl ProducerStates {
             producer.batches.clear();
         }
         producer.last_timestamp = header.max_timestamp;
+        producer.last_write = self.current;
         if header.attributes.is_control() {
             let Some(marker) = marker else { return };
             producer.coordinator_epoch = producer.coordinator_epoch.max(marker.coordinator_epoch);
@@ -358,6 +367,11 @@ impl ProducerStates {
         if header.attributes.is_transactional() {
             self.open.insert(*producer.transaction_start.get_or_insert(header.base_offset));
         }
+    }
+
+    /// Returns whether a batch of this producer would exceed the number of producers that a partition remembers.
+    fn is_full_for(&self, id: ProducerId) -> bool {
+        self.producers.len() >= PRODUCERS_MAX + PRODUCERS_SLACK && !self.producers.contains_key(&id)
     }
 
     /// Forgets the producers that have not written for longest, until [`PRODUCERS_MAX`] are left. Those with an open

@@ -41,6 +41,11 @@ impl Snapshots {
         dir.join(format!("{:020}.{EXTENSION}", offset.get()))
     }
 
+    /// Returns about how many bytes a snapshot of `states` has.
+    pub(crate) fn size_of(states: &ProducerStates) -> usize {
+        64 + states.producers.len() * 72 + states.aborted.len() * 32
+    }
+
     /// Returns the offsets of the snapshots, ascending.
     pub(crate) fn offsets(&self) -> &[Offset] {
         &self.offsets
@@ -85,7 +90,8 @@ impl Snapshots {
     /// Writes a snapshot. Returns the path of the file, which has to be synced with its directory.
     ///
     /// Older ones are removed, except the one before it, and those from the newest one below `settled` on. A power loss
-    /// or a truncation can take later ones away, and that one is then the only one that knows of deleted batches.
+    /// or a truncation can take later ones away, and that one is then the only one that knows of deleted batches. The
+    /// newest one up to `active_base` stays too, so that no truncation in the active segment has to read earlier ones.
     ///
     /// An intact snapshot at the same offset stays as it is. It may be the only one that knows of deleted batches, and a
     /// crash while it is overwritten would destroy it.
@@ -96,6 +102,7 @@ impl Snapshots {
         (offset, epoch_before): (Offset, LeaderEpoch),
         states: &ProducerStates,
         settled: Offset,
+        active_base: Offset,
     ) -> io::Result<PathBuf> {
         let path = Self::path(dir, offset);
         let is_listed = self.offsets.last() == Some(&offset);
@@ -111,8 +118,13 @@ impl Snapshots {
         if !is_listed {
             self.offsets.push(offset);
         }
-        while self.offsets.len() > 2 && self.offsets[1] < settled {
-            self.remove(disk, dir, 0)?;
+        let mut index = 0;
+        while self.offsets.len() > index + 2 && self.offsets[index + 1] < settled {
+            if self.offsets[index] <= active_base && active_base < self.offsets[index + 1] {
+                index += 1;
+            } else {
+                self.remove(disk, dir, index)?;
+            }
         }
         Ok(path)
     }
@@ -168,7 +180,7 @@ impl Snapshots {
 }
 
 pub(super) fn encode(epoch_before: LeaderEpoch, states: &ProducerStates) -> Vec<u8> {
-    let mut out = Vec::with_capacity(64 + states.producers.len() * 64 + states.aborted.len() * 32);
+    let mut out = Vec::with_capacity(Snapshots::size_of(states));
     out.put_u32(MAGIC);
     out.put_u16(VERSION);
     out.put_i32(epoch_before.get());
@@ -263,7 +275,16 @@ fn decode_producer(at: &mut &[u8]) -> Option<ProducerState> {
             append_time: Some(TimestampMs::new(at.try_get_i64().ok()?)).filter(|time| *time != TimestampMs::NONE),
         });
     }
-    Some(ProducerState { epoch, coordinator_epoch, last_timestamp, batches, transaction_start, last_marker })
+    let last_write = super::recency::LastWrite::default();
+    Some(ProducerState {
+        epoch,
+        coordinator_epoch,
+        last_timestamp,
+        batches,
+        transaction_start,
+        last_marker,
+        last_write,
+    })
 }
 
 #[cfg(test)]

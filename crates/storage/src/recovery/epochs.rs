@@ -14,7 +14,7 @@ use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 
 use super::replay::Replay;
-use super::{Recovery, ScannedSegment};
+use super::{Recovery, ScannedLog, ScannedSegment};
 use crate::checkpoint::Checkpoint;
 use crate::disk::OpenMode;
 use crate::epoch_file::Replayed;
@@ -121,7 +121,7 @@ impl Recovery<'_> {
     ///
     /// A torn write can't take the epoch of a synced batch from the file. If one is gone, the disk is at fault, and
     /// nothing shows a flipped bit in the epoch of a batch any more.
-    pub(super) fn rebuild_epochs(&mut self, segments: &[ScannedSegment]) -> io::Result<()> {
+    pub(super) fn rebuild_epochs(&mut self, segments: &ScannedLog) -> io::Result<()> {
         let rebuilt = self.epochs_from_batches(segments)?;
         let Checkpoint { start_offset, recovery_point, .. } = self.checkpoint;
         let starts = rebuilt.entries().iter().map(|(_, start)| start_offset.max(*start));
@@ -133,9 +133,9 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    fn epochs_from_batches(&self, segments: &[ScannedSegment]) -> io::Result<EpochHistory> {
+    fn epochs_from_batches(&self, segments: &ScannedLog) -> io::Result<EpochHistory> {
         let mut epochs = EpochHistory::new();
-        for scanned in segments {
+        for scanned in segments.sealed.iter().cloned().chain(segments.last.iter().map(ScannedSegment::to_sealed)) {
             let file = self.disk.open(&scanned.segment.log_path(), OpenMode::Read)?;
             let mut scanner = Scanner::new(&*file, 0, scanned.segment.base, scanned.len).headers_only();
             loop {

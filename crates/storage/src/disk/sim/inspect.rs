@@ -43,6 +43,11 @@ impl SimDisk {
         self.state().tree.files_in(directory, view)
     }
 
+    /// Returns the number of bytes that were read since the last call.
+    pub fn take_bytes_read(&self) -> u64 {
+        std::mem::take(&mut self.state().bytes_read)
+    }
+
     /// From now on, keeps a copy of the affected directory before each call that `filter` selects.
     pub fn watch_discards(&self, filter: DiscardFilter) {
         self.state().discard_filter = Some(filter);

@@ -104,6 +104,7 @@ struct SimState {
     /// The number of calls that still succeed in this run; `None`: no limit.
     calls_left: Option<u64>,
     syncs: u64,
+    bytes_read: u64,
     /// The number of syncs after which the file's pages left the page cache.
     evictions: u64,
     /// The number of files that the current run has open, and the limit.
@@ -136,6 +137,7 @@ impl SimDisk {
             time: None,
             calls_left: None,
             syncs: 0,
+            bytes_read: 0,
             evictions: 0,
             open_files: 0,
             open_files_max: usize::MAX,

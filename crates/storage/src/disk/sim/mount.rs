@@ -231,7 +231,9 @@ impl DiskFile for SimFile {
             if is_bad || SimState::is_hit(&state.faults.fail_reads, &self.path) {
                 return Err(failed_read(io::Error::other("simulated: the device failed to read")));
             }
-            Ok(state.tree.content(self.node).read(offset, len))
+            let bytes = state.tree.content(self.node).read(offset, len);
+            state.bytes_read += bytes.len() as u64;
+            Ok(bytes)
         })
     }
 

@@ -224,6 +224,7 @@ fn a_log_asks_for_a_new_copy_if_the_snapshots_with_its_deleted_batches_are_corru
 fn a_truncation_notices_that_the_snapshots_were_removed_while_the_log_was_open() {
     let mut f = with_unsynced_segments(0);
     f.hardware.remove_files(is_snapshot);
+    f.drop_undo_list();
     f.log.truncate_to(offset(17)).unwrap();
     assert!(f.log.has_lost_state());
 }
@@ -243,10 +244,15 @@ fn without_snapshots() -> Fixture {
 }
 
 #[test]
-fn a_log_asks_for_a_new_copy_if_it_truncates_before_its_deleted_batches_are_stored() {
-    let mut f = without_snapshots();
-    f.log.truncate_to(offset(2)).unwrap();
-    assert!(f.log.has_lost_state());
+fn a_log_asks_for_a_new_copy_if_it_rebuilds_its_producers_before_its_deleted_batches_are_stored() {
+    for can_undo in [false, true] {
+        let mut f = without_snapshots();
+        if !can_undo {
+            f.drop_undo_list();
+        }
+        f.log.truncate_to(offset(2)).unwrap();
+        assert_eq!(f.log.has_lost_state(), !can_undo);
+    }
 }
 
 #[test]

@@ -40,6 +40,7 @@ fn a_truncation_that_finds_the_files_removed_is_completed_by_their_restoration()
         if removes_directory {
             crate::data_dir::remove_directory(&*f.hardware.mount(), Path::new(DIR)).unwrap();
         }
+        f.drop_undo_list();
         f.log.truncate_to(offset(2)).unwrap_err();
         f.log.restore_files().unwrap();
         assert_eq!((f.log.end_offset(), f.log.durable_offset()), (offset(2), offset(2)));

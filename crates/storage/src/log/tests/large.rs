@@ -1,0 +1,98 @@
+//! The bytes that a large log reads for a truncation and for a start.
+
+use highwater_types::ProducerId;
+
+use super::producers::{end_of, numbered};
+use super::*;
+use crate::{ProducerGeneration, SequenceCheck};
+
+const KIB: u64 = 1 << 10;
+
+/// Returns a committed log of `kib` KiB, in segments of `segment_kib`.
+fn filled(kib: u64, segment_kib: u64) -> Fixture {
+    let mut f = Fixture::with(|config| (config.segment_bytes, config.index_interval_bytes) = (segment_kib * KIB, 1024));
+    f.append(numbered(1, 0, 0, 1, false));
+    (0..kib as i64 / 2).for_each(|time| _ = f.append(batch(1, 2000, time)));
+    f.commit();
+    f
+}
+
+fn is_duplicate(f: &Fixture, batch: &Batch) -> bool {
+    matches!(f.log.check_producer(batch.header()), Ok(SequenceCheck::Duplicate(_)))
+}
+
+#[test]
+fn a_truncation_of_uncommitted_batches_reads_only_the_place_of_the_cut() {
+    let mut f = filled(512, 4096);
+    f.append(numbered(2, 0, 0, 1, true));
+    (0..256).for_each(|time| _ = f.append(batch(1, 2000, time)));
+    let (end, before) = (f.log.end_offset(), f.log.producer_states().clone());
+    f.log.note_high_watermark(end);
+    f.append(numbered(1, 0, 1, 1, false));
+    f.log.append_marker(&end_of(2, 1, false), EPOCH, ms(0)).unwrap();
+    f.append(numbered(3, 0, 0, 1, true));
+    f.hardware.take_bytes_read();
+    f.log.truncate_to(end).unwrap();
+    assert!(f.hardware.take_bytes_read() < 16 * KIB);
+    assert_eq!(*f.log.producer_states(), before);
+}
+
+#[test]
+fn a_truncation_of_committed_batches_begins_at_the_snapshot_of_its_segment() {
+    let mut f = filled(1000, 512);
+    for sequence in 1..=4 {
+        f.append(numbered(1, 0, sequence, 400, false));
+        f.commit();
+    }
+    let (base, inside) = (*f.segments().last().unwrap(), f.log.end_offset().plus(-1200));
+    assert!(base < inside.get());
+    f.hardware.take_bytes_read();
+    f.log.truncate_to(offset(base + 1)).unwrap();
+    assert!(f.hardware.take_bytes_read() < 128 * KIB);
+    assert!(is_duplicate(&f, &numbered(1, 0, 0, 1, false)));
+}
+
+#[test]
+fn a_start_reads_no_more_of_a_long_log_than_of_a_short_one() {
+    let starts: [fn(&mut Fixture); 3] =
+        [|f| f.reopen(Crash::Process), |f| f.reopen(Crash::PowerLosingAll), Fixture::restart_in_order];
+    for start in starts {
+        let mut f = filled(8 * 512 + 400, 512);
+        f.append(numbered(2, 0, 0, 1, false));
+        f.sync();
+        let (segments, end) = (f.segments(), f.log.end_offset());
+        f.hardware.take_bytes_read();
+        start(&mut f);
+        let read = f.hardware.take_bytes_read();
+        assert!(read < 32 * KIB, "{read}");
+        assert_eq!((f.segments(), f.log.end_offset(), f.log.corruption()), (segments, end, None));
+        assert!([1, 2].iter().all(|id| is_duplicate(&f, &numbered(*id, 0, 0, 1, false))));
+    }
+}
+
+#[test]
+fn each_start_after_a_crash_finds_a_sealed_segment_that_is_too_short() {
+    let mut f = filled(400, 128);
+    let file = f.hardware.mount().open(&f.path(0, "log"), crate::OpenMode::ReadWrite).unwrap();
+    file.truncate(100 * KIB).unwrap();
+    for _ in 0..2 {
+        f.reopen(Crash::Process);
+        assert_eq!(f.log.corruption().map(|range| range.end.get()), Some(f.segments()[1]));
+    }
+}
+
+#[test]
+fn producers_are_forgotten_by_their_last_batch_unless_they_have_an_open_transaction() {
+    let mut f = Fixture::new();
+    for (generation, batch) in [(1, (1, 0, false)), (1, (2, 0, false)), (1, (3, 0, true)), (2, (1, 1, false))] {
+        let (id, sequence, is_transactional) = batch;
+        f.log.begin_producer_generation(ProducerGeneration(generation));
+        f.append(numbered(id, 0, sequence, 1, is_transactional));
+    }
+    let mut counts = std::collections::BTreeMap::new();
+    f.log.count_producers(&mut counts);
+    assert_eq!(counts, [(ProducerGeneration(1), 1), (ProducerGeneration(2), 1)].into());
+    f.log.forget_producers_before(ProducerGeneration(2));
+    let left: Vec<_> = f.log.producers().iter().map(|known| known.producer_id).collect();
+    assert_eq!(left, [1, 3].map(ProducerId::new));
+}
