@@ -43,13 +43,29 @@ pub struct ProducerIdentity {
     pub epoch: ProducerEpoch,
 }
 
-/// Records to append as one batch: either all of them are written, or none.
+/// Records to append. Either all of them are written, or none, except where [`Shard::may_split`] allows otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// The producer in whose transaction the records are written. They take effect only once that transaction commits.
     /// `None`: the records take effect immediately.
     pub transaction_of: Option<ProducerIdentity>,
     pub records: Vec<CoordinatorRecord>,
+}
+
+impl Write {
+    /// Returns the records of each batch. A batch ends at the first place after `bytes_min` where `S` allows it.
+    pub fn batches<S: Shard>(&self, bytes_min: usize) -> Vec<&[CoordinatorRecord]> {
+        let mut bytes = 0;
+        let is_same_batch = |before: &CoordinatorRecord, after: &CoordinatorRecord| {
+            bytes += before.key.len() + before.value.as_ref().map_or(0, Bytes::len);
+            let is_split = bytes >= bytes_min && S::may_split(before, after);
+            if is_split {
+                bytes = 0;
+            }
+            !is_split
+        };
+        self.records.chunk_by(is_same_batch).collect()
+    }
 }
 
 /// A transaction marker in a coordinator's partition: the producer's transaction has ended there.
@@ -137,6 +153,12 @@ pub trait Shard {
 
     /// Handles a change of the cluster's topics. `topics` are all that exist now.
     fn on_topics(&mut self, now: Now, topics: &Topics) -> Effects<Self::Response, Self::Error, Self::Action>;
+
+    /// Returns whether the log may end between these two records of one [`Write`]. A shard whose writes grow with its
+    /// state has to allow that somewhere, because followers don't accept batches of any size.
+    fn may_split(_before: &CoordinatorRecord, _after: &CoordinatorRecord) -> bool {
+        false
+    }
 }
 
 /// Returns the partition of the internal topic that holds a group id or a transactional id. The number of partitions is

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_coordination::{Effects, Now, RequestId, Shard, Write};
+use highwater_coordination::{CoordinatorRecord, Effects, Now, ProducerIdentity, RequestId, Shard, Write};
 use highwater_record::{Batch, BatchBuilder, BatchError, Compression};
 use highwater_replica::partition::{
     ChangedPartitions, OwnAppend, Partition, PartitionChange, PartitionError, Subscription, TransactionEnd,
@@ -28,6 +28,9 @@ use super::{CallError, CoordinatorAction, MarkerRejected};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time of work on calls after which other tasks get a turn. One join of a large group can take as long.
 pub(super) const TURN: Duration = Duration::from_millis(5);
+
+/// The size from which the records of one call are split into several batches, where the shard allows it.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// Tells callers whether a shard takes requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -439,28 +442,34 @@ impl<S: Shard> LoadedShard<S> {
     }
 
     fn append_and_replay(&mut self, write: &Write) -> Result<(), MustDiscard> {
-        let base_offset = self.append(self.build_batch(write))?;
-        for (index, record) in (0..).zip(&write.records) {
-            if let Err(error) = self.shard.replay(base_offset.plus(index), write.transaction_of, record) {
-                tracing::error!(
-                    partition = %self.partition.tp(),
-                    %error,
-                    "a coordinator can't read a record that it has just written; discarding its state"
-                );
-                return Err(MustDiscard);
+        for records in write.batches::<S>(BATCH_BYTES) {
+            let base_offset = self.append(self.build_batch(write.transaction_of, records))?;
+            for (index, record) in (0..).zip(records) {
+                if let Err(error) = self.shard.replay(base_offset.plus(index), write.transaction_of, record) {
+                    tracing::error!(
+                        partition = %self.partition.tp(),
+                        %error,
+                        "a coordinator can't read a record that it has just written; discarding its state"
+                    );
+                    return Err(MustDiscard);
+                }
             }
         }
         Ok(())
     }
 
-    fn build_batch(&self, write: &Write) -> Result<Batch, BatchError> {
+    fn build_batch(
+        &self,
+        transaction_of: Option<ProducerIdentity>,
+        records: &[CoordinatorRecord],
+    ) -> Result<Batch, BatchError> {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        if let Some(producer) = write.transaction_of {
+        if let Some(producer) = transaction_of {
             builder.set_producer(producer.id, producer.epoch, Sequence::NONE);
             builder.set_transactional(true);
         }
         let timestamp = self.context.clock.timestamp();
-        for record in &write.records {
+        for record in records {
             builder.append(timestamp, Some(&record.key), record.value.as_deref(), &[])?;
         }
         Batch::from_bytes(builder.build()?)

@@ -316,6 +316,14 @@ fn first_partitions(id: &GroupId, counts: &BTreeMap<TopicId, u32>) -> Coordinato
     record(&key(Kind::FirstPartitions, id), (!counts.is_empty()).then(|| value.encode_to_vec()))
 }
 
+/// Returns whether the state is consistent with only the first of two records: they are of different groups, or each
+/// deletes a committed offset. The next coordinator deletes the other offsets of a deleted topic.
+pub(super) fn are_independent(one: &CoordinatorRecord, other: &CoordinatorRecord) -> bool {
+    let (Ok(one_key), Ok(other_key)) = (Key::decode(&*one.key), Key::decode(&*other.key)) else { return false };
+    let deletes_offset = |record: &CoordinatorRecord, key: &Key| record.value.is_none() && key.kind() == Kind::Offset;
+    one_key.group != other_key.group || (deletes_offset(one, &one_key) && deletes_offset(other, &other_key))
+}
+
 /// Returns the records that change the group from `old` to `new`.
 pub(super) fn changes(id: &GroupId, old: &Group, new: &Group) -> Vec<CoordinatorRecord> {
     new.check_change(id, old);
@@ -462,4 +470,23 @@ fn parse_member(value: MemberValue, patterns: &mut CompiledPatterns) -> Result<M
         classic: value.classic.map(classic).map(Arc::new),
         share_session_timeout: value.share_session_timeout_ms.map(Duration::from_millis),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Write;
+    use crate::group::GroupShard;
+
+    #[test]
+    fn a_large_write_is_split_between_groups_and_between_deleted_offsets() {
+        let [one, other] = ["one", "other"].map(|id| GroupId::new(id).unwrap());
+        let deleted =
+            |id, index| offset(id, &TopicPartition::new(TopicId::from_u128(7), PartitionId::new(index)), None);
+        let target = |member: &str| record(&member_key(Kind::Target, &one, &MemberId::new(member).unwrap()), None);
+        let records = vec![target("a"), target("b"), deleted(&one, 0), deleted(&one, 1), deleted(&other, 0)];
+        let write = Write { transaction_of: None, records };
+        let sizes = |bytes| write.batches::<GroupShard>(bytes).iter().map(|batch| batch.len()).collect::<Vec<_>>();
+        assert_eq!([sizes(1), sizes(1 << 20)], [vec![3, 1, 1], vec![5]]);
+    }
 }

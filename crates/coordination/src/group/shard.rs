@@ -469,4 +469,8 @@ impl Shard for GroupShard {
         let before = std::mem::replace(&mut self.topics, topics.clone());
         write_only(self.topic_change_records(Some(&before)))
     }
+
+    fn may_split(before: &CoordinatorRecord, after: &CoordinatorRecord) -> bool {
+        record::are_independent(before, after)
+    }
 }

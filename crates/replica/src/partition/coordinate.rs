@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use highwater_coordination::ProducerIdentity;
-use highwater_record::{Batch, EpochHistory};
+use highwater_record::{Batch, BatchError, EpochHistory};
 use highwater_storage::{Appended, ReadError, ReadPlan};
-use highwater_types::{LeaderEpoch, Offset};
+use highwater_types::{BATCH_BYTES_MAX, LeaderEpoch, Offset};
 
 use super::leader_append::{LeaderRecords, check_min_isr};
 use super::{Acks, DeferredWakeups, LockedState, Partition, PartitionError, TransactionGuard};
@@ -114,6 +114,11 @@ impl LockedState {
         wakeups: &mut DeferredWakeups,
     ) -> Result<OwnAppend, PartitionError> {
         self.check_append_own(partition, epoch)?;
+        // No follower could fetch a larger batch, nor anything after it.
+        let (size, limit) = (batch.bytes().len(), BATCH_BYTES_MAX as usize);
+        if size > limit {
+            return Err(BatchError::BatchTooLarge { at: 0, size, limit }.into());
+        }
         // T33: a record that arrives after the end of its transaction would open a new transaction, which nobody would
         // end.
         self.log.get()?.check_producer(batch.header())?;
