@@ -13,8 +13,7 @@ pub struct ControllerConfig {
     /// The section `[controller]` of the configuration file. `voters` has all voters of a new cluster, with this
     /// controller among them, unless it joins. It is ignored once this controller has a Raft log.
     pub settings: ControllerSettings,
-    /// The most bytes of metadata records in one message to a broker. A single larger record is sent all the
-    /// same.
+    /// The most bytes of metadata in one message to a broker.
     pub delta_bytes_max: usize,
 }
 
@@ -26,8 +25,8 @@ impl Default for ControllerConfig {
             default_replication_factor: DEFAULT_REPLICATION_FACTOR,
             ..ControllerSettings::default()
         };
-        // Small enough for the stream's flow control to slow the sender down between two messages.
-        Self { settings, delta_bytes_max: 1 << 20 }
+        // A broker takes a long wait for one message for silence. This size takes a second at 130 kbit/s.
+        Self { settings, delta_bytes_max: 16 << 10 }
     }
 }
 
@@ -72,8 +71,12 @@ impl ControllerConfig {
         Duration::from_millis(self.settings.election_timeout_max_ms)
     }
 
-    /// Returns the time after which a proposal that is not committed counts as failed, because no quorum
-    /// responds.
+    /// Returns the silence after which a call of Raft times out.
+    pub(crate) fn call_timeout(&self) -> Duration {
+        self.lease().max(Duration::from_secs(1))
+    }
+
+    /// Returns the time after which a proposal that is not committed counts as failed, if no quorum responds then.
     pub(crate) fn commit_timeout(&self) -> Duration {
         (self.lease() * 4).max(Duration::from_secs(2))
     }

@@ -30,7 +30,7 @@ use crate::raft::election::hand_over;
 use crate::raft::network::Peers;
 use crate::raft::node::RaftNode;
 use crate::raft::service::RaftCalls;
-use crate::raft::{AppliedState, Raft};
+use crate::raft::{AppliedState, RAFT_MESSAGE_BYTES_MAX, Raft};
 use crate::scrape::ControllerScrape;
 use crate::services::{AppliedVersions, Clocks, ControllerCalls, MetadataRedirect};
 use crate::store::{MetaStore, SledStore};
@@ -138,6 +138,7 @@ impl Controller {
             raft: node.raft.clone(),
             applied: node.applied.clone(),
             peers: Arc::clone(&node.peers),
+            log: node.log.clone(),
             entropy: Arc::clone(&node.env.entropy),
             net: Arc::clone(&node.env.net),
             clocks,
@@ -151,6 +152,7 @@ impl Controller {
         };
         let tasks = vec![
             tokio::spawn(node.elections().run()),
+            tokio::spawn(node.log_compactor()),
             tokio::spawn(node.bootstrapper().found_cluster()),
             tokio::spawn(remember_cluster(node.eligibility.clone(), node.applied.clone())),
             tokio::spawn(node.eligibility.clone().wait_until_complete(node.raft.clone())),
@@ -190,8 +192,7 @@ async fn serve(
 ) {
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<ControllerServer<ControllerCalls>>().await;
-    let raft =
-        RaftServer::new(raft).max_decoding_message_size(MESSAGE_SIZE_MAX).max_encoding_message_size(MESSAGE_SIZE_MAX);
+    let raft = RaftServer::new(raft).max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);
     let redirect = MetadataRedirect { me: controller.me, applied: controller.applied.clone() };
     let connections = grpc_connections(listener, {
         let redirect = redirect.clone();

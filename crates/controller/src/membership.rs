@@ -250,7 +250,7 @@ mod tests {
     use super::*;
     use crate::active::AppliedCommand;
     use crate::config::ControllerConfig;
-    use crate::raft::{self, network::Network};
+    use crate::raft::{self, peer::Network};
     use crate::store::MemStore;
 
     /// Returns controller 1 in a quorum of these voters, with metadata in which the controllers `known` are. The
@@ -260,7 +260,7 @@ mod tests {
         config.settings.id = ControllerId::new(1);
         let (log, machine) = raft::open(Arc::new(MemStore::default())).await.unwrap();
         let peers = Arc::new(Peers::new(&config, Env::real().net, machine.applied()));
-        let network = Network::new(Arc::clone(&peers), Duration::from_millis(config.settings.heartbeat_ms));
+        let network = Network::new(Arc::clone(&peers), &config);
         let options = openraft::Config { enable_elect: false, ..openraft::Config::default() };
         let raft = Raft::new(1, Arc::new(options), network, log, machine).await.unwrap();
         let node = |id: &u64| (*id, ControllerNode { host: "127.0.0.1".to_owned(), port: *id as u16 });

@@ -41,7 +41,7 @@ macro_rules! serve_only_log_summary {
         }
     };
 }
-serve_only_log_summary!(append_entries, vote, install_snapshot, pre_vote, hand_over, confirm_leadership);
+serve_only_log_summary!(append_entries, vote, install_snapshot, keep_alive, pre_vote, hand_over, confirm_leadership);
 
 /// Starts an [`OlderController`], and returns its address.
 async fn start_older_controller() -> v1::Endpoint {

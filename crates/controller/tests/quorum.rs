@@ -6,10 +6,11 @@
 mod common;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use common::{DEADLINE, LiveBroker, Quorum, create_topic, eventually};
-use highwater_controller::{Controller, ControllerConfig, MetaOp, StartError, StoreError};
+use highwater_controller::{Controller, ControllerConfig, MemStore, MetaOp, StartError, StoreError};
 use highwater_env::Env;
 use highwater_metadata::{AdminCommand, Command, CommandResponse};
 use highwater_proto::internal::DescribeQuorumRequest;
@@ -63,6 +64,29 @@ async fn an_entry_that_takes_longer_than_a_heartbeat_reaches_all_controllers() {
         quorum.running.values().all(|handle| handle.image().topic_by_name("large").is_some()).then_some(())
     })
     .await;
+}
+
+async fn start_with_fsyncs_of(time: Duration) -> (Quorum, [Arc<MemStore>; 3]) {
+    let stores = [(); 3].map(|()| Arc::new(MemStore::new(time)));
+    (Quorum::start_on_stores(3, |_| {}, |_| Env::real(), &stores).await, stores)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quorum_works_although_each_write_takes_longer_than_the_election_timeout() {
+    let (quorum, _) = start_with_fsyncs_of(Duration::from_millis(700)).await;
+    let _broker = LiveBroker::start(&quorum, 1).await;
+    quorum.execute_somewhere(&create_topic("slow", 1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_active_controller_whose_disk_stalls_steps_aside_and_is_replaced() {
+    let (quorum, stores) = start_with_fsyncs_of(Duration::ZERO).await;
+    let _broker = LiveBroker::start(&quorum, 1).await;
+    let stalled = quorum.active().await;
+    stores[stalled as usize - 1].stall(true);
+    assert!(quorum.execute(stalled, &create_topic("stalled", 1)).await.is_err());
+    eventually("another active controller", || async { (quorum.active().await != stalled).then_some(()) }).await;
+    quorum.execute_somewhere(&create_topic("replaced", 1)).await;
 }
 
 /// Prints the time from the death of the active controller to the next decision.

@@ -7,6 +7,7 @@
 mod access;
 mod backup;
 mod certificate;
+mod delta_assembler;
 mod error;
 mod ids;
 mod inbound;
@@ -41,6 +42,7 @@ pub use generated::otlp;
 pub use generated::v1;
 
 pub use access::{scram_credential, scram_mechanism};
+pub use delta_assembler::DeltaAssembler;
 pub use error::{ProtocolError, error_from_status, request_error, status_from_error};
 pub use ids::{PartitionKey, topic_id_bytes};
 pub use inbound::Inbound;

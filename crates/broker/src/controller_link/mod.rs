@@ -13,6 +13,7 @@
 //! - No heartbeat is sent while a worker thread is blocked, as by a write to a frozen file system (T58). That thread may
 //!   hold the lock of a partition, which then neither serves nor can be reported as unusable. So the broker has to be
 //!   fenced. It still receives metadata, and can direct clients to the new leaders.
+//! - The stream has a connection of its own, and in a real process also a thread. So clients can't delay heartbeats.
 //! - Losing the stream does not affect partitions. The broker finds the active controller again, and continues with
 //!   the same epoch and metadata version.
 //! - If the controllers were restored from an older copy, and lack the broker's metadata version, the broker has to
@@ -45,6 +46,7 @@ use highwater_transport::Peers;
 use highwater_types::{
     BrokerEpoch, BrokerId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, RequestError, TopicPartition,
 };
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -88,6 +90,8 @@ pub struct LinkConfig {
     pub known_metadata: Vec<MetadataHistory>,
     /// No heartbeats are sent while this is set.
     pub is_worker_blocked: Arc<AtomicBool>,
+    /// The runtime of the stream to the active controller. `None`: the one that starts the link.
+    pub session_runtime: Option<Handle>,
 }
 
 /// The numbers of partitions and replicas of topics that are created without stating them.
@@ -158,6 +162,8 @@ struct LinkContext {
     incarnation: IncarnationId,
     env: Env,
     peers: Peers,
+    /// Only for the stream to the active controller. A connection belongs to the runtime that has used it first.
+    session_peers: Peers,
     image: watch::Sender<Arc<ClusterImage>>,
     status: watch::Sender<LinkStatus>,
     report: Mutex<HeartbeatReport>,
@@ -223,6 +229,7 @@ impl ClusterLink {
         let incarnation = IncarnationId::from_u128(env.entropy.next_u128().max(1));
         let shared = Arc::new(LinkContext {
             peers: Peers::new(Arc::clone(&env.net)),
+            session_peers: Peers::new(Arc::clone(&env.net)),
             incarnation,
             image: watch::Sender::new(Arc::default()),
             status: watch::Sender::new(LinkStatus {
@@ -243,8 +250,9 @@ impl ClusterLink {
             env,
         });
         let (proposals, queue) = mpsc::unbounded_channel();
+        let session_runtime = shared.config.session_runtime.clone().unwrap_or_else(Handle::current);
         let tasks = vec![
-            tokio::spawn(session::run(Arc::clone(&shared))),
+            session_runtime.spawn(session::run(Arc::clone(&shared))),
             tokio::spawn(proposals::run(Arc::clone(&shared), queue)),
             tokio::spawn(isolation::run(Arc::clone(&shared))),
         ];

@@ -9,7 +9,7 @@ use highwater_metadata::{BrokerDisks, BrokerTraffic, ClusterImage, Record};
 use highwater_proto::internal::broker_message::Message as ToController;
 use highwater_proto::internal::controller_message::Message as FromController;
 use highwater_proto::internal::{BrokerMessage, ControllerMessage, MetadataDelta, Registered};
-use highwater_proto::request_error;
+use highwater_proto::{DeltaAssembler, request_error};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, HostPort, MetadataVersion, RequestError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -42,6 +42,7 @@ struct ControllerSession {
     endpoint: HostPort,
     outbound: mpsc::Sender<BrokerMessage>,
     inbound: Streaming<ControllerMessage>,
+    pieces: DeltaAssembler,
     heartbeat_interval: Duration,
     /// Time without any message after which the controller counts as gone.
     silence_max: Duration,
@@ -256,7 +257,7 @@ async fn register_with(
     let register = ToController::Register(convert::registration(shared, from_snapshot));
     // Can't fail: the channel was made above, and has room for one message.
     let _ = outbound.try_send(BrokerMessage { message: Some(register) });
-    let mut client = calls::client(shared.peers.channel(endpoint));
+    let mut client = calls::client(shared.session_peers.channel(endpoint));
     let response = client.broker_session(ReceiverStream::new(messages)).await;
     let mut inbound = response.map_err(|status| registration_error(&status))?.into_inner();
     let first = inbound.message().await.map_err(|status| request_error(&status))?;
@@ -276,6 +277,7 @@ async fn register_with(
         endpoint: endpoint.clone(),
         outbound,
         inbound,
+        pieces: DeltaAssembler::default(),
         heartbeat_interval,
         silence_max,
         version_at_registration: MetadataVersion::new(registered.metadata_version),
@@ -340,45 +342,36 @@ impl ControllerSession {
             tokio::select! {
                 biased;
                 () = shared.cancel.cancelled() => return SessionEnd::Closed,
-                message = self.inbound.message() => {
-                    heard = Instant::now();
-                    let message = match message {
-                        Ok(Some(ControllerMessage { message: Some(message) })) => message,
-                        // A newer version of the controller may send messages that this broker does not know.
-                        Ok(Some(ControllerMessage { message: None })) => continue,
-                        Ok(None) => return SessionEnd::Lost(None),
-                        Err(status) => return SessionEnd::Lost(Some(request_error(&status))),
-                    };
-                    if let Err(end) = self.on_message(shared, message) {
-                        return end;
-                    }
-                }
-                () = shared.wake.notified() => {
-                    if !self.send_heartbeat(shared) {
-                        return SessionEnd::Lost(None);
-                    }
-                }
+                // Comes first, so that a long series of messages does not hold up the heartbeats.
                 _ = heartbeats.tick() => {
                     if shared.is_worker_blocked() {
                         // The controller owes no response. A new registration would renew the session that is to expire.
                         heard = Instant::now();
                     }
-                    if heard.elapsed() > self.silence_max {
-                        return SessionEnd::Silent;
-                    }
-                    if !self.send_heartbeat(shared) {
-                        return SessionEnd::Lost(None);
-                    }
+                    self.send_heartbeat(shared);
                 }
+                message = self.inbound.message() => {
+                    let message = match message {
+                        // A newer version of the controller may send messages that this broker does not know.
+                        Ok(Some(ControllerMessage { message })) => message,
+                        Ok(None) => return SessionEnd::Lost(None),
+                        Err(status) => return SessionEnd::Lost(Some(request_error(&status))),
+                    };
+                    if let Some(Err(end)) = message.map(|message| self.on_message(shared, message)) {
+                        return end;
+                    }
+                    heard = Instant::now();
+                }
+                () = shared.wake.notified() => self.send_heartbeat(shared),
+                () = tokio::time::sleep_until(heard + self.silence_max) => return SessionEnd::Silent,
             }
         }
     }
 
-    /// Sends a heartbeat. Skips it if a worker thread is blocked, or if the controller does not read. Returns false if
-    /// the stream is closed.
-    fn send_heartbeat(&mut self, shared: &LinkContext) -> bool {
+    /// Sends a heartbeat. Skips it if a worker thread is blocked, or if the controller does not read.
+    fn send_heartbeat(&mut self, shared: &LinkContext) {
         if shared.is_worker_blocked() {
-            return true;
+            return;
         }
         let image = shared.image();
         let (mut heartbeat, disks, traffic) = shared.report(|report| {
@@ -390,24 +383,19 @@ impl ControllerSession {
         heartbeat.disks = disks.as_deref().map(convert::disks_to_wire);
         heartbeat.traffic = traffic.as_deref().map(convert::traffic_to_wire);
         let message = BrokerMessage { message: Some(ToController::Heartbeat(heartbeat)) };
-        match self.outbound.try_send(message) {
-            Ok(()) => {
-                if disks.is_some() {
-                    self.reported_disks = disks;
-                }
-                if traffic.is_some() {
-                    self.reported_traffic = traffic;
-                }
-                true
-            }
-            Err(mpsc::error::TrySendError::Full(_)) => true,
-            Err(mpsc::error::TrySendError::Closed(_)) => false,
+        // If the stream is closed, the next read says why.
+        if self.outbound.try_send(message).is_ok() {
+            self.reported_disks = disks.or(self.reported_disks.take());
+            self.reported_traffic = traffic.or(self.reported_traffic.take());
         }
     }
 
     fn on_message(&mut self, shared: &LinkContext, message: FromController) -> Result<(), SessionEnd> {
         match message {
-            FromController::Delta(delta) => self.on_delta(shared, &delta).map_err(SessionEnd::Confused),
+            FromController::Delta(piece) => match self.pieces.add(piece) {
+                Some(delta) => self.on_delta(shared, &delta).map_err(SessionEnd::Confused),
+                None => Ok(()),
+            },
             FromController::Heartbeat(ack) => {
                 shared.is_blamed.store(ack.isolated, Ordering::Relaxed);
                 if ack.cluster_time_ms > 0 {

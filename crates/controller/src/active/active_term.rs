@@ -9,7 +9,7 @@ use highwater_metadata::{
     ReplicaReport, decide_with, next_preferred_returns,
 };
 use highwater_proto::v1;
-use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
+use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, MetadataVersion, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -49,7 +49,7 @@ pub(super) struct ActiveTerm {
     balancing: Balancing,
     elections: ElectionTimer,
     probes: PortProbes,
-    /// Commands of this controller itself, which go into the next entry.
+    /// The commands for the next entries: those of this controller itself, and those that did not fit into the last one.
     own_commands: Vec<Proposal>,
     pauses: PauseDetector,
 }
@@ -362,18 +362,24 @@ impl ActiveTerm {
         TimestampMs::new(now.get().saturating_sub(elapsed_ms))
     }
 
-    /// Decides `proposals`, this controller's own commands and all others that wait in the queue. Commits the
-    /// records as one Raft entry, and then responds to the callers.
+    /// Decides and commits this controller's own commands, and then `proposals`, in as many entries as they need.
     async fn decide_and_commit(
         &mut self,
         controller: &mut ActiveLoop,
         proposals: Vec<Proposal>,
     ) -> Result<(), Deposed> {
         self.check_own_pause(controller);
-        let mut waiting: Vec<Proposal> = self.own_commands.drain(..).chain(proposals).collect();
-        if waiting.is_empty() {
-            return Ok(());
+        self.own_commands.extend(proposals);
+        while !self.own_commands.is_empty() {
+            self.commit_entry(controller).await?;
         }
+        Ok(())
+    }
+
+    /// Decides the commands that fit into one Raft entry, also those that wait in the queue. Commits their records, and
+    /// then responds to the callers.
+    async fn commit_entry(&mut self, controller: &mut ActiveLoop) -> Result<(), Deposed> {
+        let mut waiting = std::mem::take(&mut self.own_commands);
         let mut image = ClusterImage::clone(&self.image);
         let mut records = Vec::new();
         let mut decided: Vec<(Proposal, Result<AppliedCommand, v1::Error>)> = Vec::new();
@@ -390,9 +396,13 @@ impl ActiveTerm {
         let mut next = 0;
         loop {
             for proposal in waiting.drain(..) {
-                if records.len() >= RECORDS_PER_ENTRY_MAX && proposal.is_log_end_report() {
-                    // The log ends of all brokers may not fit into one entry. No election times out behind them.
-                    self.elections.restart(Instant::now());
+                if records.len() >= RECORDS_PER_ENTRY_MAX {
+                    if proposal.is_log_end_report() {
+                        // The log ends of all brokers may not fit into one entry. No election times out behind them.
+                        self.elections.restart(Instant::now());
+                    } else {
+                        self.own_commands.push(proposal);
+                    }
                     continue;
                 }
                 let seed = controller.entropy.next_u64();
@@ -431,12 +441,15 @@ impl ActiveTerm {
                 Err(_) => break,
             }
         }
+        // The state machine makes its own image. A large change would otherwise be in memory twice.
+        let version = image.version;
+        drop(image);
         let mut pauses = self.pauses.clone();
         let is_awaited = decided.iter().any(|(proposal, _)| proposal.is_awaited());
         let committed = pauses
             .watch_during(async {
                 if !records.is_empty() {
-                    self.commit(controller, records, image).await
+                    self.commit(controller, records, version).await
                 } else if is_awaited {
                     self.confirm_leadership(controller).await
                 } else {
@@ -469,7 +482,7 @@ impl ActiveTerm {
         let confirmed = async {
             loop {
                 match controller.raft.ensure_linearizable().await {
-                    // Raft waits for one election timeout only. A slow quorum is asked again.
+                    // Raft asks only once.
                     Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
                         tokio::time::sleep(Duration::from_millis(controller.config.settings.heartbeat_ms)).await;
                     }
@@ -477,12 +490,12 @@ impl ActiveTerm {
                 }
             }
         };
-        match tokio::time::timeout(timeout, confirmed).await {
-            Ok(Ok(_)) if controller.applied.image().version == self.image.version => Ok(()),
-            Ok(Ok(_)) => Err(self.adopt_newer_metadata(controller)),
-            Ok(Err(RaftError::APIError(_))) => Err(not_active(controller.me, &controller.raft.metrics().borrow())),
-            Ok(Err(error)) => Err(v1::Error::new(ErrorCode::ControllerNotAvailable, error.to_string())),
-            Err(_) => Err(v1::Error::new(
+        match controller.unless_quorum_is_silent(timeout, confirmed).await {
+            Some(Ok(_)) if controller.applied.image().version == self.image.version => Ok(()),
+            Some(Ok(_)) => Err(self.adopt_newer_metadata(controller)),
+            Some(Err(RaftError::APIError(_))) => Err(not_active(controller.me, &controller.raft.metrics().borrow())),
+            Some(Err(error)) => Err(v1::Error::new(ErrorCode::ControllerNotAvailable, error.to_string())),
+            None => Err(v1::Error::new(
                 ErrorCode::ControllerNotAvailable,
                 format!("no quorum of controllers responded within {timeout:?}; nothing was changed"),
             )),
@@ -504,13 +517,12 @@ impl ActiveTerm {
         v1::Error::new(ErrorCode::Conflict, "the metadata changed meanwhile; try again")
     }
 
-    /// Commits `records`, which were decided on the current image. `image` has their effect and becomes the
-    /// current one.
+    /// Commits `records`, which were decided on the current image. They lead to `version`.
     async fn commit(
         &mut self,
         controller: &ActiveLoop,
         records: Vec<highwater_metadata::Record>,
-        image: ClusterImage,
+        version: MetadataVersion,
     ) -> Result<(), v1::Error> {
         let change = MetadataChange {
             expected: self.image.version,
@@ -528,21 +540,26 @@ impl ActiveTerm {
         };
         let written = tokio::select! {
             biased;
-            written = tokio::time::timeout(timeout, controller.raft.client_write(change)) => written,
+            written = controller.unless_quorum_is_silent(timeout, controller.raft.client_write(change)) => written,
             () = deposed => return Err(outcome_unknown("another controller took over meanwhile")),
         };
+        let image = controller.applied.image();
         match written {
-            Ok(Ok(response)) if response.data.accepted && response.data.version == image.version => {
-                self.image = Arc::new(image);
-                self.term_has_begun = true;
+            Some(Ok(response)) if response.data.accepted && response.data.version == version => {
+                if image.version == version {
+                    self.image = image;
+                    self.term_has_begun = true;
+                } else {
+                    self.adopt_newer_metadata(controller);
+                }
                 Ok(())
             }
-            Ok(Ok(_)) => Err(self.adopt_newer_metadata(controller)),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+            Some(Ok(_)) => Err(self.adopt_newer_metadata(controller)),
+            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(not_active(controller.me, &controller.raft.metrics().borrow()))
             }
-            Ok(Err(error)) => Err(outcome_unknown(&error.to_string())),
-            Err(_) => Err(outcome_unknown(&format!("no quorum of controllers responded within {timeout:?}"))),
+            Some(Err(error)) => Err(outcome_unknown(&error.to_string())),
+            None => Err(outcome_unknown(&format!("no quorum of controllers responded within {timeout:?}"))),
         }
     }
 }

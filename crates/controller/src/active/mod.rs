@@ -38,9 +38,9 @@ pub(crate) use self_check::SelfCheck;
 pub(crate) use sessions::ConnectionId;
 
 use crate::config::ControllerConfig;
-use crate::raft::election::hand_over;
+use crate::raft::election::{hand_over, is_quorum, quorum_silence};
 use crate::raft::network::Peers;
-use crate::raft::{AppliedState, MetadataChange, Metrics, Raft};
+use crate::raft::{AppliedState, LogStore, MetadataChange, Metrics, Raft};
 use crate::services::Clocks;
 use active_term::ActiveTerm;
 
@@ -61,6 +61,7 @@ pub(crate) struct ActiveLoop {
     pub raft: Raft,
     pub applied: AppliedState,
     pub peers: Arc<Peers>,
+    pub log: LogStore,
     pub entropy: Arc<dyn Entropy>,
     pub net: Arc<dyn Net>,
     pub clocks: Clocks,
@@ -133,11 +134,35 @@ impl ActiveLoop {
 
     /// Returns the current term, if this controller leads in it and has heard from a quorum lately.
     fn leading_term(&self, metrics: &Metrics) -> Option<u64> {
-        let alone = metrics.membership_config.voter_ids().count() == 1;
-        let silence = metrics.millis_since_quorum_ack.map_or(u64::MAX, |ms| if alone { 0 } else { ms });
-        let followed = alone || u128::from(silence) <= self.quorum_silence_max().as_millis();
         let leads = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
-        (leads && followed).then_some(metrics.current_term)
+        (leads && self.is_followed(metrics)).then_some(metrics.current_term)
+    }
+
+    /// Returns whether a quorum has lately acknowledged entries or keep-alives of this controller.
+    fn is_followed(&self, metrics: &Metrics) -> bool {
+        let membership = metrics.membership_config.membership();
+        if membership.voter_ids().count() == 1 {
+            return !self.log.write_times().is_stalled(Instant::now());
+        }
+        let silence_max = self.quorum_silence_max();
+        quorum_silence(metrics, &self.log) <= silence_max
+            || is_quorum(membership, &self.peers.followers_within(silence_max))
+    }
+
+    /// Waits for `work`, which needs the quorum, however long it takes. Returns `None` if at least `timeout` has passed,
+    /// and the quorum is silent.
+    async fn unless_quorum_is_silent<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let silence = async {
+            tokio::time::sleep(timeout).await;
+            while self.leading_term(&self.raft.metrics().borrow()).is_some() {
+                tokio::time::sleep(self.config.lease() / 2).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = silence => None,
+        }
     }
 
     /// Returns the longest silence of the quorum after which this controller still counts itself as the leader.
@@ -151,14 +176,13 @@ impl ActiveLoop {
     /// too. Returns false if another controller leads.
     async fn commit_barrier(&self, term: u64) -> bool {
         let barrier = MetadataChange { expected: MetadataVersion::ZERO, expected_term: 0, records: Arc::default() };
-        let committed = tokio::time::timeout(self.config.lease() * 2, self.raft.client_write(barrier)).await;
-        match committed {
-            Ok(Ok(_)) => true,
-            Ok(Err(error)) => {
+        match self.unless_quorum_is_silent(self.quorum_silence_max(), self.raft.client_write(barrier)).await {
+            Some(Ok(_)) => true,
+            Some(Err(error)) => {
                 tracing::debug!(controller = %self.me, term, %error, "this controller did not become the active one");
                 false
             }
-            Err(_) => false,
+            None => false,
         }
     }
 }

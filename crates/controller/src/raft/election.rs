@@ -1,7 +1,7 @@
 //! Decides when to hold an election and when to send a heartbeat, in place of openraft's own timers.
 //!
 //! This adds four things that openraft 0.9 lacks:
-//! - **Calls that may take longer than the heartbeat interval**, as on a busy machine or between distant ones.
+//! - **[Keep-alives](super::keep_alive)** while a write or a call takes longer than the heartbeat interval.
 //! - **Pre-vote** (Raft dissertation, 9.6; KIP-996; T20): a controller begins a new term only if a quorum
 //!   agrees that the leader is silent. So a controller that was cut off does not disturb the others when it
 //!   returns.
@@ -20,13 +20,16 @@ use futures::stream::FuturesUnordered;
 use highwater_env::Entropy;
 use openraft::{Membership, ServerState};
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::keep_alive::KeepAliveRequest;
 use super::network::Peers;
 use super::{ControllerNode, LogId, LogStore, Metrics, Raft, Vote};
 use crate::eligibility::VoterEligibility;
 
 const CHECKS_PER_HEARTBEAT: u64 = 3;
+const CHECKS_PER_KEEP_ALIVE: u32 = 2;
 
 /// The time at which this controller last heard from a leader. Clones share it.
 #[derive(Clone)]
@@ -95,6 +98,7 @@ impl Elections {
         let metrics = self.raft.metrics();
         let mut timeout = self.timeout();
         let mut not_before = Instant::now();
+        let mut keep_alives = JoinSet::new();
         for check in 0_u64.. {
             tokio::time::sleep(self.check_interval).await;
             let now = metrics.borrow().clone();
@@ -102,9 +106,14 @@ impl Elections {
                 return;
             }
             let membership = now.membership_config.membership();
-            if now.state == ServerState::Leader && self.log.is_writing_large_entries() {
-                self.keep_followers_alive(&now).await;
-            } else if now.state == ServerState::Leader && check.is_multiple_of(CHECKS_PER_HEARTBEAT) {
+            if check.is_multiple_of(CHECKS_PER_KEEP_ALIVE.into()) {
+                self.send_keep_alives(membership, &mut keep_alives);
+            }
+            // Raft would take any trigger only after its write.
+            if self.log.write_times().writing_for(Instant::now()).is_some() {
+                continue;
+            }
+            if now.state == ServerState::Leader && check.is_multiple_of(CHECKS_PER_HEARTBEAT) {
                 // An error means that Raft has stopped, which the next check notices.
                 let _ = self.raft.trigger().heartbeat().await;
             }
@@ -131,11 +140,24 @@ impl Elections {
         }
     }
 
-    /// Sends the heartbeats that openraft leaves out while it writes [large entries](super::large_entries).
-    async fn keep_followers_alive(&self, now: &Metrics) {
-        let followers = now.membership_config.nodes().filter(|(id, _)| **id != self.me);
-        let calls = followers.map(|(id, node)| self.peers.keep_alive(*id, node, now.vote, self.check_interval * 2));
-        futures::future::join_all(calls.collect::<Vec<_>>()).await;
+    /// Sends a keep-alive to each controller that Raft has left waiting, if this one leads or stands for election.
+    fn send_keep_alives(&self, membership: &Membership<u64, ControllerNode>, running: &mut JoinSet<()>) {
+        while running.try_join_next().is_some() {}
+        let Some(vote) = self.log.newest_vote().filter(|vote| vote.leader_id.node_id == self.me) else { return };
+        let (writes, now) = (self.log.write_times(), Instant::now());
+        let is_late = |id: u64| {
+            let waiting_for = self.peers.waiting_for(id).max(writes.writing_for(now).unwrap_or_default());
+            waiting_for >= self.check_interval
+        };
+        for (&id, node) in membership.nodes().filter(|(id, _)| **id != self.me && is_late(**id)) {
+            let (peers, contact, node) = (Arc::clone(&self.peers), self.contact.clone(), node.clone());
+            running.spawn(async move {
+                if peers.keep_alive(id, &node, KeepAliveRequest { vote, delay: writes.delay(now) }).await {
+                    // A candidate does not begin another election while a voter is storing its vote.
+                    contact.restart();
+                }
+            });
+        }
     }
 
     fn timeout(&self) -> Duration {
@@ -171,11 +193,17 @@ impl Elections {
     }
 }
 
+/// Returns the time since a quorum has acknowledged this leader. Raft does not update its metrics during a write.
+pub(crate) fn quorum_silence(metrics: &Metrics, log: &LogStore) -> Duration {
+    let writing_for = log.write_times().writing_for(Instant::now()).unwrap_or_default();
+    metrics.millis_since_quorum_ack.map_or(Duration::MAX, |ms| Duration::from_millis(ms) + writing_for)
+}
+
 pub(crate) fn last_log_id(raft: &Raft) -> Option<LogId> {
     raft.data_metrics().borrow().last_log
 }
 
-fn is_quorum(membership: &Membership<u64, ControllerNode>, granted: &BTreeSet<u64>) -> bool {
+pub(crate) fn is_quorum(membership: &Membership<u64, ControllerNode>, granted: &BTreeSet<u64>) -> bool {
     // While the membership changes there are two sets of voters, and each needs a majority.
     membership.get_joint_config().iter().all(|voters| voters.intersection(granted).count() * 2 > voters.len())
 }
@@ -192,7 +220,7 @@ pub(crate) fn hand_over_vote(request: &HandOverRequest) -> Vote {
     Vote::new(request.term.saturating_add(1), request.successor)
 }
 
-/// Tells the other voters that this leader stops. The one with the longest log is others_told last and holds an
+/// Tells the other voters that this leader stops. The one with the longest log is told last and holds an
 /// election immediately. Returns whether it has agreed.
 pub(crate) async fn hand_over(me: u64, raft: &Raft, peers: &Peers, deadline: Duration) -> bool {
     let now = raft.metrics().borrow().clone();

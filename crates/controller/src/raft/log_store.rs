@@ -17,11 +17,11 @@ use openraft::{AnyError, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{Entry, LogId, StorageError, StorageIOError, StoreError, TypeConfig, Vote, decode, large_entries};
+use super::keep_alive::WriteTimes;
+use super::{Entry, LogId, StorageError, StorageIOError, StoreError, TypeConfig, Vote, decode};
 use crate::store::{MetaKey, MetaOp, MetaStore, Stored};
 
-/// The most bytes of entries in one message to a follower. Their JSON must stay well below the size limit of
-/// messages.
+/// The most bytes of entries in one message to a follower, unless one entry is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Raft's log and vote. Clones share one log.
@@ -37,8 +37,9 @@ struct RaftLog {
     purged: Option<LogId>,
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Set while large entries are written: the time by which a disk that works has done that.
-    large_write_until: Option<Instant>,
+    /// The vote that is stored or is being written.
+    newest_vote: Option<Vote>,
+    writes: WriteTimes,
 }
 
 impl RaftLog {
@@ -62,9 +63,27 @@ impl LogStore {
         self.log().last()
     }
 
-    /// Returns whether Raft waits for the disk because of the size of entries. False if the disk seems to be stalled.
-    pub(super) fn is_writing_large_entries(&self) -> bool {
-        self.log().large_write_until.is_some_and(|until| Instant::now() < until)
+    pub(crate) fn write_times(&self) -> WriteTimes {
+        self.log().writes
+    }
+
+    /// Returns the vote that is stored or is being written.
+    pub(super) fn newest_vote(&self) -> Option<Vote> {
+        let log = self.log();
+        log.newest_vote.or(log.vote)
+    }
+
+    /// Returns the stored size of all entries.
+    pub(super) fn bytes(&self) -> usize {
+        self.log().entries.values().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Writes `ops`, which have `bytes` bytes, and measures the time until they are durable.
+    async fn write(&self, ops: Vec<MetaOp>, bytes: usize) -> Result<(), StoreError> {
+        self.log().writes.begin(bytes, Instant::now());
+        let written = self.store.write(ops).await;
+        self.log().writes.end(Instant::now());
+        written
     }
 
     pub(super) fn open(store: Arc<dyn MetaStore>, stored: Stored) -> Result<Self, StoreError> {
@@ -88,7 +107,8 @@ impl LogStore {
             purged: decode_position(stored.purged)?,
             vote: stored.vote.map(|bytes| decode("the Raft vote", &bytes)).transpose()?,
             committed: decode_position(stored.committed)?,
-            large_write_until: None,
+            newest_vote: None,
+            writes: WriteTimes::default(),
         };
         Ok(Self { store, state: Arc::new(Mutex::new(log)) })
     }
@@ -162,7 +182,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let bytes = encode(vote).map_err(StorageIOError::write)?;
         let ops = vec![MetaOp::Put(MetaKey::Vote, bytes)];
-        self.store.write(ops).await.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
+        self.log().newest_vote = Some(*vote);
+        self.write(ops, 0).await.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
         self.log().vote = Some(*vote);
         Ok(())
     }
@@ -190,6 +211,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // Large entries take long to encode, too.
+        self.log().writes.begin(0, Instant::now());
         let mut ops = Vec::new();
         let mut added = Vec::new();
         for entry in entries {
@@ -197,17 +220,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             added.push((entry, bytes.len()));
             ops.push(MetaOp::Put(MetaKey::Log(added[added.len() - 1].0.log_id.index), bytes));
         }
-        let timeout = large_entries::time_for(added.iter().map(|(_, bytes)| bytes).sum());
-        self.log().large_write_until = timeout.map(|timeout| Instant::now() + timeout);
-        self.store.write(ops).await.map_err(|error| write_error(&error))?;
-        self.log().large_write_until = None;
+        self.write(ops, added.iter().map(|(_, bytes)| bytes).sum()).await.map_err(|error| write_error(&error))?;
         self.log().entries.extend(added.into_iter().map(|entry| (entry.0.log_id.index, entry)));
         callback.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
-        self.store.write(vec![MetaOp::TruncateLog(since.index)]).await.map_err(|error| write_error(&error))?;
+        self.write(vec![MetaOp::TruncateLog(since.index)], self.bytes()).await.map_err(|error| write_error(&error))?;
         self.log().entries.split_off(&since.index);
         Ok(())
     }
@@ -219,7 +239,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             MetaOp::Put(MetaKey::Purged, encode(&Some(upto)).map_err(StorageIOError::write)?),
             MetaOp::PurgeLog(upto.index),
         ];
-        self.store.write(ops).await.map_err(|error| write_error(&error))?;
+        self.write(ops, self.bytes()).await.map_err(|error| write_error(&error))?;
         let mut log = self.log();
         log.purged = Some(upto);
         log.entries = log.entries.split_off(&(upto.index + 1));

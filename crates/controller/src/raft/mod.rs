@@ -3,11 +3,13 @@
 
 mod addresses;
 pub(crate) mod election;
-mod large_entries;
+mod history;
+mod keep_alive;
 pub(crate) mod leadership;
 mod log_store;
 pub(crate) mod network;
 pub(crate) mod node;
+pub(crate) mod peer;
 mod reach;
 mod runtime;
 pub(crate) mod service;
@@ -19,11 +21,15 @@ use highwater_metadata::Record;
 use highwater_types::MetadataVersion;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use history::{AppliedEntry, EncodedImage};
 pub(crate) use log_store::LogStore;
 pub(crate) use runtime::SeededRuntime;
 pub(crate) use state_machine::{AppliedState, StateMachine};
 
 use crate::store::{MetaStore, StoreError};
+
+/// The largest message between controllers. One entry can change every partition, with about 400 bytes for each.
+pub(crate) const RAFT_MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 /// An entry of the Raft log: metadata records, and the version of the metadata that they were decided on.
 ///

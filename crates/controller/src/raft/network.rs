@@ -1,4 +1,7 @@
-//! Raft's calls to other controllers: JSON in gRPC messages, each call with a deadline.
+//! Raft's calls to other controllers: JSON in gRPC messages.
+//!
+//! A call times out when its connection has been silent for too long. So it can wait for a slow disk or a large entry,
+//! as long as the other controller responds to [keep-alives](super::keep_alive).
 
 use highwater_types::{ControllerId, ErrorCode, FeatureLevel, HostPort};
 use parking_lot::{Mutex, MutexGuard};
@@ -10,24 +13,18 @@ use std::time::Duration;
 use highwater_env::Net;
 use highwater_proto::internal::RaftMessage;
 use highwater_proto::internal::raft_client::RaftClient;
-use highwater_proto::{MESSAGE_SIZE_MAX, error_from_status, v1};
-use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
-    VoteResponse,
-};
+use highwater_proto::{error_from_status, v1};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
 
 use super::addresses::Addresses;
-use super::large_entries::{self, EntryRange, Transfer};
+use super::keep_alive::{KeepAliveRequest, KeepAliveResponse, time_for};
 use super::leadership::{Leadership, LeadershipRequest};
 use super::reach::Reachability;
-use super::{AppliedState, ControllerNode, TypeConfig, Vote};
+use super::{AppliedState, ControllerNode, RAFT_MESSAGE_BYTES_MAX};
 use crate::bootstrap::{LogSummary, LogSummaryRequest};
 use crate::config::ControllerConfig;
 
@@ -55,7 +52,7 @@ pub(super) fn raft_message(payload: Vec<u8>) -> RaftMessage {
 
 /// The connections to the other controllers, and what is known of their addresses and feature levels.
 pub(crate) struct Peers {
-    me: u64,
+    pub(super) me: u64,
     /// This controller's own address.
     at: ControllerNode,
     net: Arc<dyn Net>,
@@ -63,6 +60,10 @@ pub(crate) struct Peers {
     connections: Mutex<BTreeMap<(String, u16), PeerConnection>>,
     addresses: Mutex<Addresses>,
     reach: Mutex<Reachability>,
+    /// The start of each running call of Raft, by the called controller and a number.
+    open_calls: Mutex<BTreeMap<(u64, u64), Instant>>,
+    /// When each controller has last followed a keep-alive of this one.
+    followed_at: Mutex<BTreeMap<u64, Instant>>,
     /// The level in the last request or response of each controller, since this process has started.
     feature_levels: Mutex<BTreeMap<ControllerId, FeatureLevel>>,
     /// The initial voters. They count as the quorum until the metadata lists the controllers.
@@ -71,9 +72,22 @@ pub(crate) struct Peers {
     new_address: Notify,
 }
 
+#[derive(Clone)]
 struct PeerConnection {
     channel: Channel,
-    last_response: Instant,
+    last_response: Arc<Mutex<Instant>>,
+}
+
+/// Lists a call of Raft as running, until it is dropped.
+pub(super) struct OpenCall<'a> {
+    peers: &'a Peers,
+    key: (u64, u64),
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        lock(&self.peers.open_calls).remove(&self.key);
+    }
 }
 
 /// The reason why a call has no response.
@@ -88,10 +102,11 @@ pub(crate) enum CallError {
 }
 
 #[derive(Clone, Copy)]
-enum Method {
+pub(super) enum Method {
     AppendEntries,
     Vote,
     InstallSnapshot,
+    KeepAlive,
     PreVote,
     HandOver,
     LogSummary,
@@ -116,6 +131,8 @@ impl Peers {
             configured: configured.keys().copied().collect(),
             addresses: Mutex::new(Addresses::new(configured)),
             reach: Mutex::default(),
+            open_calls: Mutex::default(),
+            followed_at: Mutex::default(),
             feature_levels: Mutex::default(),
             new_address: Notify::new(),
         }
@@ -185,18 +202,36 @@ impl Peers {
         self.call_at(Method::LogSummary, to, node, payload, deadline).await.map(|_: LogSummary| ())
     }
 
-    /// Tells a follower that the leader with `vote` is alive, by a request that changes nothing in its log.
-    pub(super) async fn keep_alive(
-        &self,
-        to: u64,
-        node: &ControllerNode,
-        vote: Vote,
-        deadline: Duration,
-    ) -> Result<(), CallError> {
-        let request =
-            AppendEntriesRequest::<TypeConfig> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        // The content of the response does not matter: openraft's next call learns the same.
-        self.call(Method::AppendEntries, to, node, request, deadline).await.map(|_: AppendEntriesResponse<u64>| ())
+    /// Returns whether the controller `to` follows the sender. A response does not show that its Raft works.
+    pub(super) async fn keep_alive(&self, to: u64, listed: &ControllerNode, body: KeepAliveRequest) -> bool {
+        let at = lock(&self.addresses).address_to_try(to, listed);
+        let Ok(payload) = self.encode(to, body) else { return false };
+        let response = self.call_at(Method::KeepAlive, to, &at, payload, SILENCE_MAX).await;
+        let is_followed = matches!(response, Ok(KeepAliveResponse { is_followed: true }));
+        if is_followed {
+            lock(&self.followed_at).insert(to, Instant::now());
+        }
+        is_followed
+    }
+
+    /// Returns this controller, and those that have followed one of its keep-alives within `time`.
+    pub(crate) fn followers_within(&self, time: Duration) -> BTreeSet<u64> {
+        let followed_at = lock(&self.followed_at);
+        followed_at.iter().filter(|(_, at)| at.elapsed() <= time).map(|(id, _)| *id).chain([self.me]).collect()
+    }
+
+    pub(super) fn open_call(&self, to: u64) -> OpenCall<'_> {
+        let mut calls = lock(&self.open_calls);
+        let last = calls.range((to, 0)..=(to, u64::MAX)).next_back();
+        let key = (to, last.map_or(0, |((_, number), _)| number + 1));
+        calls.insert(key, Instant::now());
+        OpenCall { peers: self, key }
+    }
+
+    /// Returns for how long Raft has been waiting for a response of the controller `to`.
+    pub(super) fn waiting_for(&self, to: u64) -> Duration {
+        let calls = lock(&self.open_calls);
+        calls.range((to, 0)..=(to, u64::MAX)).next().map_or(Duration::ZERO, |(_, since)| since.elapsed())
     }
 
     pub(crate) async fn confirm_leadership(
@@ -229,25 +264,18 @@ impl Peers {
         self.call(Method::HandOver, to, node, body, deadline).await
     }
 
-    fn channel(&self, node: &ControllerNode) -> Channel {
+    fn connection(&self, node: &ControllerNode) -> PeerConnection {
         let mut connections = lock(&self.connections);
         let connection = connections.entry((node.host.clone(), node.port)).or_insert_with(|| self.connect(node));
-        if connection.last_response.elapsed() > SILENCE_MAX {
+        if lock(&connection.last_response).elapsed() > SILENCE_MAX {
             *connection = self.connect(node);
         }
-        connection.channel.clone()
+        connection.clone()
     }
 
     fn connect(&self, node: &ControllerNode) -> PeerConnection {
         let channel = highwater_env::node_channel(&self.net, &node.host, node.port);
-        PeerConnection { channel, last_response: Instant::now() }
-    }
-
-    fn note_response(&self, node: &ControllerNode) {
-        let mut connections = lock(&self.connections);
-        if let Some(connection) = connections.get_mut(&(node.host.clone(), node.port)) {
-            connection.last_response = Instant::now();
-        }
+        PeerConnection { channel, last_response: Arc::new(Mutex::new(Instant::now())) }
     }
 
     /// Returns the controllers that do not respond to this one at the moment, each with the time since its last
@@ -283,7 +311,7 @@ impl Peers {
     }
 
     /// Calls the controller `to`, whose address in the quorum's list is `listed`.
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    pub(super) async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
         method: Method,
         to: u64,
@@ -333,25 +361,38 @@ impl Peers {
         payload: Vec<u8>,
         deadline: Duration,
     ) -> Result<A, CallError> {
+        let PeerConnection { channel, last_response } = self.connection(node);
+        let sent_by = Instant::now() + time_for(payload.len());
+        let silence = async {
+            let timeout_at = || sent_by.max(*lock(&last_response)) + deadline;
+            while timeout_at() > Instant::now() {
+                sleep_until(timeout_at()).await;
+            }
+        };
         let request = raft_message(payload);
-        let mut client = RaftClient::new(self.channel(node))
-            .max_decoding_message_size(MESSAGE_SIZE_MAX)
-            .max_encoding_message_size(MESSAGE_SIZE_MAX);
+        let mut client = RaftClient::new(channel)
+            .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(RAFT_MESSAGE_BYTES_MAX);
         let call = async {
             match method {
                 Method::AppendEntries => client.append_entries(request).await,
                 Method::Vote => client.vote(request).await,
                 Method::InstallSnapshot => client.install_snapshot(request).await,
+                Method::KeepAlive => client.keep_alive(request).await,
                 Method::PreVote => client.pre_vote(request).await,
                 Method::HandOver => client.hand_over(request).await,
                 Method::LogSummary => client.log_summary(request).await,
                 Method::ConfirmLeadership => client.confirm_leadership(request).await,
             }
         };
-        let response = tokio::time::timeout(deadline, call).await.map_err(|_| CallError::Timeout(deadline))?;
+        let response = tokio::select! {
+            biased;
+            response = call => response,
+            () = silence => return Err(CallError::Timeout(deadline)),
+        };
         let response =
             response.map_err(|status| CallError::Unreachable { to, message: error_from_status(&status).message })?;
-        self.note_response(node);
+        *lock(&last_response) = Instant::now();
         self.note_feature_level(to, response.get_ref());
         serde_json::from_slice(&response.into_inner().payload)
             .map_err(|error| CallError::InvalidMessage(error.to_string()))
@@ -365,149 +406,4 @@ fn own_address(config: &ControllerConfig) -> ControllerNode {
     let listed = config.settings.voters.0.get(&config.settings.id);
     let named = listed.filter(|listed| listed.port == endpoint.port && listed.host.parse::<IpAddr>().is_err());
     ControllerNode { host: named.unwrap_or(endpoint).host.clone(), port: endpoint.port }
-}
-
-/// Creates a [`Peer`] for each controller that openraft wants to call.
-#[derive(Clone)]
-pub(crate) struct Network {
-    peers: Arc<Peers>,
-    heartbeat: Duration,
-}
-
-impl Network {
-    pub(crate) fn new(peers: Arc<Peers>, heartbeat: Duration) -> Self {
-        Self { peers, heartbeat }
-    }
-}
-
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
-
-    async fn new_client(&mut self, target: u64, node: &ControllerNode) -> Peer {
-        Peer {
-            peers: Arc::clone(&self.peers),
-            target,
-            node: node.clone(),
-            heartbeat: self.heartbeat,
-            transfer: None,
-            has_transfer_failed: false,
-        }
-    }
-}
-
-/// Sends openraft's messages to one controller.
-pub(crate) struct Peer {
-    peers: Arc<Peers>,
-    target: u64,
-    node: ControllerNode,
-    heartbeat: Duration,
-    transfer: Option<Transfer>,
-    has_transfer_failed: bool,
-}
-
-type RpcError<E> = RPCError<u64, ControllerNode, E>;
-
-impl Peer {
-    async fn send<Q: Serialize, A: DeserializeOwned, E: std::error::Error>(
-        &self,
-        method: Method,
-        action: RPCTypes,
-        body: Q,
-        option: &RPCOption,
-    ) -> Result<A, RpcError<E>> {
-        let response = self.peers.call(method, self.target, &self.node, body, deadline_of(option)).await;
-        response.map_err(|error| self.rpc_error(action, &error))
-    }
-
-    /// Sends the entries. If they are [large](large_entries), this attempt ends after one heartbeat. The call goes on,
-    /// and the next attempt waits for it.
-    async fn send_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        deadline: Duration,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        let to = self.target;
-        let vote = request.vote;
-        let range = EntryRange::of(&request);
-        if request.entries.is_empty() {
-            return self.peers.call(Method::AppendEntries, to, &self.node, request, deadline).await;
-        }
-        let transfer = match self.transfer.take().filter(|running| running.begins(range)) {
-            Some(running) => running,
-            None => {
-                // Otherwise megabytes would be encoded with each heartbeat, for as long as the controller is down.
-                if self.has_transfer_failed {
-                    self.peers.keep_alive(to, &self.node, vote, deadline).await?;
-                    self.has_transfer_failed = false;
-                }
-                let payload = self.peers.encode(to, request)?;
-                let Some(timeout) = large_entries::time_for(payload.len()) else {
-                    return self.peers.call_encoded(Method::AppendEntries, to, &self.node, payload, deadline).await;
-                };
-                let peers = Arc::clone(&self.peers);
-                let node = self.node.clone();
-                let call = async move { peers.call_encoded(Method::AppendEntries, to, &node, payload, timeout).await };
-                Transfer::start(range, call)
-            }
-        };
-        let transfer = self.transfer.insert(transfer);
-        let keep_alive =
-            async { tokio::join!(self.peers.keep_alive(to, &self.node, vote, self.heartbeat), sleep(self.heartbeat)) };
-        let response = tokio::select! {
-            biased;
-            response = transfer.response() => response,
-            _ = keep_alive => return Err(CallError::Timeout(self.heartbeat)),
-        };
-        (self.transfer, self.has_transfer_failed) = (None, response.is_err());
-        response
-    }
-
-    fn rpc_error<E: std::error::Error>(&self, action: RPCTypes, error: &CallError) -> RpcError<E> {
-        match error {
-            CallError::Timeout(timeout) => {
-                RPCError::Timeout(Timeout { action, id: self.peers.me, target: self.target, timeout: *timeout })
-            }
-            CallError::Unreachable { .. } => RPCError::Unreachable(Unreachable::new(error)),
-            CallError::InvalidMessage(_) => RPCError::Network(NetworkError::new(error)),
-        }
-    }
-}
-
-/// Returns a deadline that is a little shorter than openraft's own, so that this module still sees that a call timed out.
-fn deadline_of(option: &RPCOption) -> Duration {
-    option.hard_ttl().mul_f32(0.95)
-}
-
-impl RaftNetwork<TypeConfig> for Peer {
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError<RaftError<u64>>> {
-        let response = self.send_entries(request, deadline_of(&option)).await;
-        response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, &error))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        request: InstallSnapshotRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RpcError<RaftError<u64, InstallSnapshotError>>> {
-        let sent = self.send(Method::InstallSnapshot, RPCTypes::InstallSnapshot, request, &option).await;
-        let response: Result<_, InstallSnapshotError> = sent?;
-        // The receiver wants the snapshot again from its beginning.
-        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error))))
-    }
-
-    async fn vote(
-        &mut self,
-        request: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcError<RaftError<u64>>> {
-        self.send(Method::Vote, RPCTypes::Vote, request, &option).await
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.heartbeat))
-    }
 }

@@ -8,7 +8,8 @@ use openraft::{SnapshotPolicy, StorageHelper};
 
 use super::election::{Elections, LeaderContact};
 use super::leadership::ConfirmedLeadership;
-use super::network::{Network, Peers};
+use super::network::Peers;
+use super::peer::Network;
 use super::service::RaftCalls;
 use super::{AppliedState, LogStore, Raft, SeededRuntime, StateMachine, TypeConfig};
 use crate::bootstrap::Bootstrapper;
@@ -19,7 +20,8 @@ use crate::store::MetaStore;
 
 /// The size in bytes of a snapshot's part in one message. Encoded as JSON it is up to four times as large.
 const SNAPSHOT_CHUNK_BYTES: u64 = 512 << 10;
-const SNAPSHOT_TIMEOUT_MS: u64 = 5000;
+/// The size of the log from which on it is replaced by a snapshot, however few entries it has. All of it is in memory.
+const LOG_BYTES_MAX: usize = 24 << 20;
 /// The number of log entries that are kept after a snapshot. A controller that was away for a short time then
 /// needs no snapshot.
 const ENTRIES_KEPT: u64 = 500;
@@ -32,7 +34,7 @@ pub(crate) struct RaftNode {
     pub applied: AppliedState,
     pub peers: Arc<Peers>,
     pub eligibility: VoterEligibility,
-    log: LogStore,
+    pub log: LogStore,
     contact: LeaderContact,
 }
 
@@ -49,7 +51,7 @@ impl RaftNode {
         require_election(config.settings.id.get(), &mut log, &mut machine).await?;
         let applied = machine.applied();
         let peers = Arc::new(Peers::new(&config, Arc::clone(&env.net), applied.clone()));
-        let network = Network::new(Arc::clone(&peers), Duration::from_millis(config.settings.heartbeat_ms));
+        let network = Network::new(Arc::clone(&peers), &config);
         SeededRuntime::seed(env.entropy.next_u64());
         let raft =
             Raft::new(config.settings.id.get(), Arc::new(raft_config(&config)?), network, log.clone(), machine).await;
@@ -70,6 +72,7 @@ impl RaftNode {
             applied: self.applied.clone(),
             contact: self.contact.clone(),
             lease: self.config.lease(),
+            call_timeout: self.config.call_timeout(),
             cluster_id: self.config.settings.cluster_id.clone().or(self.eligibility.cluster_id().await),
             eligibility: self.eligibility.clone(),
             log: self.log.clone(),
@@ -94,6 +97,24 @@ impl RaftNode {
             timeout_max: config.lease() + Duration::from_millis(span),
             check_interval: Duration::from_millis((config.settings.heartbeat_ms / 2).max(1)),
             call_timeout: config.lease(),
+        }
+    }
+
+    /// Returns the task that keeps the log below [`LOG_BYTES_MAX`]. It ends when Raft stops.
+    pub(crate) fn log_compactor(&self) -> impl Future<Output = ()> + use<> {
+        let (raft, log, mut images) = (self.raft.clone(), self.log.clone(), self.applied.watch());
+        async move {
+            let mut metrics = raft.metrics();
+            while images.changed().await.is_ok() {
+                if log.bytes() <= LOG_BYTES_MAX {
+                    continue;
+                }
+                let before = metrics.borrow().snapshot;
+                let _ = raft.trigger().snapshot().await;
+                let built = metrics.wait_for(|now| now.snapshot > before || now.snapshot >= log.last_log_id());
+                let Ok(snapshot) = built.await.map(|now| now.snapshot) else { return };
+                let _ = raft.trigger().purge_log(snapshot.map_or(0, |id| id.index)).await;
+            }
         }
     }
 
@@ -129,12 +150,11 @@ fn raft_config(config: &ControllerConfig) -> Result<openraft::Config, StartError
     let lease_ms = config.settings.election_timeout_max_ms;
     let raft = openraft::Config {
         cluster_name: "highwater".to_owned(),
-        // openraft uses these three values as the lease, the timeout of a vote, and the timeout of AppendEntries.
-        // It requires descending values. A call may take as long as a leader may be silent.
+        // openraft uses the first as the lease, and requires descending values. The others are the timeouts of its calls,
+        // which `SeededRuntime` ignores.
         election_timeout_max: lease_ms,
         election_timeout_min: lease_ms.saturating_sub(1),
         heartbeat_interval: lease_ms.saturating_sub(2),
-        install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         max_payload_entries: 64,
         replication_lag_threshold: config.settings.snapshot_interval_entries + ENTRIES_KEPT,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.settings.snapshot_interval_entries),

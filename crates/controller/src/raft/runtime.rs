@@ -1,5 +1,5 @@
 //! The async runtime that openraft uses: tokio, with a random number generator that has a seed, so that
-//! simulations can be repeated.
+//! simulations can be repeated, and without openraft's timeouts.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -74,8 +74,10 @@ impl AsyncRuntime for SeededRuntime {
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         Tokio::sleep_until(deadline)
     }
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Tokio::timeout(duration, future)
+    /// openraft gives its calls no more time than a leader's lease, although they wait for a disk. So this is only a last
+    /// resort, and [`super::network`] ends each call after a silence.
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(_: Duration, future: F) -> Self::Timeout<R, F> {
+        Tokio::timeout(Duration::from_secs(600), future)
     }
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
         Tokio::timeout_at(deadline, future)

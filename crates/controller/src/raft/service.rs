@@ -14,11 +14,14 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapsho
 use openraft::{ServerState, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::election::{
     HandOverRequest, HandOverResponse, LeaderContact, PreVoteRequest, PreVoteResponse, hand_over_vote, last_log_id,
+    quorum_silence,
 };
+use super::keep_alive::{KeepAliveRequest, KeepAliveResponse};
 use super::leadership::{ConfirmedLeadership, Leadership, LeadershipRequest};
 use super::network::{Envelope, Peers, raft_message};
 use super::{AppliedState, LogId, LogStore, Raft, TypeConfig};
@@ -33,6 +36,8 @@ pub(crate) struct RaftCalls {
     pub contact: LeaderContact,
     /// The time for which a leader counts as alive after it was last heard.
     pub lease: Duration,
+    /// The silence after which a call to another controller times out.
+    pub call_timeout: Duration,
     /// The cluster's id from the configuration or the disk. It counts until the metadata states the id.
     pub cluster_id: Option<String>,
     pub eligibility: VoterEligibility,
@@ -98,7 +103,7 @@ impl RaftCalls {
         if !self.eligibility.needs_confirmed_leader() {
             return Ok(());
         }
-        if self.leadership.confirm(&self.peers, leader, term, self.lease).await {
+        if self.leadership.confirm(&self.peers, leader, term, self.call_timeout).await {
             return Ok(());
         }
         let message = format!(
@@ -148,7 +153,7 @@ impl RaftService for RaftCalls {
         check_entries(&request)?;
         self.check_leader(from, request.vote.leader_id.term).await?;
         self.eligibility.note_leader_commit(request.leader_commit);
-        // Raft may be writing large entries for longer than the leader waits for this call.
+        // Raft may be busy with a write.
         if request.vote == self.raft.metrics().borrow().vote {
             self.contact.restart();
         }
@@ -204,6 +209,21 @@ impl RaftService for RaftCalls {
         reply(&result)
     }
 
+    async fn keep_alive(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        let (from, KeepAliveRequest { vote, delay }) = self.open_envelope(request)?;
+        check_vote(from, &vote)?;
+        let (writes, now) = (self.log.write_times(), Instant::now());
+        if writes.is_stalled(now) {
+            return Err(reject(ErrorCode::Unavailable, format!("the disk of controller {} is stalled", self.me)));
+        }
+        let is_current = self.log.newest_vote().is_none_or(|own| vote.leader_id >= own.leader_id);
+        let is_followed = is_current && writes.tolerates(delay, now) && !self.eligibility.needs_confirmed_leader();
+        if is_followed {
+            self.contact.restart();
+        }
+        reply(&KeepAliveResponse { is_followed })
+    }
+
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let (from, request) = self.open_envelope::<PreVoteRequest>(request)?;
         self.peers.check_feature_level(from).map_err(status_from_error)?;
@@ -212,8 +232,7 @@ impl RaftService for RaftCalls {
             let metrics = metrics.borrow();
             // A leader that has just restarted may have been replaced meanwhile. It does not count as leading
             // until its quorum has responded.
-            let acknowledged = metrics.millis_since_quorum_ack.unwrap_or(u64::MAX);
-            let followed = u128::from(acknowledged) <= self.lease.as_millis();
+            let followed = quorum_silence(&metrics, &self.log) <= self.lease;
             (metrics.state == ServerState::Leader && followed, metrics.current_term)
         };
         tracing::debug!(

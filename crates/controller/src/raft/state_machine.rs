@@ -4,34 +4,30 @@
 //! writes nothing.
 
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::VecDeque;
 use std::io::Cursor;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use highwater_metadata::{ClusterImage, Record, ReplayError, SnapshotError};
+use highwater_metadata::{ClusterImage, ReplayError, SnapshotError};
 use highwater_types::MetadataVersion;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
+use super::history::{AppliedEntry, EncodedImage, RecordHistory};
 use super::{
     ChangeResult, Entry, LogId, MetadataChange, Snapshot, SnapshotMeta, StorageError, StorageIOError, StoreError,
     StoredMembership, TypeConfig, decode,
 };
 use crate::store::{MetaKey, MetaOp, MetaStore};
 
-/// The number of records that are kept for brokers which are a little behind. Brokers that lack more get a
-/// snapshot.
-const HISTORY_RECORDS_MAX: usize = 16 << 10;
-/// The most bytes of records that are kept.
-const HISTORY_BYTES_MAX: usize = 8 << 20;
-
 /// The metadata that this controller has applied, for readers outside of Raft. Clones share it.
 #[derive(Clone)]
 pub(crate) struct AppliedState {
     image: watch::Receiver<Arc<ClusterImage>>,
     history: Arc<Mutex<RecordHistory>>,
+    /// The snapshot that some session is sending. Locked while one is encoded, so that Raft keeps a thread.
+    encoded: Arc<tokio::sync::Mutex<Weak<EncodedImage>>>,
 }
 
 impl AppliedState {
@@ -44,51 +40,21 @@ impl AppliedState {
         self.image.clone()
     }
 
-    /// Returns the records, as JSON, that lead from version `from` to a later version, with that version. They
-    /// are `limit` bytes at most, but at least one record if there is any. Returns `None` if some of the
-    /// records are not kept any more, or if this controller has not reached version `from`.
-    pub(crate) fn records_since(&self, from: MetadataVersion, limit: usize) -> Option<(Vec<Bytes>, MetadataVersion)> {
-        lock(&self.history).records_since(from, limit)
-    }
-}
-
-/// The newest applied records.
-#[derive(Default)]
-struct RecordHistory {
-    /// The version before the oldest record.
-    from: MetadataVersion,
-    records: VecDeque<Bytes>,
-    bytes: usize,
-}
-
-impl RecordHistory {
-    fn push(&mut self, record: &Record) {
-        let record = Bytes::from(record.to_json());
-        self.bytes += record.len();
-        self.records.push_back(record);
-        while self.records.len() > HISTORY_RECORDS_MAX || self.bytes > HISTORY_BYTES_MAX {
-            let Some(oldest) = self.records.pop_front() else { break };
-            self.bytes -= oldest.len();
-            self.from = self.from.plus(1);
-        }
+    /// Returns the entries with records after `version`. The first may have earlier ones too. Returns `None` if some
+    /// are not kept any more, or if this controller has not reached that version.
+    pub(crate) fn entries_since(&self, version: MetadataVersion) -> Option<Vec<Arc<AppliedEntry>>> {
+        lock(&self.history).entries_since(version)
     }
 
-    fn records_since(&self, from: MetadataVersion, limit: usize) -> Option<(Vec<Bytes>, MetadataVersion)> {
-        let skip = usize::try_from(from.get().checked_sub(self.from.get())?).ok()?;
-        if skip > self.records.len() {
-            return None;
-        }
-        let mut bytes = 0;
-        let mut taken = Vec::new();
-        for record in self.records.iter().skip(skip) {
-            bytes += record.len();
-            if bytes > limit && !taken.is_empty() {
-                break;
-            }
-            taken.push(record.clone());
-        }
-        let to = from.plus(taken.len() as u64);
-        Some((taken, to))
+    /// Returns a snapshot from which the kept entries continue.
+    pub(crate) async fn encoded_image(&self) -> Arc<EncodedImage> {
+        let mut shared = self.encoded.lock().await;
+        shared.upgrade().filter(|encoded| self.entries_since(encoded.version).is_some()).unwrap_or_else(|| {
+            let image = self.image();
+            let encoded = Arc::new(EncodedImage { version: image.version, json: image.to_json().into() });
+            *shared = Arc::downgrade(&encoded);
+            encoded
+        })
     }
 }
 
@@ -148,7 +114,7 @@ impl StateMachine {
             None => ClusterImage::default(),
         };
         let image = Arc::new(image);
-        let history = RecordHistory { from: image.version, ..RecordHistory::default() };
+        let history = RecordHistory::beginning_at(image.version);
         Ok(Self {
             store,
             published: watch::Sender::new(Arc::clone(&image)),
@@ -161,7 +127,7 @@ impl StateMachine {
     }
 
     pub(crate) fn applied(&self) -> AppliedState {
-        AppliedState { image: self.published.subscribe(), history: Arc::clone(&self.history) }
+        AppliedState { image: self.published.subscribe(), history: Arc::clone(&self.history), encoded: Arc::default() }
     }
 
     pub(super) fn position(&self) -> Option<LogId> {
@@ -195,8 +161,8 @@ impl StateMachine {
             let mut image = ClusterImage::clone(&self.image);
             match image.replay_all(change.records.iter()) {
                 Ok(()) => {
-                    let mut history = lock(&self.history);
-                    change.records.iter().for_each(|record| history.push(record));
+                    let entry = AppliedEntry::new(self.image.version, &change.records);
+                    lock(&self.history).push(entry);
                     self.image = Arc::new(image);
                 }
                 // Newer controllers apply these records, so this one must not go on without them.
@@ -275,7 +241,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut current = self.snapshot.lock().await;
         let ops = vec![MetaOp::Put(MetaKey::Snapshot, received.to_bytes().map_err(snapshot_error)?)];
         self.store.write(ops).await.map_err(|error| snapshot_error(AnyError::new(&error)))?;
-        *lock(&self.history) = RecordHistory { from: image.version, ..RecordHistory::default() };
+        *lock(&self.history) = RecordHistory::beginning_at(image.version);
         self.image = Arc::new(image);
         self.position = meta.last_log_id;
         self.membership = meta.last_membership.clone();

@@ -200,17 +200,18 @@ async fn brokers_that_are_a_little_behind_get_a_delta_and_others_a_snapshot() {
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
     let applied = machine.applied();
     machine.apply([bootstrap(0, "c")]).await.unwrap();
-    let (records, to) = applied.records_since(MetadataVersion::ZERO, 1 << 20).unwrap();
-    assert_eq!((records.len(), to), (1, MetadataVersion::new(1)));
-    assert!(applied.records_since(MetadataVersion::new(1), 1).unwrap().0.is_empty());
-    assert!(applied.records_since(MetadataVersion::new(2), 1).is_none(), "a version that this cluster never had");
+    let entries = applied.entries_since(MetadataVersion::ZERO).unwrap();
+    assert_eq!((entries.len(), entries[0].to()), (1, MetadataVersion::new(1)));
+    assert!(applied.entries_since(MetadataVersion::new(1)).unwrap().is_empty());
+    assert!(applied.entries_since(MetadataVersion::new(2)).is_none(), "a version that this cluster never had");
+    assert!(Arc::ptr_eq(&applied.encoded_image().await, &applied.encoded_image().await));
 
     // The records before a snapshot are not kept, so there is no delta from an earlier version.
     let snapshot = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let (_, mut other) = open(Arc::new(MemStore::default())).await.unwrap();
     let applied = other.applied();
     other.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
-    assert!(applied.records_since(MetadataVersion::ZERO, 1 << 20).is_none());
+    assert!(applied.entries_since(MetadataVersion::ZERO).is_none());
     assert_eq!(applied.image().cluster_id, "c");
 }
 

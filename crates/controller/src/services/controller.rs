@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::applied_versions::AppliedVersions;
 use super::clocks::Clocks;
 use super::convert;
+use super::outbox::Outbox;
 use super::session::BrokerSession;
 use crate::active::{AppliedCommand, ConnectionId, Proposals, Role, SessionEvent, not_active};
 use crate::config::ControllerConfig;
@@ -159,7 +160,7 @@ impl ControllerService for ControllerCalls {
             broker,
             broker_epoch,
             connection,
-            version,
+            outbox: Outbox::new(version, self.config.delta_bytes_max),
             role: self.role.clone(),
             activation,
             isolated_broker: self.isolated_broker.clone(),
@@ -171,7 +172,6 @@ impl ControllerService for ControllerCalls {
             outbound,
             send_timeout: self.config.session_timeout(),
             wants_shutdown: false,
-            delta_bytes_max: self.config.delta_bytes_max,
         };
         tokio::spawn(session.run(inbound));
         Ok(Response::new(ReceiverStream::new(messages)))

@@ -6,6 +6,7 @@ mod clocks;
 mod controller;
 mod convert;
 mod metadata_redirect;
+mod outbox;
 mod session;
 
 pub(crate) use applied_versions::AppliedVersions;

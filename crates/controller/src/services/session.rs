@@ -1,22 +1,25 @@
 //! The stream of one broker. The broker sends heartbeats, and the controller sends it the metadata.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{BrokerState, ClusterImage, CommandError};
 use highwater_proto::internal::broker_message::Message as FromBroker;
 use highwater_proto::internal::controller_message::Message as ToBroker;
-use highwater_proto::internal::{BrokerMessage, ControllerMessage, HeartbeatAck, MetadataDelta};
+use highwater_proto::internal::{BrokerMessage, ControllerMessage, HeartbeatAck};
 use highwater_proto::v1;
-use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, MetadataVersion};
+use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
 use super::applied_versions::AppliedVersions;
 use super::clocks::Clocks;
 use super::convert;
+use super::outbox::Outbox;
 use crate::active::{ConnectionId, Proposals, Role, SessionEvent, not_active};
 use crate::raft::{AppliedState, Raft};
+
+/// A broker that has yet to get so many bytes of records is disconnected. It gets a snapshot in its next session.
+const OUTBOX_BYTES_MAX: usize = 128 << 20;
 
 /// The sending side of the stream.
 pub(super) type Outbound = mpsc::Sender<Result<ControllerMessage, Status>>;
@@ -27,8 +30,7 @@ pub(super) struct BrokerSession {
     pub broker: BrokerId,
     pub broker_epoch: BrokerEpoch,
     pub connection: ConnectionId,
-    /// The version of the metadata that the broker has been sent.
-    pub version: MetadataVersion,
+    pub outbox: Outbox,
     pub role: watch::Receiver<Role>,
     pub activation: Role,
     pub isolated_broker: watch::Receiver<Option<BrokerId>>,
@@ -38,10 +40,9 @@ pub(super) struct BrokerSession {
     pub applied_versions: AppliedVersions,
     pub clocks: Clocks,
     pub outbound: Outbound,
-    /// A broker that does not accept a message within this time is disconnected.
+    /// The time for which the last message of a stream waits for a broker that does not read.
     pub send_timeout: Duration,
     pub wants_shutdown: bool,
-    pub delta_bytes_max: usize,
 }
 
 /// The reason to end the stream. An error is sent to the broker first.
@@ -51,15 +52,19 @@ impl BrokerSession {
     /// Runs until the broker or the controller ends the stream.
     pub(super) async fn run(mut self, inbound: Streaming<BrokerMessage>) {
         if let Err(SessionEnded(Some(error))) = self.serve(inbound).await {
-            let _ = self.send(ToBroker::Error(error)).await;
+            let message = ControllerMessage { message: Some(ToBroker::Error(error)) };
+            let _ = tokio::time::timeout(self.send_timeout, self.outbound.send(Ok(message))).await;
         }
         self.clocks.forget(self.broker);
         self.proposals.send_event(SessionEvent::Closed { broker: self.broker, connection: self.connection });
     }
 
+    /// Heartbeats are read also while the broker is slow to take its metadata.
     async fn serve(&mut self, mut inbound: Streaming<BrokerMessage>) -> Result<(), SessionEnded> {
         let mut images = self.applied.watch();
         images.mark_changed();
+        let outbound = self.outbound.clone();
+        let mut owes_response = false;
         let mut may_stop_now = false;
         loop {
             tokio::select! {
@@ -80,7 +85,7 @@ impl BrokerSession {
                         let connection = self.connection;
                         let heartbeat = Box::new(heartbeat);
                         self.proposals.send_event(SessionEvent::Heartbeat { broker, connection, heartbeat });
-                        may_stop_now = self.respond_to_heartbeat(&self.applied.image()).await?;
+                        owes_response = true;
                     }
                     Ok(Some(_)) => {
                         let message = "after its registration, a broker may only send heartbeats";
@@ -92,60 +97,69 @@ impl BrokerSession {
                     if changed.is_err() {
                         return Ok(());
                     }
-                    let image = images.borrow_and_update().clone();
-                    self.send_metadata(&image).await?;
-                    // A broker that waits to stop is told immediately, and not only after its next heartbeat.
-                    if self.wants_shutdown && !may_stop_now && self.may_stop(&image) {
-                        may_stop_now = self.respond_to_heartbeat(&image).await?;
+                    self.fill_outbox().await?;
+                }
+                permit = outbound.reserve(), if owes_response || !self.outbox.is_empty() => {
+                    let Ok(permit) = permit else { return Ok(()) };
+                    let message = if std::mem::take(&mut owes_response) {
+                        let response = self.heartbeat_response();
+                        may_stop_now = response.controlled_shutdown_complete;
+                        ToBroker::Heartbeat(response)
+                    } else {
+                        ToBroker::Delta(self.outbox.next_piece())
+                    };
+                    permit.send(Ok(ControllerMessage { message: Some(message) }));
+                    if self.outbox.is_empty() {
+                        self.fill_outbox().await?;
                     }
                 }
+            }
+            if self.outbox.is_empty() {
+                let image = self.applied.image();
+                if self.outbox.version() >= image.version {
+                    self.check_broker_epoch(&image)?;
+                }
+                // A broker that waits to stop is told immediately, and not only after its next heartbeat.
+                owes_response |= !may_stop_now && self.may_stop(&image);
             }
         }
     }
 
-    /// Returns whether the broker has asked to stop and its leadership has moved away.
+    /// Returns whether the broker has asked to stop, and has been sent the metadata in which its leadership has moved.
     fn may_stop(&self, image: &ClusterImage) -> bool {
         self.wants_shutdown
+            && self.outbox.is_empty()
+            && self.outbox.version() >= image.version
             && image.broker(self.broker).is_some_and(|b| b.shutting_down)
             && image.controlled_shutdown_is_complete(self.broker)
     }
 
-    /// Responds to a heartbeat. Returns whether the broker was told that it can stop.
-    async fn respond_to_heartbeat(&self, image: &ClusterImage) -> Result<bool, SessionEnded> {
-        let may_stop_now = self.may_stop(image);
-        let fenced = image.broker(self.broker).is_none_or(|broker| broker.fenced);
-        let cluster_time_ms = self.clocks.cluster_time_ms();
-        let isolated = *self.isolated_broker.borrow() == Some(self.broker);
-        let ack = HeartbeatAck { fenced, isolated, controlled_shutdown_complete: may_stop_now, cluster_time_ms };
-        self.send(ToBroker::Heartbeat(ack)).await?;
-        Ok(may_stop_now)
+    fn heartbeat_response(&self) -> HeartbeatAck {
+        let image = self.applied.image();
+        HeartbeatAck {
+            fenced: image.broker(self.broker).is_none_or(|broker| broker.fenced),
+            isolated: *self.isolated_broker.borrow() == Some(self.broker),
+            controlled_shutdown_complete: self.may_stop(&image),
+            cluster_time_ms: self.clocks.cluster_time_ms(),
+        }
     }
 
-    /// Sends the broker the metadata that it lacks, up to `image`. Fails if another process has taken over the
-    /// broker's id.
-    async fn send_metadata(&mut self, image: &Arc<ClusterImage>) -> Result<(), SessionEnded> {
-        while self.version != image.version {
-            let delta = match self.applied.records_since(self.version, self.delta_bytes_max) {
-                Some((records, to)) => MetadataDelta {
-                    from_version: self.version.get(),
-                    to_version: to.get(),
-                    snapshot: bytes::Bytes::new(),
-                    records,
-                },
-                None => MetadataDelta {
-                    from_version: 0,
-                    to_version: image.version.get(),
-                    snapshot: image.to_json().into(),
-                    records: Vec::new(),
-                },
-            };
-            let to = MetadataVersion::new(delta.to_version);
-            self.send(ToBroker::Delta(delta)).await?;
-            self.version = to;
-            if to >= image.version {
-                break;
-            }
+    /// Adds the metadata that the broker lacks. If that takes a snapshot, waits with it until the outbox is empty.
+    async fn fill_outbox(&mut self) -> Result<(), SessionEnded> {
+        if self.outbox.entry_bytes() > OUTBOX_BYTES_MAX {
+            return Err(SessionEnded(None));
         }
+        let mut entries = self.applied.entries_since(self.outbox.version());
+        if entries.is_none() && self.outbox.is_empty() {
+            self.outbox.add_snapshot(self.applied.encoded_image().await);
+            entries = self.applied.entries_since(self.outbox.version());
+        }
+        self.outbox.add_entries(entries.unwrap_or_default());
+        Ok(())
+    }
+
+    /// Fails if another process has taken over the broker's id.
+    fn check_broker_epoch(&self, image: &ClusterImage) -> Result<(), SessionEnded> {
         match image.broker(self.broker) {
             Some(state) if state.broker_epoch == self.broker_epoch => Ok(()),
             found => {
@@ -160,14 +174,6 @@ impl BrokerSession {
                 };
                 Err(SessionEnded(Some(v1::Error::new(ErrorCode::StaleBrokerEpoch, message))))
             }
-        }
-    }
-
-    async fn send(&self, message: ToBroker) -> Result<(), SessionEnded> {
-        let message = ControllerMessage { message: Some(message) };
-        match tokio::time::timeout(self.send_timeout, self.outbound.send(Ok(message))).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(SessionEnded(None)),
         }
     }
 }

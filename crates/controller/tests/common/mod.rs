@@ -11,14 +11,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_controller::{Controller, ControllerConfig, ControllerHandle, MetaStore, SledStore, StoreError};
+use highwater_controller::{
+    Controller, ControllerConfig, ControllerHandle, MemStore, MetaStore, SledStore, StoreError,
+};
 use highwater_env::{Env, ListenerRole};
 use highwater_metadata::{AdminCommand, ClusterImage, Command, CommandResponse, Record};
 use highwater_proto::internal::broker_message::Message as FromBroker;
 use highwater_proto::internal::controller_client::ControllerClient;
 use highwater_proto::internal::controller_message::Message as ToBroker;
 use highwater_proto::internal::{BrokerHeartbeat, BrokerMessage, ControllerMessage, ExecuteRequest, RegisterBroker};
-use highwater_proto::{error_from_status, v1};
+use highwater_proto::{DeltaAssembler, error_from_status, v1};
 use highwater_settings::{ControllerSettings, Voters};
 use highwater_types::{BrokerId, ControllerId, FeatureLevel, HostPort};
 use tempfile::TempDir;
@@ -63,6 +65,16 @@ impl Quorum {
     }
 
     pub async fn start_with(size: u64, adjust: fn(&mut ControllerConfig), env: impl Fn(u64) -> Env) -> Self {
+        Self::start_on_stores(size, adjust, env, &[]).await
+    }
+
+    /// Starts the controllers on `stores`, in the order of their ids. The others get a store on disk.
+    pub async fn start_on_stores(
+        size: u64,
+        adjust: fn(&mut ControllerConfig),
+        env: impl Fn(u64) -> Env,
+        stores: &[Arc<MemStore>],
+    ) -> Self {
         let mut quorum = Self {
             running: BTreeMap::new(),
             ports: BTreeMap::new(),
@@ -81,7 +93,10 @@ impl Quorum {
             listeners.insert(id, listener);
         }
         for (id, listener) in listeners {
-            let store = open(quorum.directories[&id].path()).await;
+            let store: Arc<dyn MetaStore> = match stores.get(id as usize - 1) {
+                Some(store) => store.clone(),
+                None => open(quorum.directories[&id].path()).await,
+            };
             let handle =
                 Controller::start_on(listener, quorum.config(id), quorum.env[&id].clone(), store).await.unwrap();
             quorum.running.insert(id, handle);
@@ -225,6 +240,7 @@ pub struct FakeBroker {
     pub unreachable: Vec<u32>,
     outbound: mpsc::Sender<BrokerMessage>,
     inbound: Streaming<ControllerMessage>,
+    pieces: DeltaAssembler,
     /// A listener on the broker's port, so that the controller finds the port open while the broker lives.
     listening: Option<TcpListener>,
 }
@@ -282,6 +298,7 @@ impl FakeBroker {
                 unreachable: Vec::new(),
                 outbound,
                 inbound,
+                pieces: DeltaAssembler::default(),
                 listening: None,
             }),
             Some(ToBroker::Error(error)) => Err(error),
@@ -304,7 +321,9 @@ impl FakeBroker {
     /// Returns the next message, and applies the metadata in it. Returns `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<ToBroker> {
         let message = self.inbound.message().await.ok()??.message?;
-        if let ToBroker::Delta(delta) = &message {
+        if let ToBroker::Delta(piece) = &message
+            && let Some(delta) = self.pieces.add(piece.clone())
+        {
             if delta.snapshot.is_empty() {
                 assert_eq!(delta.from_version, self.image.version.get(), "a delta continues what was there");
                 for record in &delta.records {

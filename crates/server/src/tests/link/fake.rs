@@ -361,9 +361,9 @@ impl Controller for Node {
                             sent = to;
                             ToBroker::Delta(if is_first {
                                 let snapshot = state.image.to_json().into();
-                                MetadataDelta { from_version: 0, to_version: to, snapshot, records: vec![] }
+                                MetadataDelta { from_version: 0, to_version: to, snapshot, ..MetadataDelta::default() }
                             } else {
-                                MetadataDelta { from_version: from, to_version: to, snapshot: Bytes::new(), records }
+                                MetadataDelta { from_version: from, to_version: to, records, ..MetadataDelta::default() }
                             })
                         }
                     }

@@ -37,6 +37,7 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
         data_dirs: Default::default(),
         known_metadata: Vec::new(),
         is_worker_blocked: Arc::default(),
+        session_runtime: None,
     }
 }
 

@@ -45,6 +45,21 @@ async fn a_broker_is_unfenced_only_once_it_has_applied_the_metadata() {
 }
 
 #[tokio::test]
+async fn a_session_with_its_own_runtime_does_not_wait_for_the_tasks_of_the_broker() {
+    let fake = Fake::start(1).await;
+    let config = LinkConfig { session_runtime: Some(tokio::runtime::Handle::current()), ..config(&fake.endpoints, 1) };
+    let never_runs = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let link = {
+        let _entered = never_runs.enter();
+        ClusterLink::start(config, Env::real())
+    };
+    within(link.registered()).await.unwrap();
+    link.set_applied(caught_up(&fake, &link).await.version);
+    assert!(within(link.unfenced()).await);
+    never_runs.shutdown_background();
+}
+
+#[tokio::test]
 async fn a_broker_with_a_blocked_worker_receives_metadata_and_sends_no_heartbeats() {
     let fake = Fake::start(1).await;
     let config = config(&fake.endpoints, 1);
