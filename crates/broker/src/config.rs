@@ -55,6 +55,10 @@ pub struct BrokerConfig {
     pub changed_settings: BTreeMap<String, String>,
     /// The process sets this while a worker thread of the broker's runtime is blocked. The broker then sends no heartbeats.
     pub is_worker_blocked: Arc<AtomicBool>,
+    /// The runtime of the broker's session with the active controller. `None`: the one that starts the broker.
+    pub session_runtime: Option<tokio::runtime::Handle>,
+    /// The number of producer states that the replicas keep together. Beyond it, the least recent ones are forgotten.
+    pub producers_max: usize,
 }
 
 /// A further address at which the broker listens.
@@ -109,6 +113,8 @@ impl Default for BrokerConfig {
             partitions_max: None,
             changed_settings: BTreeMap::new(),
             is_worker_blocked: Arc::default(),
+            session_runtime: None,
+            producers_max: 1 << 20,
         }
     }
 }

@@ -315,7 +315,7 @@ finding_kinds! {
         "The produce latency p50 of a broker is above 100 ms and four times its usual value, or above a second.",
         "Follow the finding: it names a disk or a link between brokers if one is slow.";
     LIMIT_NEAR = Notice, "limit_near",
-        "A broker has 90 % of the connections or replicas that it may have. Further ones will be rejected.",
+        "A broker has 90 % of the connections, replicas or producer states that it may have.",
         "Raise the limit, or correct the client that uses it up.";
     PRODUCER_CHURN = Notice, "producer_churn",
         "A client creates idempotent producers all the time, and does not keep them. They cost brokers memory.",

@@ -246,7 +246,7 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = io::Result<Bo
 /// connection broke. HTTP/2 keep-alive detects a peer that does not respond, within 6 seconds.
 pub fn channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
     // The URI is only a label, which HTTP/2 requires. The connector goes to `host` and `port`.
-    connect(net, host, port, Endpoint::from_static("http://highwater"))
+    connect(net, host, port, Endpoint::from_static("http://highwater").initial_stream_window_size(8 << 20))
 }
 
 /// The user agent with which nodes call each other. The gRPC library adds its version. Controllers tell nodes from
@@ -259,7 +259,8 @@ pub fn node_channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
     let endpoint = Endpoint::from_static("http://highwater");
     // The constant is a valid header, so this never fails.
     let endpoint = endpoint.clone().user_agent(NODE_AGENT).unwrap_or(endpoint);
-    connect(net, host, port, endpoint)
+    // A follower gets at most one window for each round trip.
+    connect(net, host, port, endpoint.initial_stream_window_size(16 << 20))
 }
 
 /// Returns a gRPC channel to a service outside of the cluster. It differs from a [`channel`] in two ways: proxies can
@@ -276,7 +277,6 @@ fn connect(net: &Arc<dyn Net>, host: &str, port: u16, endpoint: Endpoint) -> Cha
         .http2_keep_alive_interval(Duration::from_secs(3))
         .keep_alive_timeout(Duration::from_secs(3))
         .keep_alive_while_idle(true)
-        .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(32 << 20)
         // Allows the peer to send large frames, so that large responses arrive in few pieces.
         .max_frame_size(1 << 20);

@@ -10,7 +10,7 @@ use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_settings::KafkaSettings;
 use highwater_transport::GuardedIo;
 use highwater_types::{BrokerId, HostPort};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use crate::apis::fetch::session::FetchSessions;
@@ -36,6 +36,8 @@ pub(crate) struct KafkaListener {
     pub fetch_sessions: Arc<FetchSessions>,
     /// The share sessions of this broker. All listeners share them.
     pub share_sessions: Arc<ShareSessions>,
+    /// The turns in which large Metadata responses are built. All listeners share them.
+    pub metadata_turns: Arc<Semaphore>,
     /// The metrics of this broker. All listeners share them.
     pub metrics: Arc<KafkaMetrics>,
     /// Limits the log lines about clients of this listener.
@@ -62,6 +64,8 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
     Box::pin(async move {
         let fetch_sessions = Arc::default();
         let share_sessions = Arc::default();
+        let workers = tokio::runtime::Handle::current().metrics().num_workers();
+        let metadata_turns = Arc::new(Semaphore::new(workers.div_ceil(2)));
         let metrics = Arc::new(KafkaMetrics::new(listeners.iter().map(|listener| listener.name.as_str())));
         let scraped = Arc::clone(&metrics);
         // A broker calls `serve` once, so nothing is set yet.
@@ -75,6 +79,7 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
                 config: api.config.kafka.clone(),
                 fetch_sessions: Arc::clone(&fetch_sessions),
                 share_sessions: Arc::clone(&share_sessions),
+                metadata_turns: Arc::clone(&metadata_turns),
                 metrics: Arc::clone(&metrics),
                 client_warnings: LogLimiter::default(),
                 name: name.into(),

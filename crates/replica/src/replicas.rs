@@ -17,15 +17,17 @@ use crate::replication::{LeaderContext, ReplicationService};
 use crate::tasks::move_logs::{self, LogMover};
 use crate::tasks::scrub::{ScrubSchedule, Scrubber};
 use crate::tasks::{
-    Tasks, checkpoint, compact, export_traces, flush_new_logs, free_journal, remember_metadata, retain, tick,
-    watch_storage, watch_syncs,
+    Tasks, checkpoint, compact, export_traces, flush_new_logs, free_journal, limit_producers, remember_metadata,
+    retain, tick, watch_storage, watch_syncs,
 };
 use crate::throttles::{ProducerLoad, Throttles};
 use crate::tiering::{self, TierProposal, Tiering};
 use crate::traces::Tracer;
 
-/// Bytes that all streams together may read from files at the same time.
+/// Bytes that all consumers together may read from files at the same time.
 const READ_BUDGET_BYTES: usize = 128 << 20;
+/// The same for followers. They have a budget of their own, so that they don't wait for consumers of old records.
+const FOLLOWER_READ_BUDGET_BYTES: usize = 64 << 20;
 
 /// The parts of this crate, for the code that assembles a broker. That code gives each of them to those who use it.
 #[derive(Clone)]
@@ -38,7 +40,7 @@ pub struct Replicas {
     pub throttles: Arc<Throttles>,
     /// `None`: the broker has no bucket.
     pub tiering: Option<Arc<Tiering>>,
-    /// Limits the bytes of records that are being read from files, for followers and consumers together.
+    /// Limits the bytes of records that are being read from files for consumers.
     pub read_budget: Budget,
     pub tasks: Tasks,
 }
@@ -151,6 +153,11 @@ impl Replicas {
         }
     }
 
+    /// Starts the task that forgets the least recent producers while all replicas together know more than `max`.
+    pub fn limit_producers(&self, max: usize) {
+        self.tasks.spawn(limit_producers::run(Arc::clone(&self.partitions), Arc::clone(&self.metrics), max));
+    }
+
     /// Returns the gRPC service from which followers fetch.
     pub fn replication_service(&self, settings: &BrokerSettings) -> ReplicationService {
         ReplicationService::new(self.leader_context(settings), self.tasks.tracker.clone())
@@ -160,7 +167,7 @@ impl Replicas {
         Arc::new(LeaderContext {
             partitions: Arc::clone(&self.partitions),
             throttles: Arc::clone(&self.throttles),
-            read_budget: self.read_budget.clone(),
+            read_budget: Budget::new(FOLLOWER_READ_BUDGET_BYTES),
             metrics: Arc::clone(&self.metrics),
             replica_lag_time_max: Duration::from_millis(settings.replica_lag_time_max_ms),
             stopping: self.tasks.stopping.clone(),

@@ -324,6 +324,7 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
         data_dirs: parts.replicas.partitions.data_dir_paths(),
         known_metadata: last_run.known_metadata,
         is_worker_blocked: Arc::clone(&config.is_worker_blocked),
+        session_runtime: config.session_runtime.clone(),
     }
 }
 

@@ -16,6 +16,7 @@ mod end_signal;
 mod error;
 mod key_source;
 mod logging;
+mod memory;
 mod metrics_endpoint;
 mod metrics_token;
 mod mirror_sources;

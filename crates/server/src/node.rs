@@ -282,10 +282,9 @@ fn broker_config(
         listeners: additional_listeners(config),
         metrics_port: config.node.metrics_listen.as_ref().map(|at| at.port).filter(|port| *port != 0),
         console_port,
-        internal_segment_bytes: BrokerConfig::default().internal_segment_bytes,
         partitions_max: shares.partitions_max,
         changed_settings: config.changed_settings(),
-        is_worker_blocked: Arc::default(),
+        ..BrokerConfig::default()
     }
 }
 

@@ -4,7 +4,7 @@
 //! deadline of the shutdown and the watchdog. So these work even if the node's runtime is stuck.
 //!
 //! A controller has a runtime of its own, too. So the requests of clients can't delay Raft's heartbeats, and a large
-//! change of the metadata can't delay records.
+//! change of the metadata can't delay records. For the same reason, a broker has a thread for its heartbeats.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -27,13 +27,14 @@ use crate::dev::DevNode;
 use crate::end_signal::EndSignal;
 use crate::error::ServerError;
 use crate::logging::{self, LogLevel};
+use crate::memory;
 use crate::metrics_endpoint::{self, Scrape};
 use crate::metrics_token::watch_token_file;
 use crate::node::{Node, NodeFailure, NodeSetup};
 use crate::readiness::Readiness;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
-use crate::watchdog::{RuntimeHealth, Workers, build_watched_runtime, watch_runtimes};
+use crate::watchdog::{ARE_POLLS_COUNTED, RuntimeHealth, Workers, build_watched_runtime, watch_runtimes};
 use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
@@ -50,22 +51,39 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     log_configuration_file(file);
     let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
+    let memory = memory::limit().filter(|_| config.node.roles.broker());
+    if let Some(bytes) = memory {
+        info!(bytes, producers_max = memory::producers_max(bytes), "the memory that this process may use");
+        memory::fit_budgets(&mut config, bytes);
+    }
     let (runtime, workers) = new_runtime("highwater", config.node.worker_threads)?;
     let controller =
         config.node.roles.controller().then(|| new_runtime("controller", CONTROLLER_THREADS)).transpose()?;
     let (controller, controller_workers) = controller.unzip();
+    // Without the watchdog's counts, nothing would stop the heartbeats of a broker whose workers are blocked.
+    let has_session = config.node.roles.broker() && ARE_POLLS_COUNTED;
+    let session = has_session.then(|| new_runtime("heartbeats", 1)).transpose()?.map(|(runtime, _)| runtime);
     let outcome = Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
         let mut end = EndSignal::new()?;
         let health = RuntimeHealth::default();
         tokio::spawn(watch_runtimes(workers, controller_workers, health.clone()));
-        let controller = controller.as_ref().map(|runtime| runtime.handle().clone());
-        let node = move |stop| serve(config, dev, log_level, shares, health, controller, stop);
+        let [controller, session] = [&controller, &session].map(|it| it.as_ref().map(|it| it.handle().clone()));
+        let resources = Resources { shares, memory, controller, session };
+        let node = move |stop| serve(config, dev, log_level, resources, health, stop);
         supervise(runtime, async || end.wait().await, node).await
     });
-    if let Some(controller) = controller {
-        controller.shutdown_background();
-    }
+    controller.into_iter().chain(session).for_each(Runtime::shutdown_background);
     outcome
+}
+
+/// The parts of the machine that the process has set aside for its node.
+struct Resources {
+    shares: DescriptorShares,
+    /// In bytes. `None`: unknown, or the node has no broker.
+    memory: Option<u64>,
+    controller: Option<Handle>,
+    /// The runtime of the broker's session with the active controller.
+    session: Option<Handle>,
 }
 
 fn new_runtime(name: &str, threads: usize) -> Result<(Runtime, Workers), ServerError> {
@@ -140,9 +158,8 @@ async fn serve(
     config: Config,
     dev: Option<DevNode>,
     log_level: LogLevel,
-    shares: DescriptorShares,
+    Resources { shares, memory, controller, session }: Resources,
     runtime: RuntimeHealth,
-    controller_runtime: Option<Handle>,
     stop: CancellationToken,
 ) -> Result<(), ServerError> {
     let started = Instant::now();
@@ -174,9 +191,11 @@ async fn serve(
     };
     let console = BoundConsole::bind(&config, &env).await?;
     let console_port = console.as_ref().map(BoundConsole::port);
-    let mut setup = NodeSetup::new(&config, env, shares, tokens, bucket, console_port, controller_runtime);
+    let mut setup = NodeSetup::new(&config, env, shares, tokens, bucket, console_port, controller);
     if let Some(broker) = &mut setup.broker {
         broker.config.is_worker_blocked = runtime.is_broker_blocked.clone();
+        broker.config.session_runtime = session;
+        broker.config.producers_max = memory.map_or(broker.config.producers_max, memory::producers_max);
     }
     let mut node = Node::start(setup).await?;
     if let Some(starting) = starting_bucket {

@@ -24,13 +24,13 @@ const STUCK_AFTER_CHECKS: u32 = 30;
 const BLOCKED_AFTER_CHECKS: u32 = 3;
 /// Polls can be counted only with `--cfg tokio_unstable`, which `.cargo/config.toml` sets. In a build without it, no
 /// worker counts as blocked.
-const ARE_POLLS_COUNTED: bool = cfg!(tokio_unstable);
+pub const ARE_POLLS_COUNTED: bool = cfg!(tokio_unstable);
 
 /// The findings of the watchdog. Clones share them.
 #[derive(Clone, Default)]
 pub struct RuntimeHealth {
     stuck_workers: Arc<AtomicUsize>,
-    /// Set while a worker of the broker's runtime is blocked, so that the other workers send no heartbeats.
+    /// Set while a worker of the broker's runtime is blocked, so that the broker sends no heartbeats.
     pub is_broker_blocked: Arc<AtomicBool>,
 }
 

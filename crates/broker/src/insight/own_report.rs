@@ -171,6 +171,8 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         links: samples.links(),
         coordinated_transactions: samples.coordinated.clone(),
         limits: connection_limits(observer),
+        producers: observer.replica_metrics.producers.load(std::sync::atomic::Ordering::Relaxed) as u64,
+        producers_max: observer.config.producers_max as u64,
         clock_offset_ms: observer.clock.timestamp().get().saturating_sub(cluster_time.get()),
         lacks_groups: false,
         tier,

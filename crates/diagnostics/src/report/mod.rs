@@ -155,6 +155,10 @@ pub struct BrokerReport {
     pub coordinated_transactions: Vec<CoordinatedTransaction>,
     /// The limits on connections, and how much of them is used.
     pub limits: Vec<LimitUse>,
+    /// The number of producer states in all replicas.
+    pub producers: u64,
+    /// The number of them that fit into the broker's memory. 0: not stated.
+    pub producers_max: u64,
     /// The broker's clock minus the cluster's time, in milliseconds.
     pub clock_offset_ms: i64,
     /// Some or all of this broker's groups were not described in time, or their coordinator is not loaded.

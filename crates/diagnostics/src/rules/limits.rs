@@ -15,7 +15,7 @@ use crate::words::count;
 
 pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let mut found = keep_first(&replicas(report), "broker");
-    for rule in [connections, clock, unchecked_groups] {
+    for rule in [connections, producers, clock, unchecked_groups] {
         let of_rule: Vec<Finding> = report.brokers.iter().filter_map(|(id, broker)| rule(*id, broker)).collect();
         found.extend(keep_first(&of_rule, "broker"));
     }
@@ -48,6 +48,26 @@ fn connections(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
         ),
         advice: "Check whether an application creates clients and does not close them. Otherwise raise the limit."
             .to_owned(),
+        commands: vec![commands::CLIENTS.to_owned()],
+        ..LIMIT_NEAR.finding()
+    })
+}
+
+fn producers(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
+    let (used, max) = (broker.producers.min(broker.producers_max), broker.producers_max);
+    (max > 0 && is_near(used, max)).then(|| Finding {
+        subjects: vec![Subject::Broker(id)],
+        what: format!(
+            "Broker {id} has {} of the {} that fit into its memory.",
+            format_thousands(used),
+            count(max, "producer state")
+        ),
+        why: "Beyond that it forgets the producers that have been silent for longest. If one of them retries a batch \
+              after that, the batch is stored twice."
+            .to_owned(),
+        advice:
+            "Check whether an application creates a producer for each request. Otherwise give the broker more memory."
+                .to_owned(),
         commands: vec![commands::CLIENTS.to_owned()],
         ..LIMIT_NEAR.finding()
     })

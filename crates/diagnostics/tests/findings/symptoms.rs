@@ -112,6 +112,9 @@ fn limits_that_come_near_wrong_clocks_and_missing_reports_are_findings() {
     assert_eq!(with(&|broker| broker.limits = vec![limit(89)]).texts(), NOTHING);
     with(&|broker| broker.limits = vec![limit(90)])
         .assert_says("Broker 2 has 90 of the 100 connections that `limits.connections_max` allows");
+    assert_eq!(with(&|broker| (broker.producers, broker.producers_max) = (89, 100)).texts(), NOTHING);
+    with(&|broker| (broker.producers, broker.producers_max) = (120, 100))
+        .assert_says("Broker 2 has 100 of the 100 producer states that fit into its memory");
     with(&|broker| broker.clock_offset_ms = -600_000).assert_says("The clock of broker 2 is 10 min behind");
     with(&|broker| broker.lacks_groups = true).assert_says("groups_not_checked");
     let mut fixture = Fixture::with_payments();

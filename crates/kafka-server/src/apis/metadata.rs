@@ -22,6 +22,8 @@ use crate::listener::KafkaListener;
 
 /// The largest number of topics that one request creates.
 const CREATED_TOPICS_MAX: usize = 100;
+/// A response with so many partitions waits for its turn. It takes about half a millisecond to build.
+const LARGE_PARTITIONS_MIN: usize = 1000;
 
 pub(super) struct Metadata;
 
@@ -45,7 +47,15 @@ impl Handler for Metadata {
         {
             failed = create_missing_topics(&call.listener, &call.caller(), topics).await;
         }
-        let image = link.image_with_brokers().await.map_err(|_| CloseConnection::NotReady)?;
+        let mut image = link.image_with_brokers().await.map_err(|_| CloseConnection::NotReady)?;
+        let mut _turn = None;
+        if count_partitions(&image, topics.as_deref()) >= LARGE_PARTITIONS_MIN {
+            // All other tasks run between two such responses, however many clients ask at once after a failover.
+            drop(image);
+            _turn = call.listener.metadata_turns.acquire().await.ok();
+            tokio::task::yield_now().await;
+            image = link.image_with_brokers().await.map_err(|_| CloseConnection::NotReady)?;
+        }
         let mut found: Vec<_> = match topics {
             None => {
                 let visible = image.topics.values().filter(|topic| call.may_describe(topic.name.as_str()));
@@ -67,6 +77,16 @@ impl Handler for Metadata {
             .with_topics(found)
             .with_cluster_authorized_operations(cluster_operations))
     }
+}
+
+/// Returns the number of partitions of the requested topics. `None` stands for all.
+fn count_partitions(image: &ClusterImage, topics: Option<&[MetadataRequestTopic]>) -> usize {
+    let Some(topics) = topics else { return image.topics.values().map(|topic| topic.partitions.len()).sum() };
+    let find = |topic: &MetadataRequestTopic| {
+        let by_id = TopicId::from_slice(topic.topic_id.as_bytes()).and_then(|id| image.topic(id));
+        by_id.or_else(|| image.topic_by_name(topic.name.as_ref()?))
+    };
+    topics.iter().filter_map(find).map(|topic| topic.partitions.len()).sum()
 }
 
 /// Converts a broker id to the type of the protocol.

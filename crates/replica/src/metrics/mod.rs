@@ -3,6 +3,7 @@
 mod topics;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicUsize;
 
 use highwater_metrics::Counter;
 use highwater_types::BrokerId;
@@ -28,6 +29,8 @@ pub struct ReplicaMetrics {
     pub scrub_read_errors: Counter,
     pub traces_sent: Counter,
     pub traces_dropped: Counter,
+    /// The number of producer states in all replicas, before any were forgotten to stay within the budget.
+    pub producers: AtomicUsize,
 }
 
 impl ReplicaMetrics {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_storage::ProducerDescription;
+use highwater_storage::{ProducerDescription, ProducerGeneration};
 use highwater_types::{ProducerId, TimestampMs};
 
 use super::Partition;
@@ -41,6 +41,24 @@ impl IdleProducers {
 }
 
 impl Partition {
+    /// See [`highwater_storage::Log::begin_producer_generation`].
+    pub(crate) fn begin_producer_generation(&self, generation: ProducerGeneration) -> usize {
+        self.lock().log.open_mut().map_or(0, |log| log.begin_producer_generation(generation))
+    }
+
+    /// See [`highwater_storage::Log::count_producers`].
+    pub(crate) fn count_producers(&self, counts: &mut BTreeMap<ProducerGeneration, usize>) {
+        self.lock().log.open().into_iter().for_each(|log| log.count_producers(counts));
+    }
+
+    /// See [`highwater_storage::Log::forget_producers_before`].
+    pub(crate) fn forget_producers_before(&self, generation: ProducerGeneration) {
+        let state = &mut *self.lock();
+        let Some(log) = state.log.open_mut() else { return };
+        log.forget_producers_before(generation);
+        state.written_markers.expire(log);
+    }
+
     /// Forgets producers that have been silent for a day, in any role. Call it every hour or so. `now` is elapsed
     /// time, `wall` is the wall clock.
     pub fn expire_producers(&self, now: Duration, wall: TimestampMs) {

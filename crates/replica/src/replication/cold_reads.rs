@@ -13,6 +13,7 @@ use highwater_types::{BrokerId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::context::LeaderContext;
+use super::fetch_size::FETCH_BYTES_MIN;
 use crate::partition::Partition;
 
 /// A finished read. Its bytes count against the limit until it is dropped.
@@ -24,6 +25,12 @@ pub(super) struct ColdRead {
     /// The records can be sent later, because no producer waits for the follower to have them.
     pub can_wait: bool,
     _held: Option<OwnedSemaphorePermit>,
+}
+
+impl ColdRead {
+    pub(super) fn bytes(&self) -> usize {
+        self.found.as_ref().map_or(0, |pieces| pieces.iter().map(Bytes::len).sum())
+    }
 }
 
 /// The reads that are running.
@@ -66,6 +73,9 @@ impl ColdReads {
         let read = async move {
             let throttle =
                 is_added_by_move(&context, partition.tp(), fetch.follower).then_some(&context.throttles.replica_moves);
+            // A throttle lets a read begin at once, and makes the next one wait. So no read has more than half a second.
+            let rates = throttle.into_iter().chain([&context.throttles.copying]).map(|it| it.bytes_per_second() / 2);
+            let max_bytes = rates.fold(max_bytes, |bytes, rate| bytes.min((rate as usize).max(FETCH_BYTES_MIN)));
             if let Some(throttle) = throttle {
                 throttle.begin(max_bytes).await;
             }
@@ -81,11 +91,15 @@ impl ColdReads {
                     ColdRead { tp: partition.tp(), fetch, found, can_wait: true, _held: None }
                 }
             };
-            let bytes = read.found.as_ref().map_or(0, |pieces| pieces.iter().map(Bytes::len).sum());
+            let bytes = read.bytes();
             throttle.into_iter().chain([&context.throttles.copying]).for_each(|turns| turns.end(max_bytes, bytes));
             ColdRead { can_wait: true, ..read }
         };
         self.reads.push(read.boxed());
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.reads.len()
     }
 
     /// Returns the next finished read. Waits forever if none is running.

@@ -39,7 +39,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 const RECONNECT_FIRST: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// Limit for the records in one response.
-const RESPONSE_BYTES_MAX: u32 = 8 << 20;
+const RESPONSE_BYTES_MAX: u32 = 16 << 20;
 /// After more records of a partition than this, the next ones are fetched while these are fsynced.
 const SMALL_RECORDS_BYTES_MAX: usize = 32 << 10;
 /// Requests that may wait for the connection.

@@ -21,6 +21,7 @@
 mod alarm;
 mod cold_reads;
 mod context;
+mod fetch_size;
 mod fetcher;
 mod fetchers;
 mod following;

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use highwater_replication_core::FollowerFetch;
 use highwater_types::{Offset, TopicPartition};
+use tokio::time::Instant;
 
 use crate::partition::{ChangedPartitions, Partition, PartitionChange, Subscription};
 
@@ -32,6 +34,17 @@ pub(super) struct ReplicaFetch {
     pub matches: bool,
     /// The high watermark and the log start offset that the follower was told last.
     pub announced: Option<(Offset, Offset)>,
+    /// When records were sent, and their size, until the follower asks for the next ones.
+    pub sent: Option<(Instant, usize)>,
+}
+
+impl ReplicaFetch {
+    /// Notes that a response has `records`, and the high watermark and log start offset in `positions`.
+    pub(super) fn on_responded(&mut self, positions: (Offset, Offset), records: &[Bytes]) {
+        self.response = ResponseState::Idle;
+        self.announced = Some(positions);
+        self.sent = Some((Instant::now(), records.iter().map(Bytes::len).sum()));
+    }
 }
 
 /// The fetches of all partitions in one session.
@@ -84,6 +97,7 @@ impl OpenFetches {
                     response: ResponseState::Idle,
                     matches: false,
                     announced: None,
+                    sent: None,
                 }))
             }
         }
@@ -97,6 +111,10 @@ impl OpenFetches {
             }
             entry.response = ResponseState::Ready;
         }
+    }
+
+    pub(super) fn count_ready(&self) -> usize {
+        self.ready.len()
     }
 
     pub(super) fn has_ready(&self) -> bool {

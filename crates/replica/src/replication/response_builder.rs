@@ -12,6 +12,9 @@ use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
 /// larger, up to 15 MB. They are then sent in a response without records.
 const DELETED_BATCHES_BYTES_MAX: usize = 512 << 10;
 
+/// Records that were read from files are added up to this size. So a response is never larger than a follower accepts.
+const READ_BYTES_MAX: usize = 32 << 20;
+
 /// Builds a response.
 #[derive(Default)]
 pub(super) struct ResponseBuilder {
@@ -40,6 +43,11 @@ impl ResponseBuilder {
     /// Returns whether the largest batch still fits into the message.
     pub(super) fn has_room_for_records(&self) -> bool {
         self.deleted_batches_bytes <= DELETED_BATCHES_BYTES_MAX
+    }
+
+    /// Returns whether records of this size, which were read from a file, fit into the message.
+    pub(super) fn has_room_for_read(&self, bytes: usize) -> bool {
+        self.record_bytes == 0 || self.record_bytes + bytes <= READ_BYTES_MAX
     }
 
     pub(super) fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {

@@ -8,7 +8,7 @@
 //! alone after [`POSITIONS_DELAY`]. Sending each immediately would cost a response for each change (T27).
 //!
 //! A follower processes a response as a whole, before it acknowledges anything. So old records for a new replica are sent
-//! in small pieces, one for each response, after the records that producers wait for.
+//! in [pieces](super::fetch_size), one for each response, after the records that producers wait for.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,16 +30,15 @@ use tonic::Status;
 use super::alarm::Alarm;
 use super::cold_reads::{ColdRead, ColdReads};
 use super::context::LeaderContext;
+use super::fetch_size::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FetchSize};
 use super::open_fetches::{OpenFetches, ResponseState};
 use super::response_builder::ResponseBuilder;
 use super::service::{FollowerSessions, SessionGuard};
 use super::wire;
 use crate::partition::{Partition, PartitionChange, PartitionError, partition_error};
 
-/// Limit for the records of one partition in one response, so that other partitions get their turn.
-const PARTITION_BYTES_MAX: usize = 1 << 20;
-/// Limit for the old records of one partition in one response, if nobody waits for them.
-const PIECE_BYTES_MAX: usize = 256 << 10;
+/// The records of one partition that a response may have however near the follower is, if producers wait for them.
+const AWAITED_BYTES_MIN: usize = 1 << 20;
 /// Limit for the records in one response, whatever the follower asks for.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const RESPONSE_BYTES_DEFAULT: usize = 8 << 20;
@@ -62,11 +61,13 @@ struct ReplicaFetchSession {
     context: Arc<LeaderContext>,
     follower: BrokerId,
     broker_epoch: BrokerEpoch,
+    /// The follower's limit for the records in one response.
     response_bytes: usize,
+    fetch_size: FetchSize,
     fetches: OpenFetches,
     reads: ColdReads,
     /// Finished reads from files, to be sent.
-    finished_reads: Vec<ColdRead>,
+    finished_reads: VecDeque<ColdRead>,
     /// Finished reads of old records that nobody waits for.
     finished_pieces: VecDeque<ColdRead>,
     /// Errors and divergences, to be sent.
@@ -166,9 +167,10 @@ pub(super) async fn run(
         follower,
         broker_epoch,
         response_bytes: RESPONSE_BYTES_DEFAULT,
+        fetch_size: FetchSize::new(Instant::now()),
         fetches: OpenFetches::new(),
         reads: ColdReads::default(),
-        finished_reads: Vec::new(),
+        finished_reads: VecDeque::new(),
         finished_pieces: VecDeque::new(),
         results: Vec::new(),
         positions_moved: BTreeSet::new(),
@@ -337,6 +339,10 @@ impl ReplicaFetchSession {
                 }
                 if wants {
                     entry.response = ResponseState::Waiting;
+                    if let Some((at, bytes)) = entry.sent.take() {
+                        let now = Instant::now();
+                        self.fetch_size.note_fetch(bytes, now - at, now);
+                    }
                     // The follower may have failed to apply the log start that it was told. It can't join the ISR without it.
                     let lacked = entry.announced.take_if(|(_, log_start)| fetch.log_start_offset < *log_start);
                     reach::mark_if(lacked.is_some(), Mark::LogStartRepeated);
@@ -399,7 +405,7 @@ impl ReplicaFetchSession {
                 self.reject(read.tp, &read.fetch, &error, true);
             }
             Ok(_) if read.can_wait => self.finished_pieces.push_back(read),
-            Ok(_) => self.finished_reads.push(read),
+            Ok(_) => self.finished_reads.push_back(read),
         }
     }
 
@@ -421,6 +427,11 @@ impl ReplicaFetchSession {
         self.fetches.forget(tp)
     }
 
+    /// Returns the limit for the records in the next response.
+    fn response_bytes(&self) -> usize {
+        self.response_bytes.min(self.fetch_size.bytes().max(RESPONSE_BYTES_DEFAULT))
+    }
+
     fn has_response(&self) -> bool {
         !self.results.is_empty()
             || !self.finished_reads.is_empty()
@@ -436,17 +447,17 @@ impl ReplicaFetchSession {
         if !response.has_room_for_records() {
             return Some(response.message);
         }
-        for read in std::mem::take(&mut self.finished_reads) {
+        while let Some(read) = self.finished_reads.pop_front_if(|read| response.has_room_for_read(read.bytes())) {
             self.add_cold_read(read, &mut response);
         }
-        while response.record_bytes + RESPONSE_BYTES_LEFT_MIN <= self.response_bytes || response.record_bytes == 0 {
+        while response.record_bytes + RESPONSE_BYTES_LEFT_MIN <= self.response_bytes() || response.record_bytes == 0 {
             let Some(tp) = self.fetches.next_ready() else { break };
             if !self.add_ready(tp, &mut response) {
                 self.fetches.put_back(tp);
                 break;
             }
         }
-        if let Some(piece) = self.finished_pieces.pop_front() {
+        if let Some(piece) = self.finished_pieces.pop_front_if(|read| response.has_room_for_read(read.bytes())) {
             self.add_cold_read(piece, &mut response);
         }
         // Reads that failed just now have added errors.
@@ -472,16 +483,18 @@ impl ReplicaFetchSession {
             let error = PartitionError::NotLeader { leader: None, leader_epoch: read.fetch.leader_epoch };
             return self.reject(read.tp, &read.fetch, &error, true);
         };
-        entry.response = ResponseState::Idle;
-        entry.announced = Some(positions);
+        entry.on_responded(positions, pieces);
         let fetch = entry.fetch;
         response.add_records(read.tp, &fetch, positions, pieces);
     }
 
     /// Adds records of a ready partition, or starts to read them from a file. Returns false if they do not fit.
     fn add_ready(&mut self, tp: TopicPartition, response: &mut ResponseBuilder) -> bool {
-        let left = self.response_bytes.saturating_sub(response.record_bytes);
-        let max_bytes = PARTITION_BYTES_MAX.min(left);
+        let left = self.response_bytes().saturating_sub(response.record_bytes);
+        // The partitions that have records to send share the largest size.
+        let busy = 1 + self.fetches.count_ready() + self.reads.count() + self.finished_pieces.len();
+        let piece_bytes = self.fetch_size.bytes().min(FETCH_BYTES_MAX / busy).max(FETCH_BYTES_MIN);
+        let max_bytes = piece_bytes.max(AWAITED_BYTES_MIN).min(left);
         let is_first = response.record_bytes == 0;
         let Some(entry) = self.fetches.get(tp) else { return true };
         let fetch = entry.fetch;
@@ -495,19 +508,18 @@ impl ReplicaFetchSession {
         let positions = (read.high_watermark, read.log_start);
         match read.records {
             ReadPlan::Cached(pieces) => {
-                entry.response = ResponseState::Idle;
-                entry.announced = Some(positions);
+                entry.on_responded(positions, &pieces);
                 response.add_records(tp, &fetch, positions, &pieces);
             }
             ReadPlan::Empty if read.log_end > fetch.fetch_offset => return false,
             ReadPlan::Empty => entry.response = ResponseState::Waiting,
             _ if read.can_wait => {
                 entry.response = ResponseState::Reading;
-                self.reads.start_in_turn(&self.context, &entry.partition, fetch, PIECE_BYTES_MAX);
+                self.reads.start_in_turn(&self.context, &entry.partition, fetch, piece_bytes);
             }
             plan => {
                 entry.response = ResponseState::Reading;
-                self.reads.start(&self.context, &entry.partition, fetch, plan, PARTITION_BYTES_MAX);
+                self.reads.start(&self.context, &entry.partition, fetch, plan, max_bytes);
             }
         }
         true

@@ -5,6 +5,7 @@ pub(crate) mod compact;
 pub(crate) mod export_traces;
 pub(crate) mod flush_new_logs;
 pub(crate) mod free_journal;
+pub(crate) mod limit_producers;
 pub(crate) mod move_logs;
 pub(crate) mod remember_metadata;
 pub(crate) mod retain;
