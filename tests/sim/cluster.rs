@@ -172,6 +172,11 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
     // With small segments, the coordinators' logs are compacted during a run.
     let internal_segment_bytes = if world.seed().is_multiple_of(3) { plain.internal_segment_bytes } else { 4 << 10 };
     let mut config = BrokerConfig { settings, security, internal_segment_bytes, ..plain };
+    if swarm.has_small_limits {
+        config.limits.produce_bytes_max = 16 << 10;
+        config.limits.produce_stream_bytes_max = 4 << 10;
+        config.limits.fetch_bytes_max = 4 << 10;
+    }
     if mix.contains(&Workload::Tiered) {
         config.tier = tier::settings(world.seed());
         config.tier.scrub_interval_ms = config.settings.scrub_interval_ms;

@@ -21,6 +21,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use turmoil::net::TcpStream;
 
+use crate::link::{InFlight, Link};
+
 /// The time in which a host without a process refuses a connection.
 const REFUSAL_TIME: Duration = Duration::from_millis(2);
 
@@ -37,6 +39,7 @@ struct OpenConnections {
     accepted: BTreeMap<SocketAddr, Peer>,
     /// See [`Connections::refuse`].
     refusing: watch::Sender<BTreeSet<String>>,
+    between_nodes: Link,
 }
 
 /// The state of one end of a connection.
@@ -52,6 +55,11 @@ struct ConnectionEnd {
 }
 
 impl Connections {
+    /// Returns a network in which each connection between two nodes runs over `link`.
+    pub fn with_link(link: Link) -> Self {
+        Self(Arc::new(Mutex::new(OpenConnections { between_nodes: link, ..OpenConnections::default() })))
+    }
+
     fn open(&self) -> MutexGuard<'_, OpenConnections> {
         // Every change leaves the list in a good state, so it can be used even if a task panicked while it held the
         // lock.
@@ -110,8 +118,11 @@ impl Connections {
         let mut open = self.open();
         open.made += 1;
         let number = open.made;
+        let has_link = open.between_nodes != Link::default()
+            && [&hosts.0, &hosts.1].into_iter().all(|host| certificate_of(host).is_some());
+        let in_flight = has_link.then(|| InFlight::new(open.between_nodes));
         open.ends.insert(number, ConnectionEnd { hosts, is_reset: false, is_stalled: false, waiting: [None, None] });
-        BoxedIo::new(Connection { stream, number, connections: self.clone() })
+        BoxedIo::new(Connection { stream, in_flight, number, connections: self.clone() })
     }
 }
 
@@ -209,6 +220,7 @@ impl Net for SimNet {
 /// An end of a connection, as an application reads from it and writes to it.
 struct Connection {
     stream: TcpStream,
+    in_flight: Option<InFlight>,
     number: u64,
     connections: Connections,
 }
@@ -243,7 +255,11 @@ impl AsyncRead for Connection {
         if self.check(Direction::Read, cx)? {
             return Poll::Pending;
         }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        let Self { stream, in_flight, .. } = &mut *self;
+        match in_flight {
+            Some(in_flight) => in_flight.poll_read(Pin::new(stream), cx, buf),
+            None => Pin::new(stream).poll_read(cx, buf),
+        }
     }
 }
 

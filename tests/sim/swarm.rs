@@ -8,6 +8,7 @@ use std::fmt;
 
 use clap::ValueEnum as _;
 use highwater_client::NewTopic;
+use highwater_tests::link::Link;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::BROKERS;
@@ -31,6 +32,8 @@ const RECONFIGURATION_PERCENT: u64 = 30;
 const LASTING_PERCENT: u64 = 25;
 /// The chance that a small run has [`Kind::Moments`], and at most one other kind.
 const MOMENTS_PERCENT: u64 = 15;
+/// The chance that nodes are distant, that their links are slow, and that brokers have small budgets. Each is drawn alone.
+const SCARCITY_PERCENT: u64 = 10;
 /// With this cache, a leader serves all but the newest records from its disk.
 const SMALL_CACHE_BYTES: usize = 8 << 10;
 /// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
@@ -72,6 +75,10 @@ pub struct Swarm {
     pub scrubs: bool,
     /// [`Kind::OldDisk`] copies the disks of running brokers. Otherwise it stops them for that.
     pub copies_running_brokers: bool,
+    /// The brokers' budgets for produce requests and fetch responses hold only a few batches.
+    pub has_small_limits: bool,
+    /// The link between any two nodes.
+    pub link: Link,
 }
 
 /// The values of the fields that a regression's file lacks. Give a new field the value with which runs stay as they were.
@@ -94,6 +101,8 @@ impl Default for Swarm {
             creates_in_bulk: false,
             scrubs: false,
             copies_running_brokers: false,
+            has_small_limits: false,
+            link: Link::default(),
         }
     }
 }
@@ -131,6 +140,8 @@ impl Swarm {
         }
         let has = |kind| kinds.contains(&kind);
         let is_shaped = has(Kind::Configs) || has(Kind::Moves);
+        let scarce =
+            |what| Some(Rng::new(seed, what)).filter(|rng| *asked == Kind::swarm() && rng.chance(SCARCITY_PERCENT));
         Self {
             seed,
             size,
@@ -149,6 +160,11 @@ impl Swarm {
             creates_in_bulk: Rng::new(seed, "bulk-creation").chance(50),
             scrubs: *asked == Kind::swarm() && Rng::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),
             copies_running_brokers: Rng::new(seed, "snapshots").chance(65),
+            has_small_limits: scarce("limits").is_some(),
+            link: Link {
+                round_trip_ms: scarce("distance").map_or(0, |rng| rng.pick(&[20, 60, 150])),
+                megabits_per_second: scarce("bandwidth").map(|rng| rng.pick(&[10, 100])),
+            },
             kinds,
         }
     }
@@ -252,6 +268,13 @@ impl fmt::Display for Swarm {
         let kinds: Vec<String> = self.kinds.iter().map(Kind::to_string).collect();
         write!(f, "size {}; faults {}; {} controller(s); ", self.size, kinds.join(","), self.voter_count())?;
         write!(f, "{} brokers with {} data dir(s)", self.brokers, self.data_dirs)?;
+        if self.link.round_trip_ms > 0 {
+            write!(f, "; {} ms between nodes", self.link.round_trip_ms)?;
+        }
+        self.link.megabits_per_second.map_or(Ok(()), |rate| write!(f, "; links of {rate} Mbit/s"))?;
+        if self.has_small_limits {
+            f.write_str("; small limits")?;
+        }
         self.lasting.map_or(Ok(()), |fault| write!(f, "; the lasting fault is {fault}"))?;
         if self.is_reckless { f.write_str("; the fault model may be exceeded") } else { Ok(()) }
     }

@@ -47,8 +47,8 @@ impl World {
         let world = Self {
             bucket: SimulatedBucket::new(swarm.seed),
             are_clients_admitted: watch::Sender::new(!swarm.has(Kind::Administration)),
+            connections: Connections::with_link(swarm.link),
             swarm: Rc::new(swarm),
-            connections: Connections::default(),
             metadata: CommittedMetadata::default(),
             skews: Rc::default(),
         };
