@@ -10,7 +10,7 @@ simulator := target / "sim/highwater-sim"
 bug_description := "a batch that a producer sends again is appended again"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "94000"
+first_seed := "95000"
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
@@ -163,6 +163,12 @@ conformance: release
 [positional-arguments]
 bench *arguments: release
     tests/bench/run.sh --output "{{ target }}/bench" "Highwater={{ binary }}" "$@"
+
+# Measure situations of production size, also with other binaries: `just scale old=./highwater --only start`; needs root
+[group("release binary")]
+[positional-arguments]
+scale *arguments: release
+    tests/python/run.sh tests/scale/run.py "Highwater={{ binary }}" "$@"
 
 # Check the dependencies against the RustSec database
 [group("before a release")]

@@ -1,0 +1,144 @@
+"""Situations with much data, or with the disks of a cloud."""
+
+import os
+import signal
+import struct
+import time
+
+from confluent_kafka import Producer
+
+import wire
+from nodes import MIB, Cluster, batch, seconds_until, until
+
+CLOUD_FSYNC_MS = 5
+
+
+def truncation(binary):
+    """The leader dies while one follower is a batch ahead of the other. Eight active segments have 64 MiB each."""
+    partitions = range(8)
+    with Cluster(binary) as cluster:
+        cluster.start()
+        old, new, ahead = cluster.brokers.values()
+        cluster.create("t", [[1, 2, 3]] * len(partitions))
+        connection, marker = old.connect(), batch(1000)
+        connection.produce("t", partitions, batch(MIB // 2), times=128)
+        new.process.send_signal(signal.SIGSTOP)
+        # The first batch answers the open fetch of the paused follower. Only the other follower gets the second.
+        for _ in range(2):
+            sizes = {path: path.stat().st_size for path in ahead.segments()}
+            connection.send_records("t", partitions, marker)
+            until("the follower has the batch", lambda: all(path.stat().st_size > size for path, size in sizes.items()), pause_s=0.005)
+        before = ahead.bytes_read()
+        old.kill()
+        new.process.send_signal(signal.SIGCONT)
+
+        def is_writable():
+            connection = new.connect()
+            connection.send_records("t", partitions, marker)
+            return connection.is_acknowledged()
+
+        took = seconds_until("the new leader takes writes", is_writable)
+        assert "truncating" in ahead.log(), "the follower had nothing to truncate"
+        read = (ahead.bytes_read() - before) / len(partitions) / 1024
+        return {"KiB read for each partition": read, "healthy brokers fenced": len(cluster.fenced() - {1}), "s until writes succeed": took}
+
+
+def multiply_segment(directory, model, batches, batch_bytes, segments):
+    """Fills a closed log with sparse segments. Each has the size, the indexes and the last batch of the segment in `model`."""
+    with open(model / "0.log", "rb") as file:
+        stored = file.read(batch_bytes)
+    for path in directory.glob("0*"):
+        path.unlink()
+    end = segments * batches
+    for base in range(0, end, batches):
+        with open(directory / f"{base:020}.log", "wb") as file:
+            file.seek((batches - 1) * batch_bytes)
+            file.write(struct.pack(">q", base + batches - 1) + stored[8:])
+        for extension in "index", "timeindex":
+            os.link(model / f"0.{extension}", directory / f"{base:020}.{extension}")
+    (directory / f"{end:020}.log").touch()
+    (directory / f"{end:020}.producers").write_bytes((model / "0.producers").read_bytes())
+    # See docs/internals/formats-on-disk.md.
+    slot = b"HWCP" + struct.pack(">8qi?", 1000, 0, end, end, end, -1, 0, -1, -1, False)
+    (directory / "checkpoint").write_bytes((slot + struct.pack(">I", wire.crc32c(slot))).ljust(4096, b"\0") * 2)
+
+
+def start_with_terabytes(binary):
+    """A broker with 8,000 segments of 256 MiB starts after a clean stop, and after `kill -9`."""
+    logs, records = range(4), batch(16_400)
+    batches = 256 * MIB // len(records)
+    with Cluster(binary, brokers=1) as cluster:
+        broker = cluster.brokers[1]
+        # The scrubber would find the holes.
+        broker.configure("broker", scrub_interval_ms=0)
+        cluster.start()
+        cluster.create("t", [[1]] * len(logs))
+        broker.connect().produce("t", [0], records, times=batches)
+        broker.connect().produce("t", logs, records)
+        broker.stop()
+        directories = sorted({path.parent for path in broker.segments()})
+        for extension, base in ("log", 0), ("index", 0), ("timeindex", 0), ("producers", batches):
+            (directories[0] / f"{base:020}.{extension}").rename(broker.directory / f"0.{extension}")
+        for directory in directories:
+            multiply_segment(directory, broker.directory, batches, len(records), segments=2000)
+        figures = {}
+        for when in "after a stop", "after a crash":
+            broker.start()
+            figures[f"{when}: s"] = seconds_until("the broker is ready", lambda: broker.is_ready() and cluster.is_in_sync("t"), within_s=600)
+            figures[f"{when}: MiB read"] = broker.bytes_read() / MIB
+            figures[f"{when}: peak MiB"] = broker.resident_bytes(most=True) / MIB
+            broker.connect().produce("t", logs, records)
+            broker.kill()
+        return figures
+
+
+def stop_and_start(binary):
+    """A broker with 1,000 replicas on a cloud disk stops and starts. No replica gets a record after the first stop."""
+    partitions, figures = range(1000), {}
+    with Cluster(binary, brokers=1) as cluster:
+        broker = cluster.brokers[1]
+        broker.slow_disk(CLOUD_FSYNC_MS)
+        cluster.start()
+        cluster.create("t", [[1]] * len(partitions))
+        broker.connect().produce("t", partitions, batch(70_000))
+
+        def start():
+            broker.start()
+            until("the broker leads", lambda: broker.is_ready() and cluster.is_in_sync("t"), pause_s=0.2)
+
+        def crash_and_start():
+            broker.kill()
+            start()
+
+        for name, step in ("stop with new records", broker.stop), ("start", start), ("start after a crash", crash_and_start), ("stop", broker.stop):
+            before, began = broker.fsyncs(), time.monotonic()
+            step()
+            figures |= {f"{name}: s": time.monotonic() - began, f"{name}: fsyncs for each replica": (broker.fsyncs() - before) / len(partitions)}
+        return figures
+
+
+def p99_ms(cluster, partitions, rate, settings):
+    """Returns the 99th percentile of the latency of librdkafka during ten seconds."""
+    producer, latencies = Producer({"bootstrap.servers": cluster.brokers[1].kafka, "acks": "all", **settings}), []
+    for partition in range(partitions):
+        producer.produce("t", b"first", partition=partition)
+    producer.flush(60)
+    began, count = time.monotonic(), 10 * rate
+    for number in range(count):
+        time.sleep(max(0, began + number / rate - time.monotonic()))
+        producer.produce("t", bytes(100), partition=number % partitions, on_delivery=lambda error, it: error or latencies.append(it.latency()))
+        producer.poll(0)
+    producer.flush(120)
+    assert len(latencies) == count, "records have failed"
+    return sorted(latencies)[count * 99 // 100] * 1000
+
+
+def idempotent_producer(binary):
+    """librdkafka sends 2,000 records a second to 200 partitions, on three brokers with cloud disks."""
+    with Cluster(binary) as cluster:
+        for broker in cluster.brokers.values():
+            broker.slow_disk(CLOUD_FSYNC_MS)
+        cluster.start()
+        cluster.create("t", [[1 + (partition + place) % 3 for place in range(3)] for partition in range(200)])
+        until("the files of all logs", lambda: not any(any(it.directory.glob("data/*.new-*")) for it in cluster.brokers.values()))
+        return {f"p99 ms, {name}": p99_ms(cluster, 200, 2000, {"enable.idempotence": is_on}) for name, is_on in [("plain", False), ("idempotent", True)]}
