@@ -88,11 +88,12 @@ const fn setup_of(mutation: Mutation) -> Setup {
         M::PartitionGivenTwice => setup("members", "none"),
         M::TruncateByHighWatermark => scenario("cascade", "none", &[15, 19, 3, 2, 4, 1]),
         M::AckBeforeSync => scenario("power-loss-during-fsync", "none", ANY),
-        M::TombstonesGoAtOnce => scenario("absent", "table", ANY),
+        // An absent replica fetches the log again, so only readers miss the tombstone.
+        M::TombstonesGoAtOnce => Setup { minutes: "0.3", ..setup("reconfiguration", "table") },
         M::AbortedNotListed => scenario("none", "held,leavers", &[1]),
         M::CrashedReplicaStaysEligible => scenario("snapshot-returns-first", "none", ANY),
         // Only a run beyond the fault model shows this bug, as a loss that is not reported.
-        M::OldDiskIsNewest => setup("old-disk", "none"),
+        M::OldDiskIsNewest => Setup { seeds: &[42, 65], ..setup("old-disk,configs", "none") },
         M::ExpiryByOwnClock => setup("clock", "retention"),
         M::StaleDecisions => scenario("none", "permissions", ANY),
         M::AcknowledgedBeforeSave | M::DueTimesNotSaved => setup("crash,network,restart", QUEUES),

@@ -189,9 +189,15 @@ impl Swarm {
         self.has(Kind::Lasting) || self.has(Kind::Moments)
     }
 
-    /// Returns whether the workload may be drawn. A restore of the metadata undoes changes of topics and ACLs.
+    /// Returns whether the workload may be drawn.
     pub fn admits(&self, workload: Workload) -> bool {
-        !self.has(Kind::Restore) || workload != Workload::Permissions
+        match workload {
+            // A restore of the metadata undoes changes of topics and ACLs.
+            Workload::Permissions => !self.has(Kind::Restore),
+            // Each record needs several round trips after the one before it, so the workers could never keep up.
+            Workload::OrderedQueue => self.link.round_trip_ms < 100,
+            _ => true,
+        }
     }
 
     /// Draws the settings of a topic. The same name gives the same settings.
