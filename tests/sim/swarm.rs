@@ -195,7 +195,7 @@ impl Swarm {
             // A restore of the metadata undoes changes of topics and ACLs.
             Workload::Permissions => !self.has(Kind::Restore),
             // Each record needs several round trips after the one before it, so the workers could never keep up.
-            Workload::OrderedQueue => self.link.round_trip_ms < 100,
+            Workload::OrderedQueue => self.link.round_trip_ms < 50,
             _ => true,
         }
     }
