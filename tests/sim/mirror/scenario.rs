@@ -13,6 +13,7 @@ use highwater_client::{
 use highwater_kafka_client::{Cluster as KafkaCluster, Config};
 use highwater_metadata::MirrorState;
 use highwater_testkit::workloads::{BackgroundTask, Fallible, PAUSE, create, retry};
+use highwater_types::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::{GROUP, IDEMPOTENT, Member, TRANSACTIONAL, Writer, end_empty_transaction};
@@ -269,7 +270,12 @@ impl Scenario {
         if is_unclean {
             self.elect_uncleanly(left_behind).await?;
         } else {
-            self.source.admin().delete_topic(ORDERS).await?;
+            // An attempt whose response is lost may have deleted the topic.
+            let is_deleted = async || {
+                let deleted = self.source.admin().delete_topic(ORDERS).await;
+                Ok(deleted.err().is_none_or(|error| error.code == ErrorCode::UnknownTopic))
+            };
+            wait_until("the source has deleted the topic", is_deleted).await?;
             sleep(self.rng.millis(0..1_000)).await;
             create(&self.source, logs::new_topic(ORDERS), PATIENCE).await?;
         }
