@@ -14,6 +14,7 @@ use crate::backup::Backups;
 use crate::cluster_configs::ClusterConfigs;
 use crate::comparison::Comparison;
 use crate::copies_found::DataDirPaths;
+use crate::copy_on_write::CopyOnWrite;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;
@@ -146,8 +147,9 @@ pub struct ControllerState {
 pub struct TopicState {
     pub id: TopicId,
     pub name: TopicName,
-    /// The partitions, in the order of their numbers, without gaps.
-    pub partitions: Vec<PartitionState>,
+    /// The partitions, in the order of their numbers, without gaps. A failover changes a few partitions of every topic,
+    /// and the images before and after it share the others.
+    pub partitions: Vec<CopyOnWrite<PartitionState>>,
     /// The valid configs that override the built-in defaults: the topic's own, and the defaults of the cluster.
     pub configs: BTreeMap<String, String>,
     /// The keys in `configs` whose values are [defaults of the cluster](crate::ClusterConfigs).
@@ -163,12 +165,13 @@ pub struct TopicState {
 
 impl TopicState {
     /// Describes a topic whose configs are all its own.
-    pub const fn new(
+    pub fn new(
         id: TopicId,
         name: TopicName,
         partitions: Vec<PartitionState>,
         configs: BTreeMap<String, String>,
     ) -> Self {
+        let partitions = partitions.into_iter().map(CopyOnWrite::from).collect();
         Self { id, name, partitions, configs, defaulted: BTreeSet::new(), was_compacted: false, mirror: None }
     }
 
@@ -193,12 +196,12 @@ impl TopicState {
     }
 
     pub fn partition(&self, partition: PartitionId) -> Option<&PartitionState> {
-        self.partitions.get(partition.get() as usize)
+        self.partitions.get(partition.get() as usize).map(|state| &**state)
     }
 
     /// Returns the partitions with their ids.
     pub fn iter(&self) -> impl Iterator<Item = (TopicPartition, &PartitionState)> {
-        (0..).zip(&self.partitions).map(|(i, state)| (TopicPartition::new(self.id, PartitionId::new(i)), state))
+        (0..).zip(&self.partitions).map(|(i, state)| (TopicPartition::new(self.id, PartitionId::new(i)), &**state))
     }
 
     /// Returns the number of replicas that new partitions get: that of the first partition, after its current move.

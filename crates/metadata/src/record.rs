@@ -301,12 +301,12 @@ impl ClusterImage {
                 state.was_compacted |= compacted && !state.config().cleanup_policy.compacts();
             }
             Record::PartitionsAdded { topic, partitions } => {
-                self.topic_mut(*topic)?.partitions.extend_from_slice(partitions);
+                self.topic_mut(*topic)?.partitions.extend(partitions.iter().cloned().map(Into::into));
             }
             Record::PartitionChanged { partition, state } => {
                 let topic = self.topic_mut(partition.topic)?;
                 let slot = topic.partitions.get_mut(partition.partition.get() as usize);
-                *slot.ok_or(ReplayError::UnknownPartition { version, partition: *partition })? = state.clone();
+                *slot.ok_or(ReplayError::UnknownPartition { version, partition: *partition })? = state.clone().into();
             }
             Record::ProducerIdsAllocated { next } => {
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next));

@@ -72,8 +72,10 @@ impl Decision {
                 | Record::PurgeChanged { purge: Some(Purge { deleted_at: Some(at), is_started: false, .. }), .. }
                 | Record::ControllerChanged { at, .. }
                 | Record::ControllerRemoved { at, .. } => *at = now,
-                Record::TopicCreated { topic: TopicState { partitions, .. } }
-                | Record::PartitionsAdded { partitions, .. } => {
+                Record::TopicCreated { topic: TopicState { partitions, .. } } => {
+                    partitions.iter_mut().for_each(|state| state.changed_at = Some(now));
+                }
+                Record::PartitionsAdded { partitions, .. } => {
                     partitions.iter_mut().for_each(|state| state.changed_at = Some(now));
                 }
                 Record::PartitionChanged { partition, state } => {

@@ -200,7 +200,7 @@ pub(super) fn alter_topic(
             added.iter_mut().for_each(|state| mirrors::begin_partition(mirror, state));
         }
         records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone() });
-        new.partitions.extend(added);
+        new.partitions.extend(added.into_iter().map(Into::into));
     }
     Ok(Decision::new(records, CommandResponse::Topic { topic: new }))
 }
@@ -251,7 +251,7 @@ fn apply_configs_to_partitions(
             min_insync_changes.then(|| PartitionState { partition_epoch: old.partition_epoch.next(), ..old.clone() })
         });
         if let Some(state) = state {
-            *slot = state.clone();
+            *slot = state.clone().into();
             records.push(Record::PartitionChanged { partition, state });
         }
     }

@@ -282,7 +282,7 @@ fn a_record_that_does_not_fit_changes_nothing() {
     assert!(image.replay(&Record::PartitionsAdded { topic, partitions: vec![] }).is_err());
     let known = image.topic_by_name("t").unwrap();
     let partition = TopicPartition::new(known.id, PartitionId::new(1));
-    let state = known.partitions[0].clone();
+    let state = known.partition(PartitionId::new(0)).unwrap().clone();
     assert!(image.replay(&Record::PartitionChanged { partition, state }).is_err());
     assert_eq!(image, before);
 }

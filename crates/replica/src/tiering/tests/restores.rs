@@ -20,7 +20,7 @@ impl Tiered {
         for mut record in decide(&self.replicas.image, &AdminCommand::RestoreTopic(restore), 1).unwrap().records {
             if let Record::TopicCreated { topic } = &mut record {
                 let leader_epoch = topic.partitions[0].leader_epoch;
-                topic.partitions[0] = self.replicas.image.partition(source).unwrap().clone();
+                topic.partitions[0] = self.replicas.image.partition(source).unwrap().clone().into();
                 topic.partitions[0].leader_epoch = leader_epoch;
             }
             self.replicas.replay(record);
