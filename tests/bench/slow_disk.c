@@ -45,6 +45,11 @@ int fdatasync(int file) {
     return syscall(SYS_fdatasync, file);
 }
 
+int syncfs(int file) {
+    wait_for_device();
+    return syscall(SYS_syncfs, file);
+}
+
 ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t offset) {
     if (fcntl(file, F_GETFL) & O_DSYNC) wait_for_device();
     return syscall(SYS_pwrite64, file, bytes, length, offset);

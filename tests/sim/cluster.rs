@@ -130,6 +130,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
     let host = broker_host(id);
     let disk = SimDisk::new(world.seed().wrapping_add(u64::from(id)));
     disk.set_latency(SimLatency::ssd());
+    disk.set_syncs_together(world.swarm.syncs_together);
     let node = Node::new(Storage::Disk(disk.clone()), world.seed());
     if id > world.swarm.brokers {
         node.switch.end_use();

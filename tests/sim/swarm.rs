@@ -71,6 +71,8 @@ pub struct Swarm {
     pub journal_bytes: u64,
     /// Brokers create all logs as they create thousands: with a placeholder, and without files.
     pub creates_in_bulk: bool,
+    /// Brokers open and close their logs as they do with thousands: with a few syncs of the file system.
+    pub syncs_together: bool,
     /// Brokers verify all their records every second.
     pub scrubs: bool,
     /// [`Kind::OldDisk`] copies the disks of running brokers. Otherwise it stops them for that.
@@ -99,6 +101,7 @@ impl Default for Swarm {
             cache_bytes: None,
             journal_bytes: 0,
             creates_in_bulk: false,
+            syncs_together: false,
             scrubs: false,
             copies_running_brokers: false,
             has_small_limits: false,
@@ -158,6 +161,7 @@ impl Swarm {
             cache_bytes: (has(Kind::Lasting) && Rng::new(seed, "cache").chance(75)).then_some(SMALL_CACHE_BYTES),
             journal_bytes: rng.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             creates_in_bulk: Rng::new(seed, "bulk-creation").chance(50),
+            syncs_together: Rng::new(seed, "syncs-together").chance(50),
             scrubs: *asked == Kind::swarm() && Rng::new(seed, "scrub").chance(if has(Kind::Bits) { 60 } else { 10 }),
             copies_running_brokers: Rng::new(seed, "snapshots").chance(65),
             has_small_limits: scarce("limits").is_some(),

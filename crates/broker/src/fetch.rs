@@ -59,6 +59,7 @@ pub struct Reader {
 }
 
 /// The result of looking at partitions once.
+#[derive(Default)]
 pub struct Attempt {
     /// Partitions with records, with an error, with a pending download, or with another replica that the consumer should
     /// read from. With [`FetchRequest::with_empty`], partitions without records too.
@@ -70,6 +71,8 @@ pub struct Attempt {
     /// The most bytes that are read from files, as far as batches fit into the limits of the request. Records in the
     /// cache do not count.
     pub file_bytes_max: usize,
+    /// The part of them that is [replayed](ReadPlan::is_replay). Only that part waits for the read budget.
+    replayed_bytes_max: Option<usize>,
     /// The size of the records that were found in the cache.
     cached_bytes: usize,
 }
@@ -138,7 +141,7 @@ impl RecordRequests {
         mut read: impl FnMut(usize, ReadBounds<'_>) -> Result<PartitionRead, PartitionError>,
     ) -> Attempt {
         let found = Vec::with_capacity(if request.with_empty { partitions.len() } else { 0 });
-        let mut attempt = Attempt { found, is_enough: false, needs_read: false, file_bytes_max: 0, cached_bytes: 0 };
+        let mut attempt = Attempt { found, ..Attempt::default() };
         let mut available = 0;
         let mut bytes_left = request.max_bytes;
         let mut permissions = self.access.topics(&request.caller, Operation::Read);
@@ -167,6 +170,9 @@ impl RecordRequests {
                         None => {
                             attempt.needs_read = true;
                             attempt.file_bytes_max += max_bytes;
+                            if read.records.is_replay() {
+                                *attempt.replayed_bytes_max.get_or_insert(0) += max_bytes;
+                            }
                             bytes_left = bytes_left.saturating_sub(max_bytes);
                         }
                     }
@@ -186,7 +192,7 @@ impl RecordRequests {
     }
 
     /// Returns the response of an attempt at `request`. Reads the records that are in files, once the read budget has
-    /// room for them. If `memory` has no room for the response, makes a new attempt at the same partitions for a small one.
+    /// room for the old ones. If `memory` has no room for the response, makes a new attempt at the same partitions for a small one.
     ///
     /// Compaction or retention may have removed a file since the attempt. One more attempt then finds the new file, or the
     /// new log start. So the consumer gets no response without records while there are some.
@@ -229,13 +235,16 @@ impl RecordRequests {
         }
     }
 
-    /// Waits until the read budget has room for the records of `attempt` that are in files.
+    /// Waits until the read budget has room for the old records of `attempt`.
     async fn acquire_read_permit(&self, attempt: &Attempt) -> ReadPermit {
         if !attempt.needs_read {
             return ReadPermit::default();
         }
         let mut trace = self.tracer.as_ref().map(FetchTrace::begin);
-        let permit = self.read_budget.acquire(attempt.file_bytes_max).await;
+        let permit = match attempt.replayed_bytes_max {
+            Some(bytes) => self.read_budget.acquire(bytes).await,
+            None => None,
+        };
         if let Some(trace) = &mut trace {
             trace.leave_queue();
         }
@@ -280,7 +289,7 @@ impl RecordRequests {
             read;
         let fetched =
             |records| Fetched { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred };
-        match records.read().await {
+        match records.read_for_consumer().await {
             Ok(pieces) => Ok(fetched(pieces)),
             Err(ReadError::Gone) => {
                 *is_file_missing = true;

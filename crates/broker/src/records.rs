@@ -26,7 +26,7 @@ pub struct RecordRequests {
     pub(crate) access: Arc<AccessControl>,
     /// `None`: no request is traced.
     pub(crate) tracer: Option<Arc<Tracer>>,
-    /// Limits the bytes of records that are being read from files.
+    /// Limits the bytes of old records that are being read from files.
     pub(crate) read_budget: Budget,
     pub(crate) decompressed_bytes_max: usize,
     /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever

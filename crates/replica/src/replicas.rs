@@ -24,9 +24,9 @@ use crate::throttles::{ProducerLoad, Throttles};
 use crate::tiering::{self, TierProposal, Tiering};
 use crate::traces::Tracer;
 
-/// Bytes that all consumers together may read from files at the same time.
+/// Bytes of old records that all consumers together may read from files at the same time.
 const READ_BUDGET_BYTES: usize = 128 << 20;
-/// The same for followers. They have a budget of their own, so that they don't wait for consumers of old records.
+/// The same for in-sync followers, and again for the others. So none of the three kinds of readers waits for another.
 const FOLLOWER_READ_BUDGET_BYTES: usize = 64 << 20;
 
 /// The parts of this crate, for the code that assembles a broker. That code gives each of them to those who use it.
@@ -40,7 +40,7 @@ pub struct Replicas {
     pub throttles: Arc<Throttles>,
     /// `None`: the broker has no bucket.
     pub tiering: Option<Arc<Tiering>>,
-    /// Limits the bytes of records that are being read from files for consumers.
+    /// Limits the bytes of old records that are being read from files for consumers.
     pub read_budget: Budget,
     pub tasks: Tasks,
 }
@@ -168,6 +168,7 @@ impl Replicas {
             partitions: Arc::clone(&self.partitions),
             throttles: Arc::clone(&self.throttles),
             read_budget: Budget::new(FOLLOWER_READ_BUDGET_BYTES),
+            catch_up_budget: Budget::new(FOLLOWER_READ_BUDGET_BYTES),
             metrics: Arc::clone(&self.metrics),
             replica_lag_time_max: Duration::from_millis(settings.replica_lag_time_max_ms),
             stopping: self.tasks.stopping.clone(),

@@ -15,14 +15,16 @@ use highwater_types::Offset;
 const SMALL_BYTES: usize = 16 << 10;
 /// Small entries are merged once they have this size together.
 const MERGED_BYTES: usize = 64 << 10;
-/// Each log may keep this much, even if the budget of the process is used up.
+/// Each log may keep this much, until the caches of the process have twice their budget.
 const LOG_BYTES_MIN: usize = 256 << 10;
+/// The number of calls of [`AppendCache::drop_idle`] for which a batch is recent. That is 30 s by default.
+const RECENT_AGES: usize = 6;
 
 /// Limits the memory that all caches of a process use together.
 ///
 /// While the budget is used up, a log that holds more than its even share drops old batches with each append. A log
 /// that holds less can still grow, because the larger ones make room with their next appends. So the limit is exceeded
-/// by no more than idle logs hold, until [`crate::Log::age_cache`] empties their caches.
+/// by what idle logs hold, until [`crate::Log::age_cache`] empties their caches. Very many logs get up to twice the limit.
 pub struct CacheBudget {
     limit: usize,
     used: AtomicUsize,
@@ -40,7 +42,8 @@ impl CacheBudget {
     /// Returns whether a log that holds `held_bytes` has to drop some of them.
     fn must_shrink(&self, held_bytes: usize) -> bool {
         let share = self.limit / self.holders.load(Ordering::Relaxed).max(1);
-        self.used_bytes() > self.limit && held_bytes > share.max(LOG_BYTES_MIN)
+        let used = self.used_bytes();
+        used > self.limit && held_bytes > share && (held_bytes > LOG_BYTES_MIN || used / 2 > self.limit)
     }
 }
 
@@ -57,6 +60,8 @@ pub(crate) struct AppendCache {
     small: (usize, usize),
     /// The log's end offset at the last call of `drop_idle`. The next call drops what lies before it.
     aged_end: Offset,
+    /// The log's end offsets at the last calls of `drop_idle`, oldest first.
+    past_ends: [Offset; RECENT_AGES],
     budget: Arc<CacheBudget>,
 }
 
@@ -83,8 +88,9 @@ fn select_batches(bytes: &[u8], from: Offset, below: Offset, max_bytes: usize, f
 }
 
 impl AppendCache {
-    pub(crate) fn new(budget: Arc<CacheBudget>) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, small: (0, 0), aged_end: Offset::ZERO, budget }
+    pub(crate) fn new(budget: Arc<CacheBudget>, log_end: Offset) -> Self {
+        let past_ends = [log_end; RECENT_AGES];
+        Self { entries: VecDeque::new(), bytes: 0, small: (0, 0), aged_end: Offset::ZERO, past_ends, budget }
     }
 
     #[cfg(test)]
@@ -165,6 +171,13 @@ impl AppendCache {
             self.pop_oldest();
         }
         self.aged_end = log_end;
+        self.past_ends.rotate_left(1);
+        self.past_ends[RECENT_AGES - 1] = log_end;
+    }
+
+    /// Returns whether the record at `offset` was appended so recently that the page cache probably has it.
+    pub(crate) fn is_recent(&self, offset: Offset) -> bool {
+        offset >= self.past_ends[0]
     }
 
     /// Returns the log's end offset at the last call of [`drop_idle`](Self::drop_idle).
@@ -183,6 +196,7 @@ impl AppendCache {
     pub(crate) fn truncate_to(&mut self, end: Offset) {
         self.small = (0, 0);
         self.aged_end = self.aged_end.min(end);
+        self.past_ends = self.past_ends.map(|past| past.min(end));
         while let Some(last) = self.entries.back_mut() {
             if last.end <= end {
                 break;

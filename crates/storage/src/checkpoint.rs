@@ -132,18 +132,22 @@ impl CheckpointFile {
     /// Opens or creates the file. The checkpoint is `None` if the file holds none: the log is new, or both slots are
     /// corrupt.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<Checkpoint>)> {
+        Self::open_with(disk, dir, false)
+    }
+
+    /// Does the same, and saves an fsync if the file `is_synced` already.
+    pub(crate) fn open_with(disk: &dyn Disk, dir: &Path, is_synced: bool) -> io::Result<(Self, Option<Checkpoint>)> {
         let file = disk.open(&dir.join(FILE_NAME), OpenMode::Create)?;
         let found = Self::read(&*file)?;
         let (synced_slot, sequence, latest) = found.unwrap_or_default();
-        if found.is_some() {
-            // After a crash it is not known whether this slot is on the disk, or in the page cache only. So it is
-            // synced.
-            file.sync_blocking()?;
-        } else {
+        if found.is_none() {
             // Takes the space for both slots now, so that records can be deleted on a full disk (T46).
             for position in SLOT_POSITIONS {
                 file.write_at(position, &[IoSlice::new(&[0; SLOT_LEN])])?;
             }
+        } else if !is_synced {
+            // After a crash it is not known whether this slot is on the disk, or in the page cache only.
+            file.sync_blocking()?;
         }
         let this = Self { sequence, synced_slot, ..Self::synced(dir, latest) };
         Ok((this, found.map(|(_, _, checkpoint)| checkpoint)))
@@ -240,6 +244,11 @@ impl CheckpointFile {
     /// Returns whether the checkpoint names this journal after any crash.
     pub(crate) fn names_journal(&self, id: JournalId) -> bool {
         [self.synced, self.in_file, self.latest].iter().all(|state| state.journal == Some(id))
+    }
+
+    /// Returns whether the checkpoint names no journal after any crash.
+    pub(crate) fn names_no_journal(&self) -> bool {
+        [self.synced, self.in_file, self.latest].iter().all(|state| state.journal.is_none())
     }
 
     /// After any crash the recovery point is this one or a later one.

@@ -23,6 +23,7 @@ mod removal;
 mod retired;
 mod scrub;
 mod service;
+mod together;
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use std::sync::{Arc, OnceLock};
 
 use highwater_types::{BrokerEpoch, BrokerId, DataDirId, LeaderEpoch, TimestampMs, TopicPartition, UnsupportedFormat};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use crate::config::LogConfig;
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
@@ -130,6 +132,10 @@ pub struct DataDir {
     /// The placeholders that were found or created. An open log removes its own from the disk, but not from here.
     placeholders: Mutex<BTreeMap<TopicPartition, Placeholder>>,
     scrub: Mutex<Option<ScrubProgress>>,
+    /// The logs that [`DataDir::begin_opening`] has synced, and that were not opened since.
+    synced: Mutex<BTreeSet<TopicPartition>>,
+    /// The permits to delete a log's directory.
+    deletions: Semaphore,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
@@ -187,6 +193,8 @@ impl DataDir {
             set_aside: Mutex::new(set_aside),
             origins_at_start: origins,
             placeholders: Mutex::new(placeholders),
+            synced: Mutex::default(),
+            deletions: Semaphore::new(removal::DELETED_AT_ONCE_MAX),
             lock: Mutex::new(Some(lock)),
         };
         this.refresh_space().map_err(io)?;
@@ -308,7 +316,8 @@ impl DataDir {
         let this = self.clone();
         let path = self.partition_path(partition);
         let origin = self.current_run.get().map(|run| LogOrigin { run: *run, leader_epoch });
-        let options = LogOpenOptions { clean: self.was_clean, origin };
+        let options =
+            LogOpenOptions { clean: self.was_clean, origin, is_synced: self.synced.lock().remove(&partition) };
         let opened = disk::run_on(&*self.disk, move || this.open_log_with(partition, config, options, now)).await;
         opened.unwrap_or_else(|source| Err(OpenError::Io { path, source }))
     }
@@ -331,7 +340,8 @@ impl DataDir {
         config: LogConfig,
         now: TimestampMs,
     ) -> Result<Log, OpenError> {
-        self.open_log_with(partition, config, LogOpenOptions { clean: true, origin: None }, now).map(|(log, _)| log)
+        self.open_log_with(partition, config, LogOpenOptions { clean: true, ..LogOpenOptions::default() }, now)
+            .map(|(log, _)| log)
     }
 
     fn open_log_with(

@@ -214,11 +214,10 @@ impl EpochFile {
         Ok(())
     }
 
-    /// Fsyncs the file. Its records are written once more, because an earlier fsync may have failed (T44). Blocks.
-    pub(crate) fn flush(&self, disk: &dyn Disk) -> io::Result<()> {
+    /// Writes the records once more, so that the next sync covers them even if an earlier one has failed (T44).
+    pub(crate) fn write_again(&self, disk: &dyn Disk) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
-        copy_range(&*file, 0, self.len, &*file, 0)?;
-        file.sync_blocking()
+        copy_range(&*file, 0, self.len, &*file, 0)
     }
 
     /// Returns whether records wait to be written.

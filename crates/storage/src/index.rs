@@ -1,5 +1,5 @@
 //! The offset index of a segment: at which position of the file a batch starts. It is sparse, with one entry for about
-//! `index_interval_bytes` of the log.
+//! `index_interval_bytes` of the log, or [fewer](crate::indexer).
 //!
 //! The index can be rebuilt. Whoever uses an entry checks that the batch is there. So a corrupt index costs time, and
 //! never leads to a wrong result.
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use highwater_types::Offset;
 
 use crate::disk::{Disk, OpenMode};
+use crate::indexer::ENTRIES_MAX;
 
 pub(crate) const EXTENSION: &str = "index";
 const ENTRY_LEN: usize = 8;
@@ -50,6 +51,12 @@ impl OffsetIndex {
 
     pub(crate) fn push(&mut self, entry: OffsetEntry) {
         self.entries.push(entry);
+    }
+
+    /// Removes the entries for which `stays` is false, and frees their memory.
+    pub(crate) fn retain(&mut self, stays: impl FnMut(&OffsetEntry) -> bool) {
+        self.entries.retain(stays);
+        self.entries.shrink_to(ENTRIES_MAX);
     }
 
     pub(crate) fn entries(&self) -> &[OffsetEntry] {

@@ -38,6 +38,7 @@ mod epoch_file;
 mod error;
 mod flusher;
 mod index;
+mod indexer;
 mod journal;
 mod log;
 mod log_directory;

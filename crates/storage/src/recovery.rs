@@ -29,7 +29,7 @@ mod replay;
 mod report;
 mod segment_scan;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,14 +42,15 @@ use crate::checkpoint::{Checkpoint, CheckpointFile};
 use crate::compaction;
 use crate::config::LogConfig;
 use crate::disk::{Disk, OpenMode, is_disk_full};
-use crate::epoch_file::EpochFile;
+use crate::epoch_file::{EpochFile, EpochRecord};
 use crate::error::{CorruptRange, OpenError};
 use crate::index;
+use crate::indexer::Indexer;
 use crate::journal::JournaledRun;
 use crate::log::{LogOpenOptions, RecoveredLog, remove_files};
 use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_base_offsets};
 use crate::scan::{Fault, Scanned, Scanner};
-use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
+use crate::segment::{ActiveSegment, SealedSegment, Segment};
 use crate::time_index;
 use epochs::StoredEpochs;
 use missing_checkpoint::open_checkpoint;
@@ -75,6 +76,8 @@ struct Recovery<'a> {
     journaled: Vec<JournaledRun>,
     /// The journal of the previous run has batches of this log.
     has_journaled_batches: bool,
+    /// The segments that have got batches from the journal, and are not synced yet.
+    replayed: BTreeSet<PathBuf>,
 }
 
 /// A segment as recovery has scanned it.
@@ -130,8 +133,7 @@ pub(crate) fn recover(
     let bases = segment_base_offsets(disk, dir).map_err(at(dir))?;
     let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
     // This creates the last files of a new log, and makes the names of all of them durable.
-    let (checkpoint_file, checkpoint, has_checkpoint) =
-        open_checkpoint(disk, dir, &bases, options.clean).map_err(at(dir))?;
+    let (checkpoint_file, checkpoint, has_checkpoint) = open_checkpoint(disk, dir, &bases, options).map_err(at(dir))?;
     let mut recovery = Recovery {
         disk,
         dir,
@@ -146,6 +148,7 @@ pub(crate) fn recover(
         unsynced_indexes: Vec::new(),
         journaled: Vec::new(),
         has_journaled_batches: false,
+        replayed: BTreeSet::new(),
     };
     recovery.report.created = !has_checkpoint && bases.is_empty();
     recovery.report.origin = origin;
@@ -170,14 +173,19 @@ pub(crate) fn recover(
     let before = recovery.epochs.clone();
     // A log whose records were all deleted keeps its latest epoch, which tells whether the metadata is older.
     let is_emptied = start == active.end && start > Offset::ZERO;
-    recovery.epochs.truncate_from(if is_emptied { start.next() } else { active.end });
+    let epochs_end = if is_emptied { start.next() } else { active.end };
+    let is_truncated = recovery.epochs.truncate_from(epochs_end);
     recovery.epochs.truncate_before(start);
-    let epochs_changed = recovery.epochs != before || recovery.epochs != epochs_on_disk(disk, dir).map_err(at(dir))?;
-    if epochs_changed || must_rebuild_epochs {
+    let is_file_whole = !must_rebuild_epochs && before == epochs_on_disk(disk, dir).map_err(at(dir))?;
+    // Every idle leader has an epoch without records. A record in the file removes it without an fsync of its own.
+    let has_unsynced_epochs = is_file_whole && options.is_synced && is_truncated;
+    if has_unsynced_epochs {
+        epoch_file.append(disk, EpochRecord::TruncateFrom(epochs_end)).map_err(at(dir))?;
+    } else if !is_file_whole || (!options.is_synced && recovery.epochs != before) {
         epoch_file = epoch_file.rewrite(disk, &recovery.epochs).map_err(at(dir))?;
     }
     if !recovery.report.clean {
-        recovery.leave_previous_journal(&mut epoch_file).map_err(at(dir))?;
+        recovery.leave_previous_journal(&mut epoch_file, options.is_synced).map_err(at(dir))?;
     }
     let end = active.end;
     let recovered = RecoveredLog {
@@ -188,6 +196,7 @@ pub(crate) fn recover(
         high_watermark: checkpoint.high_watermark.min(end).max(start),
         epochs: recovery.epochs,
         epoch_file,
+        has_unsynced_epochs,
         checkpoint: recovery.checkpoint_file,
         corruption: recovery.report.corruption.clone(),
         doubt: recovery.checkpoint.doubt,
@@ -243,8 +252,8 @@ impl Recovery<'_> {
         Ok(Some((sealed, ActiveSegment::resume(segment, file, closed_at, len, index))))
     }
 
-    /// Scans the log, and flushes what it has in the journal of the previous run. The log is in doubt afterwards if that
-    /// journal may have had records that it lacks.
+    /// Scans the log, and puts back what it has in the journal of the previous run. The log is in doubt afterwards if
+    /// that journal may have had records that it lacks.
     fn scan_with_journal(
         &mut self,
         bases: &[Offset],
@@ -282,14 +291,25 @@ impl Recovery<'_> {
         self.checkpoint.journal.is_some() && self.checkpoint.journal != self.config.journal.id()
     }
 
-    /// Makes the leader epochs of the journaled batches durable, and then removes the journal from the checkpoint. Like
-    /// the replay of those batches, this fails if it has something to add and the disk is full.
-    fn leave_previous_journal(&mut self, epoch_file: &mut EpochFile) -> io::Result<()> {
+    /// Makes the journaled batches and their leader epochs durable, and then removes the journal from the checkpoint.
+    /// Like the replay of those batches, this fails if it has something to add and the disk is full.
+    ///
+    /// If the log is one of many that are `synced_together`, [`crate::DataDir::finish_opening`] does that for all.
+    fn leave_previous_journal(&mut self, epoch_file: &mut EpochFile, synced_together: bool) -> io::Result<()> {
         if self.stored_epochs == StoredEpochs::BehindJournal {
             epoch_file.write_waiting(self.disk)?;
         }
         if self.has_journaled_batches {
-            epoch_file.flush(self.disk)?;
+            epoch_file.write_again(self.disk)?;
+        }
+        if synced_together && self.names_previous_journal() && !epoch_file.is_waiting() {
+            return Ok(());
+        }
+        for path in self.replayed.iter().filter(|path| self.disk.exists(path)) {
+            self.disk.open(path, OpenMode::ReadWrite)?.sync_blocking()?;
+        }
+        if self.has_journaled_batches {
+            self.disk.open(epoch_file.path(), OpenMode::ReadWrite)?.sync_blocking()?;
             // An earlier recovery may have died between the rename of that file and the fsync after it.
             self.disk.sync_dir_blocking(self.dir)?;
         }
@@ -369,7 +389,7 @@ impl Recovery<'_> {
             last.index.times.seal(last.len);
         }
         if last.end > self.checkpoint.start_offset {
-            self.save_changed_indexes(&last)?;
+            self.save_changed_indexes(&mut last)?;
         }
         segments.sealed.push_back(last.to_sealed());
         Ok(())
@@ -442,40 +462,42 @@ impl Recovery<'_> {
 
     /// Makes the last segment the active one.
     fn finish_segments(&mut self, segments: ScannedLog) -> io::Result<(VecDeque<SealedSegment>, ActiveSegment)> {
-        let ScannedLog { sealed, last: Some(last) } = segments else {
+        let ScannedLog { sealed, last: Some(mut last) } = segments else {
             return Err(io::Error::other("recovery made no segment"));
         };
-        self.save_changed_indexes(&last)?;
+        self.save_changed_indexes(&mut last)?;
         let file = self.disk.open(&last.segment.log_path(), OpenMode::ReadWrite)?;
         Ok((sealed, ActiveSegment::resume(last.segment, file, last.end, last.len, last.index)))
     }
 
     /// Writes the index files of a segment whose content has changed. On a full disk the segment goes without them.
     /// Reads then walk over its batches, and the next start builds the indexes again (T46).
-    fn save_changed_indexes(&mut self, scanned: &ScannedSegment) -> io::Result<()> {
+    fn save_changed_indexes(&mut self, scanned: &mut ScannedSegment) -> io::Result<()> {
         let [_, offsets, times] = scanned.segment.paths();
+        let mut are_saved = true;
         if index::OffsetIndex::load(self.disk, &offsets, u64::MAX)? != scanned.index.offsets {
             let saved = scanned.index.offsets.save(self.disk, &offsets, 0);
-            self.handle_saved_index(saved, offsets)?;
+            are_saved &= self.handle_saved_index(saved, offsets)?;
         }
         if time_index::TimeIndex::load(self.disk, &times)? != scanned.index.times {
             let saved = scanned.index.times.save(self.disk, &times, 0);
-            self.handle_saved_index(saved, times)?;
+            are_saved &= self.handle_saved_index(saved, times)?;
         }
+        scanned.index.set_saved(are_saved);
         Ok(())
     }
 
-    /// Notes that an index file has to be synced, or removes it if the disk was full.
-    fn handle_saved_index(&mut self, saved: io::Result<()>, path: PathBuf) -> io::Result<()> {
+    /// Notes that an index file has to be synced, or removes it if the disk was full. Returns whether it is there.
+    fn handle_saved_index(&mut self, saved: io::Result<()>, path: PathBuf) -> io::Result<bool> {
         match saved {
             Err(error) if is_disk_full(&error) => {
                 reach::mark(Mark::RecoveryOnFullDisk);
-                remove_files(self.disk, &[path])
+                remove_files(self.disk, &[path]).map(|()| false)
             }
             saved => {
                 saved?;
                 self.unsynced_indexes.push(path);
-                Ok(())
+                Ok(true)
             }
         }
     }

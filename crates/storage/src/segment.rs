@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-use highwater_record::{Batch, BatchHeader};
+use highwater_record::Batch;
 use highwater_types::{Offset, TimestampMs};
 
 use crate::disk::{self, Disk, DiskFile, MemoryFile, OpenMode};
-use crate::index::{self, OffsetEntry, OffsetIndex};
+use crate::index;
+use crate::indexer::Indexer;
 use crate::log::remove_files;
 use crate::scan::{Scanned, Scanner};
 use crate::time_index::{self, TimeEntry, TimeIndex};
@@ -187,63 +188,6 @@ impl SealedSegment {
     }
 }
 
-/// Builds both indexes of a segment while its batches are appended or read.
-#[derive(Default)]
-pub(crate) struct Indexer {
-    pub(crate) offsets: OffsetIndex,
-    pub(crate) times: TimeIndex,
-    pub(crate) max_timestamp: Option<TimestampMs>,
-    bytes_since_entry: u64,
-}
-
-impl Indexer {
-    /// Loads the indexes from their files. Entries of the offset index that go beyond the time index are dropped.
-    pub(crate) fn load(disk: &dyn Disk, segment: &Segment, len: u64) -> io::Result<Self> {
-        let mut offsets = OffsetIndex::load(disk, &segment.path(index::EXTENSION), len)?;
-        let times = TimeIndex::load(disk, &segment.path(time_index::EXTENSION))?;
-        offsets.truncate_after(times.last().map_or(0, |entry| entry.relative));
-        let max_timestamp = times.last().map(|entry| entry.max_timestamp);
-        Ok(Self { offsets, times, max_timestamp, bytes_since_entry: 0 })
-    }
-
-    /// Loads the indexes of a segment that is to be appended to again. Its newest time is known even without them.
-    pub(crate) fn load_sealed(disk: &dyn Disk, sealed: &SealedSegment) -> io::Result<Self> {
-        let index = Self::load(disk, &sealed.segment, sealed.len)?;
-        Ok(Self { max_timestamp: Some(sealed.max_timestamp), ..index })
-    }
-
-    /// Adds the batch at `position`, which follows the one that was added last. `interval` is the number of bytes
-    /// between two entries.
-    pub(crate) fn add(&mut self, base: Offset, header: &BatchHeader, position: u64, interval: u32) {
-        if self.bytes_since_entry >= u64::from(interval) && position > 0 {
-            let relative = header.base_offset.distance_from(base) as u32;
-            self.offsets.push(OffsetEntry { relative, position: position as u32 });
-            if let Some(max_timestamp) = self.max_timestamp {
-                self.times.push(TimeEntry { max_timestamp, relative });
-            }
-            self.bytes_since_entry = 0;
-        }
-        self.bytes_since_entry += header.total_len() as u64;
-        self.max_timestamp = self.max_timestamp.max(Some(header.max_timestamp));
-    }
-
-    /// Removes what the indexes say of batches from `position` on. `end` is the offset of the first of them.
-    pub(crate) fn truncate(&mut self, base: Offset, end: Offset, position: u64) {
-        self.offsets.truncate(position);
-        self.times.truncate(end.distance_from(base));
-        self.bytes_since_entry = position - self.offsets.floor(base, end).1;
-    }
-
-    /// Adds the last entry of the time index: how new the whole segment is. `end` is the segment's end offset.
-    pub(crate) fn seal(&mut self, base: Offset, end: Offset) {
-        let relative = end.distance_from(base) as u32;
-        let known = self.times.last().is_some_and(|last| last.relative >= relative);
-        if let (Some(max_timestamp), false) = (self.max_timestamp, known) {
-            self.times.push(TimeEntry { max_timestamp, relative });
-        }
-    }
-}
-
 /// The segment that is written to.
 pub(crate) struct ActiveSegment {
     pub(crate) segment: Arc<Segment>,
@@ -256,8 +200,6 @@ pub(crate) struct ActiveSegment {
     /// The timestamp of the first batch with one that was appended since the segment was opened.
     pub(crate) first_timestamp: Option<TimestampMs>,
     pub(crate) index: Indexer,
-    /// The numbers of entries of the two indexes that are in their files.
-    saved: (usize, usize),
     /// Disk space is reserved up to this position.
     allocated: u64,
     /// The number of bytes to reserve next.
@@ -289,7 +231,6 @@ impl ActiveSegment {
             first_append_at: None,
             first_timestamp: None,
             index,
-            saved: (0, 0),
             allocated: len,
             allocate_next: ALLOCATE_FIRST,
         }
@@ -301,7 +242,8 @@ impl ActiveSegment {
 
     /// Continues with another file that has the same content. The index files will be rewritten.
     pub(crate) fn switch_file(&mut self, file: Arc<dyn DiskFile>) {
-        let index = std::mem::take(&mut self.index);
+        let mut index = std::mem::take(&mut self.index);
+        index.set_saved(false);
         let resumed = Self::resume(self.segment.clone(), file, self.end, self.len, index);
         *self = Self { first_append_at: self.first_append_at, first_timestamp: self.first_timestamp, ..resumed };
     }
@@ -334,15 +276,7 @@ impl ActiveSegment {
 
     /// Writes the index entries that are not in their files yet.
     pub(crate) fn save_indexes(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        if self.index.offsets.len() > self.saved.0 {
-            self.index.offsets.save(disk, &self.segment.path(index::EXTENSION), self.saved.0)?;
-            self.saved.0 = self.index.offsets.len();
-        }
-        if self.index.times.len() > self.saved.1 {
-            self.index.times.save(disk, &self.segment.path(time_index::EXTENSION), self.saved.1)?;
-            self.saved.1 = self.index.times.len();
-        }
-        Ok(())
+        self.index.save(disk, &self.segment)
     }
 
     /// Truncates the segment to `position`, where a batch ends. `end` is the offset after that batch.
@@ -352,11 +286,10 @@ impl ActiveSegment {
         self.end = end;
         self.len = position;
         // The index files are rewritten, so that nothing of what was truncated stays in them.
-        self.saved = (0, 0);
         let [_, offsets, times] = self.segment.paths();
         let saved = self.index.offsets.save(disk, &offsets, 0).and_then(|()| self.index.times.save(disk, &times, 0));
         match saved {
-            Ok(()) => self.saved = (self.index.offsets.len(), self.index.times.len()),
+            Ok(()) => self.index.set_saved(true),
             Err(error) if disk::is_shortage(&error) => remove_files(disk, &[offsets, times])?,
             // The log's directory was removed. The truncation has to be completed in memory, from where it is restored.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -13,6 +13,7 @@ use std::path::Path;
 use highwater_types::{Offset, TimestampMs};
 
 use crate::disk::{Disk, OpenMode};
+use crate::indexer::ENTRIES_MAX;
 
 pub(crate) const EXTENSION: &str = "timeindex";
 const ENTRY_LEN: usize = 12;
@@ -108,6 +109,13 @@ impl TimeIndex {
             self.seal = None;
             self.crc = crc32c::crc32c_append(self.crc, &entry.encode());
         }
+    }
+
+    /// Removes the entries for which `stays` is false, and frees their memory. The last entry must stay.
+    pub(crate) fn retain(&mut self, stays: impl FnMut(&TimeEntry) -> bool) {
+        self.entries.retain(stays);
+        self.entries.shrink_to(ENTRIES_MAX);
+        self.crc = crc32c::crc32c(&self.encode_from(0));
     }
 
     pub(crate) fn entries(&self) -> &[TimeEntry] {

@@ -93,8 +93,15 @@ fn open(hardware: &SimDisk, config: &LogConfig, clean: bool) -> (Log, RecoveryRe
     let partition = TopicPartition::new(TopicId::from_u128(7), PartitionId::new(0));
     let config = LogConfig { status: Arc::default(), ..config.clone() };
     let now = TimestampMs::new(0);
-    Log::open(hardware.mount(), Path::new("/data/p"), partition, config, LogOpenOptions { clean, origin: None }, now)
-        .unwrap()
+    Log::open(
+        hardware.mount(),
+        Path::new("/data/p"),
+        partition,
+        config,
+        LogOpenOptions { clean, ..Default::default() },
+        now,
+    )
+    .unwrap()
 }
 
 impl World {

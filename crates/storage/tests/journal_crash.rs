@@ -1,6 +1,7 @@
 //! Three logs share a journal of 64 KiB, which wraps and is often full. They are compared with a model under random
 //! operations, and the process ends at any call to the disk, also while it recovers. Some logs begin with a placeholder,
-//! and get their files on the way. Some starts find the disk full, so that these logs stay in memory.
+//! and get their files on the way. Some starts find the disk full, so that these logs stay in memory. In half of
+//! the cases, the logs are opened and closed together.
 //!
 //! After every crash this must hold:
 //! - Everything that counted as durable is there, byte for byte.
@@ -53,6 +54,8 @@ enum Op {
     RestartAt(u8),
     /// The process ends after so many more calls to the disk.
     EndAfter(u8),
+    /// The process closes its logs and ends.
+    Stop,
     Crash,
 }
 
@@ -71,6 +74,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => any::<u8>().prop_map(Op::AdvanceStart),
         1 => any::<u8>().prop_map(Op::RestartAt),
         3 => (0..40u8).prop_map(Op::EndAfter),
+        1 => Just(Op::Stop),
         1 => Just(Op::Crash),
     ]
 }
@@ -106,6 +110,10 @@ fn partition(index: usize) -> TopicPartition {
     TopicPartition::new(TopicId::from_u128(7), PartitionId::new(index as u32))
 }
 
+fn partitions() -> [TopicPartition; LOGS] {
+    std::array::from_fn(partition)
+}
+
 fn config() -> LogConfig {
     LogConfig { segment_bytes: 20_000, index_interval_bytes: 500, ..LogConfig::default() }
 }
@@ -116,8 +124,13 @@ fn open(hardware: &SimDisk, is_full: bool) -> Step<(Arc<DataDir>, Vec<Replica>)>
     let (dir, _) =
         DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), DataDirId::from_u128(1), RESERVE_BYTES)?;
     dir.begin_run(BrokerEpoch::new(1), BrokerEpoch::NONE)?;
-    let open_log = |index| Ok(Replica { log: block_on(dir.open_log(partition(index), config(), NOW))?.0, job: None });
-    let replicas = (0..LOGS).map(open_log).collect::<Step<_>>()?;
+    let are_synced_together = dir.begin_opening(&partitions());
+    let open_log = |index| Ok(block_on(dir.open_log(partition(index), config(), NOW))?.0);
+    let mut logs: Vec<Log> = (0..LOGS).map(open_log).collect::<Step<_>>()?;
+    if are_synced_together {
+        dir.finish_opening(&mut logs);
+    }
+    let replicas = logs.into_iter().map(|log| Replica { log, job: None }).collect();
     hardware.set_capacity(u64::MAX);
     dir.refresh_space()?;
     dir.maintain_journal(JOURNAL_BYTES);
@@ -141,6 +154,7 @@ fn part_of(from: Offset, to: Offset, part: u8) -> Offset {
 impl World {
     fn new(seed: u64) -> Self {
         let hardware = SimDisk::new(seed);
+        hardware.set_syncs_together(seed % 2 == 1);
         let (dir, replicas) = open(&hardware, false).unwrap();
         Self { hardware, dir, replicas, models: Default::default(), written: 0 }
     }
@@ -214,6 +228,21 @@ impl World {
         Ok(())
     }
 
+    fn close(&mut self) -> Step {
+        (0..LOGS).try_for_each(|index| self.finish_sync(index))?;
+        let mut logs: Vec<Log> = self.replicas.drain(..).map(|replica| replica.log).collect();
+        let results = if self.dir.begin_closing(&partitions()) {
+            self.dir.close_together(&mut logs)
+        } else {
+            logs.iter_mut().map(|log| log.flush_and_close(log.checkpointed_hw())).collect()
+        };
+        assert!(results.iter().all(Result::is_ok) || self.hardware.is_run_over(), "{results:?}");
+        results.into_iter().try_for_each(|result| result)?;
+        self.models.iter_mut().zip(&logs).for_each(|(model, log)| model.durable = log.end_offset());
+        self.dir.remove_journal()?;
+        Ok(self.dir.write_clean_marker(BrokerEpoch::new(1))?)
+    }
+
     fn apply(&mut self, index: usize, op: &Op) -> Step {
         let log = &mut self.replicas[index].log;
         let start = log.start_offset();
@@ -254,6 +283,7 @@ impl World {
             // `Log::finish_sync` leaves its errors to the next write.
             Op::EndAfter(_) if self.hardware.is_run_over() => return Err("the process has ended".into()),
             Op::EndAfter(calls) => self.hardware.end_run_after(calls.into()),
+            Op::Stop => return self.close().and(Err("a stop".into())),
             Op::Crash => return Err("a crash".into()),
         }
         Ok(())
@@ -297,6 +327,26 @@ fn crash() -> impl Strategy<Value = Crash> {
     prop_oneof![Just(Crash::Process), Just(Crash::Power), Just(Crash::Power), Just(Crash::PowerLosingAll)]
 }
 
+#[test]
+fn logs_that_are_opened_and_closed_together_need_no_syncs_of_their_own() {
+    let syncs_with = |written_logs: usize| {
+        let mut world = World::new(1);
+        (0..2 * written_logs).for_each(|write| world.apply(write / 2, &Op::Write(100)).unwrap());
+        for Replica { log, .. } in &mut world.replicas[..written_logs] {
+            log.begin_epoch(LeaderEpoch::new(1)).unwrap();
+        }
+        let before = world.hardware.sync_count();
+        world.crash(Crash::Process, 0);
+        world.check(false);
+        assert!(world.dir.journal().pinned_bytes().is_some(), "all logs have left the old journal");
+        world.close().unwrap();
+        world.crash(Crash::PowerLosingAll, 0);
+        world.check(false);
+        world.hardware.sync_count() - before
+    };
+    assert_eq!(syncs_with(LOGS), syncs_with(1));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 400,
@@ -313,7 +363,7 @@ proptest! {
         let mut world = World::new(seed);
         for (index, op, crash, calls) in steps.into_iter().chain([(0, Op::Crash, Crash::Power, 0)]) {
             if let Err(error) = world.apply(index, &op) {
-                assert!(matches!(op, Op::Crash) || world.hardware.is_run_over(), "{error}");
+                assert!(matches!(op, Op::Crash | Op::Stop) || world.hardware.is_run_over(), "{error}");
                 world.crash(crash, calls);
                 world.check(false);
             }

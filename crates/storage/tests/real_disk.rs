@@ -279,3 +279,16 @@ fn a_portable_lock_is_exclusive_but_has_no_identity() {
     assert_eq!(held.identity(), None);
     assert!(lock().is_err());
 }
+
+#[tokio::test]
+async fn other_work_does_not_wait_for_replays() {
+    let disk = RealDisk::new();
+    let device = Arc::new(tokio::sync::RwLock::new(()));
+    let busy = device.write().await;
+    let replay =
+        |device: Arc<tokio::sync::RwLock<()>>| disk.execute_replay(Box::new(move || drop(device.blocking_read())));
+    let replays: Vec<_> = (0..32).map(|_| replay(Arc::clone(&device))).collect();
+    highwater_storage::run_on(&disk, || ()).await.unwrap();
+    drop(busy);
+    futures::future::join_all(replays).await;
+}

@@ -149,8 +149,8 @@ impl LedSharePartition {
             read => read?,
         };
         let budget = &self.shares.records.read_budget;
-        let _permit = if read.records.needs_io() { budget.acquire(READ_BYTES).await } else { None };
-        let pieces = match read.records.read().await {
+        let _permit = if read.records.is_replay() { budget.acquire(READ_BYTES).await } else { None };
+        let pieces = match read.records.read_for_consumer().await {
             Ok(pieces) => pieces,
             Err(ReadError::Gone) => {
                 self.partition.note_missing_file();

@@ -245,13 +245,13 @@ impl LocalLog {
         }
     }
 
-    /// Syncs everything and closes the log. Blocks.
-    pub fn close(&mut self, high_watermark: Offset) -> Result<(), PartitionError> {
+    /// Takes the log out for good, so that the caller closes it. Returns `None` if that was done before.
+    pub fn take_to_close(&mut self) -> Result<Option<Log>, PartitionError> {
         self.halted = None;
         match std::mem::take(&mut self.storage) {
-            Storage::Open(mut log) => log.flush_and_close(high_watermark).map_err(PartitionError::from),
+            Storage::Open(log) => Ok(Some(*log)),
             Storage::Unusable(why) => Err(PartitionError::Unusable(why)),
-            Storage::Closed => Ok(()),
+            Storage::Closed => Ok(None),
         }
     }
 

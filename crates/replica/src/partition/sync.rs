@@ -137,6 +137,15 @@ impl Partition {
         self.lock().close()
     }
 
+    /// Takes the log out, so that the caller closes it together with others. Returns `None` if it is closed already.
+    pub(crate) fn take_log_to_close(&self) -> Result<Option<Log>, PartitionError> {
+        let mut state = self.lock();
+        let high_watermark = state.high_watermark();
+        let mut log = state.log.take_to_close()?;
+        log.iter_mut().for_each(|log| log.note_high_watermark(high_watermark));
+        Ok(log)
+    }
+
     /// Closes the log as [`close`](Self::close) does. If a sync is running, closes nothing, and returns a receiver
     /// that resolves when the sync has ended.
     pub(crate) fn close_unless_syncing(&self) -> Result<(), oneshot::Receiver<()>> {
@@ -157,7 +166,8 @@ impl Partition {
 impl super::LockedState {
     fn close(&mut self) -> Result<(), PartitionError> {
         let high_watermark = self.high_watermark();
-        self.log.close(high_watermark)
+        let Some(mut log) = self.log.take_to_close()? else { return Ok(()) };
+        Ok(log.flush_and_close(high_watermark)?)
     }
 
     /// Completes the requests that waited for the disk. `durable` is the offset before which everything is there.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
 use highwater_storage::{DataDir, run_on};
-use highwater_types::BrokerEpoch;
+use highwater_types::{BrokerEpoch, TopicPartition};
 
 use super::{DirWithFlusher, PartitionMap, Partitions};
 use crate::partition::Partition;
@@ -40,22 +40,15 @@ impl Partitions {
         // A partition that waits for the deletion of an earlier copy has no log yet. There is nothing to close.
         let has_log = |partition: &&Arc<Partition>| !partition.is_unopened() || data_dir.has_partition(partition.tp());
         let partitions: Vec<_> = map.values().filter(is_in).filter(has_log).cloned().collect();
-        let closes = partitions.into_iter().map(|partition| async move {
-            let tp = partition.tp();
-            let closed = run_step(data_dir, move || partition.close()).await;
-            closed.inspect_err(|error| {
-                tracing::error!(
-                    partition = %tp, error,
-                    "the log was not closed in order: the next start has to recover it"
-                );
-            })
-        });
-        let closed: Vec<_> = stream::iter(closes).buffer_unordered(CLOSED_AT_ONCE_MAX).collect().await;
+        let failures = close_logs(data_dir, partitions).await;
+        for (tp, error) in &failures {
+            tracing::error!(partition = %tp, error, "the log was not closed in order: the next start has to recover it");
+        }
         let dir = Arc::clone(data_dir);
         if let Err(error) = run_step(data_dir, move || dir.remove_journal()).await {
             tracing::warn!(error, "the journal stays: the next start reads it");
         }
-        if closed.iter().any(Result::is_err) || broker_epoch == BrokerEpoch::NONE {
+        if !failures.is_empty() || broker_epoch == BrokerEpoch::NONE {
             return;
         }
         let dir = Arc::clone(data_dir);
@@ -70,6 +63,40 @@ impl Partitions {
             ),
         }
     }
+}
+
+/// Closes the logs of `partitions`, which are in `data_dir`. Returns those that have failed, each with its error.
+async fn close_logs(data_dir: &Arc<DataDir>, partitions: Vec<Arc<Partition>>) -> Vec<(TopicPartition, String)> {
+    let (dir, all) = (Arc::clone(data_dir), partitions.clone());
+    match run_on(&**data_dir.disk(), move || close_together(&dir, &all)).await {
+        Ok(Some(failures)) => failures,
+        Ok(None) => {
+            let closes = partitions.into_iter().map(|partition| async move {
+                let tp = partition.tp();
+                Some((tp, run_step(data_dir, move || partition.close()).await.err()?))
+            });
+            stream::iter(closes).buffer_unordered(CLOSED_AT_ONCE_MAX).filter_map(std::future::ready).collect().await
+        }
+        Err(error) => partitions.iter().map(|partition| (partition.tp(), error.to_string())).collect(),
+    }
+}
+
+/// Does the same as [`close_logs`] with a few syncs of the file system. Returns `None` if that is not possible. Blocks.
+fn close_together(data_dir: &DataDir, partitions: &[Arc<Partition>]) -> Option<Vec<(TopicPartition, String)>> {
+    if !data_dir.begin_closing(&Vec::from_iter(partitions.iter().map(|partition| partition.tp()))) {
+        return None;
+    }
+    let (mut logs, mut failures) = (Vec::new(), Vec::new());
+    for partition in partitions {
+        match partition.take_log_to_close() {
+            Ok(log) => logs.extend(log),
+            Err(error) => failures.push((partition.tp(), error.to_string())),
+        }
+    }
+    let results = data_dir.close_together(&mut logs);
+    let failed =
+        logs.iter().zip(results).filter_map(|(log, result)| Some((log.partition(), result.err()?.to_string())));
+    Some(failures.into_iter().chain(failed).collect())
 }
 
 /// Runs `step` on the threads of the data dir's disk. Returns the text of any error.

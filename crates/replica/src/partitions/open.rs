@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use futures::stream::{self, StreamExt};
-use highwater_storage::{Log, LogOrigin, OpenError, is_shortage};
+use highwater_storage::{Log, LogOrigin, OpenError, is_shortage, run_on};
 use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
+use parking_lot::Mutex;
 
 use super::copies::FoundAtStart;
 use super::local_replica::LocalReplica;
@@ -36,10 +38,10 @@ impl Partitions {
         second_directories: Vec<(TopicPartition, usize)>,
     ) -> FoundAtStart {
         let count = found.len();
-        // The topics' configurations come with the first metadata image.
-        let config = TopicConfig::default();
-        let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config, LeaderEpoch::NONE));
-        let opened: Vec<OpenedLog> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
+        let opens = self.dirs.iter().enumerate().map(|(index, dir)| {
+            self.open_all_in(dir, found.iter().filter(|(_, dir)| **dir == index).map(|(tp, _)| *tp).collect())
+        });
+        let opened: Vec<OpenedLog> = join_all(opens).await.into_iter().flatten().collect();
         let logs: BTreeMap<TopicPartition, FoundLog> =
             opened.iter().filter_map(|log| Some((log.partition.tp(), log.found?))).collect();
         self.add_partitions(opened.into_iter().map(|log| log.partition).collect());
@@ -47,6 +49,33 @@ impl Partitions {
             tracing::info!(partitions = count, "all logs on this broker's disks are open");
         }
         FoundAtStart { logs, second_directories }
+    }
+
+    /// Opens logs that are in `dir`. Syncs them together if the disk can, and otherwise leaves that to the flusher.
+    async fn open_all_in(&self, dir: &DirWithFlusher, partitions: Vec<TopicPartition>) -> Vec<OpenedLog> {
+        let disk = &**dir.data_dir.disk();
+        let (data_dir, all) = (Arc::clone(&dir.data_dir), partitions.clone());
+        let are_synced_together = run_on(disk, move || data_dir.begin_opening(&all)).await.unwrap_or(false);
+        // The topics' configurations come with the first metadata image.
+        let config = TopicConfig::default();
+        let opens = partitions.into_iter().map(|tp| self.try_open_log(tp, dir, &config, LeaderEpoch::NONE));
+        let mut opens = stream::iter(opens).buffer_unordered(self.open_parallel_max);
+        let (mut failed, mut found, logs) = (Vec::new(), Vec::new(), Arc::new(Mutex::new(Vec::new())));
+        while let Some(result) = opens.next().await {
+            match result {
+                Ok((log, found_log)) => {
+                    logs.lock().push(log);
+                    found.push(found_log);
+                }
+                Err(unusable) => failed.push(unusable),
+            }
+        }
+        if are_synced_together {
+            let (data_dir, logs) = (Arc::clone(&dir.data_dir), Arc::clone(&logs));
+            let _ = run_on(disk, move || data_dir.finish_opening(&mut logs.lock())).await;
+        }
+        let logs = std::mem::take(&mut *logs.lock()).into_iter().zip(found);
+        logs.map(|(log, found)| OpenedLog { partition: self.partition_for(log, dir), found }).chain(failed).collect()
     }
 
     /// Opens a partition's log, or creates it in `leader_epoch`.
@@ -57,13 +86,28 @@ impl Partitions {
         config: &TopicConfig,
         leader_epoch: LeaderEpoch,
     ) -> OpenedLog {
+        match self.try_open_log(tp, dir, config, leader_epoch).await {
+            Ok((log, found)) => OpenedLog { partition: self.partition_for(log, dir), found },
+            Err(failed) => failed,
+        }
+    }
+
+    /// Returns the log, or else an unusable partition.
+    async fn try_open_log(
+        &self,
+        tp: TopicPartition,
+        dir: &DirWithFlusher,
+        config: &TopicConfig,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(Log, Option<FoundLog>), OpenedLog> {
         let unusable = |why: &str| Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
         if self.update_local(tp, LocalReplica::await_removal) {
-            return OpenedLog { partition: unusable("an earlier copy of the partition is being deleted"), found: None };
+            let partition = unusable("an earlier copy of the partition is being deleted");
+            return Err(OpenedLog { partition, found: None });
         }
         if self.read_local(tp, |replica| replica.is_undecided) {
             self.update_local(tp, |replica| replica.on_open_failed(None, false));
-            return OpenedLog { partition: unusable(UNDECIDED), found: None };
+            return Err(OpenedLog { partition: unusable(UNDECIDED), found: None });
         }
         let log_config = self.log_config.clone().with_topic(config);
         let is_new = !dir.data_dir.has_partition(tp);
@@ -80,7 +124,7 @@ impl Partitions {
             Ok((log, report)) => {
                 log_recovery_report(tp, &report);
                 let found = FoundLog { created_in: report.origin.map(|origin| origin.run) };
-                OpenedLog { partition: self.partition_for(log, dir), found: (!report.created).then_some(found) }
+                Ok((log, (!report.created).then_some(found)))
             }
             Err(error) => {
                 tracing::error!(
@@ -97,7 +141,7 @@ impl Partitions {
                 if error.is_unreadable() && !is_new {
                     partition.note_unreadable();
                 }
-                OpenedLog { partition, found: Some(found) }
+                Err(OpenedLog { partition, found: Some(found) })
             }
         }
     }

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_replication_core::FollowerFetch;
 use highwater_storage::{ReadError, ReadPlan};
+use highwater_transport::Budget;
 use highwater_types::{BrokerId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -52,7 +53,7 @@ impl ColdReads {
     ) {
         let context = Arc::clone(context);
         let partition = Arc::clone(partition);
-        let read = async move { run_read(&context, &partition, fetch, read, max_bytes).await };
+        let read = async move { run_read(&context.read_budget, &partition, fetch, read, max_bytes).await };
         self.reads.push(read.boxed());
     }
 
@@ -84,7 +85,9 @@ impl ColdReads {
             // are.
             let planned = partition.replica_read(&fetch, max_bytes, true).map(|read| read.records);
             let read = match planned {
-                Ok(plan) if plan.needs_io() => run_read(&context, &partition, fetch, plan, max_bytes).await,
+                Ok(plan) if plan.needs_io() => {
+                    run_read(&context.catch_up_budget, &partition, fetch, plan, max_bytes).await
+                }
                 // The session looks again, and finds the error or the records.
                 _ => {
                     let found = Err(ReadError::Gone);
@@ -119,13 +122,13 @@ fn is_added_by_move(context: &LeaderContext, tp: TopicPartition, follower: Broke
 
 /// Reads once there is room in the budget. If the file is missing, returns only after a pause.
 async fn run_read(
-    context: &LeaderContext,
+    budget: &Budget,
     partition: &Partition,
     fetch: FollowerFetch,
     read: ReadPlan,
     max_bytes: usize,
 ) -> ColdRead {
-    let mut held = context.read_budget.acquire(max_bytes).await;
+    let mut held = budget.acquire(max_bytes).await;
     let found = read.read().await;
     if let Err(ReadError::Gone) = found {
         held = None;

@@ -16,7 +16,10 @@ use crate::throttles::Throttles;
 pub(crate) struct LeaderContext {
     pub partitions: Arc<Partitions>,
     pub throttles: Arc<Throttles>,
+    /// Limits the bytes that are read from files for in-sync followers, and are not sent yet.
     pub read_budget: Budget,
+    /// The same for the other followers. A slow one can hold its share for long, and no producer must wait for that.
+    pub catch_up_budget: Budget,
     pub metrics: Arc<ReplicaMetrics>,
     pub replica_lag_time_max: Duration,
     pub stopping: CancellationToken,

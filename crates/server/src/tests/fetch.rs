@@ -251,23 +251,26 @@ async fn records_that_are_not_cached_are_read_from_files() {
 }
 
 #[tokio::test]
-async fn only_records_that_are_read_from_files_take_a_share_of_the_read_budget() {
+async fn only_old_records_take_a_share_of_the_read_budget() {
     let mut test = TestBroker::start().await;
-    let topic = test.create_topic(2, &[ME], &[]).await;
-    let [old, new] = [0, 1].map(|index| partition_of(topic, index));
-    test.produce_to(old, Acks::All, batch(&["a"])).await;
-    // An idle log loses its cache, so these records are read from the file.
-    (0..2).for_each(|_| test.partition(old).checkpoint());
-    test.produce_to(new, Acks::All, batch(&["a"])).await;
+    let topic = test.create_topic(3, &[ME], &[]).await;
+    let [old, recent, new] = [0, 1, 2].map(|index| partition_of(topic, index));
+    // An idle log loses its cache with the second checkpoint, and its records are old after the sixth.
+    for (partition, checkpoints) in [(old, 6), (recent, 2), (new, 0)] {
+        test.produce_to(partition, Acks::All, batch(&["a"])).await;
+        (0..checkpoints).for_each(|_| test.partition(partition).checkpoint());
+    }
     let budget = &test.read_budget;
     let _others = budget.acquire((128 << 20) - (64 << 10)).await;
     assert!(budget.try_acquire(1 << 20).is_none());
     let mut consumer = test.consumer().await;
-    let mut asked = fetch_request(1, LONG, &[(old, 0), (new, 0)]);
-    (asked.partitions[0].max_bytes, asked.partitions[1].max_bytes) = (1 << 10, 1 << 20);
+    let mut asked = fetch_request(1, LONG, &[(old, 0), (recent, 0), (new, 0)]);
+    asked.max_bytes = 4 << 20;
+    asked.partitions.iter_mut().for_each(|partition| partition.max_bytes = 1 << 20);
+    asked.partitions[0].max_bytes = 1 << 10;
     asked.min_bytes = 1 << 10;
     consumer.send(asked).await;
-    assert_eq!(consumer.next_response().await.partitions.len(), 2);
+    assert_eq!(consumer.next_response().await.partitions.len(), 3);
 }
 
 #[tokio::test]

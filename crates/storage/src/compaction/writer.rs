@@ -12,7 +12,7 @@ use super::filter::{BatchOutcome, PendingFiller};
 use super::settle::TEMPORARY;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index;
-use crate::segment::Indexer;
+use crate::indexer::Indexer;
 
 const WRITE_BYTES: usize = 1 << 20;
 

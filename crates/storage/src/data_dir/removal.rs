@@ -10,6 +10,9 @@ use super::{ASIDE_SUFFIX, DELETED_SUFFIX, DataDir, DataDirError, remove_director
 use crate::disk::{self, Disk};
 use crate::log_directory::parse_partition;
 
+/// The most directories that are deleted at a time. A large one takes minutes, and reads need the disk's threads too.
+pub(super) const DELETED_AT_ONCE_MAX: usize = 4;
+
 impl DataDir {
     /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
     /// must not be in use.
@@ -32,6 +35,7 @@ impl DataDir {
         if !self.set_aside.lock().remove(&path) {
             return Ok(());
         }
+        let _turn = self.deletions.acquire().await;
         let disk = self.disk.clone();
         match disk::run_on(&*self.disk, move || disk.remove_dir_all(&path)).await? {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -58,6 +62,7 @@ impl DataDir {
     pub async fn delete_partition(self: &Arc<Self>, partition: TopicPartition) -> Result<(), DataDirError> {
         let path = self.partition_path(partition);
         let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
+        let _turn = self.deletions.acquire().await;
         let this = Arc::clone(self);
         let disk = self.disk.clone();
         let done = disk::run_on(&*self.disk, move || {

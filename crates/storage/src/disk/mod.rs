@@ -22,7 +22,7 @@ pub(crate) use read_ahead::READ_AHEAD_BYTES;
 pub use real::RealDisk;
 
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -61,6 +61,13 @@ pub trait DiskLock: Send + Sync {
     /// same identity, the first one has ended, or has released its lock. `None` where a lock proves nothing about other
     /// processes, as on network file systems.
     fn identity(&self) -> Option<String>;
+
+    /// Makes the files and names in `dirs` durable, and the names of `dirs` themselves, with one sync of the file
+    /// system that has the locked file. Returns `false`, and does nothing, where fsyncs are the better way.
+    ///
+    /// Fails if any write to that file system has failed since the last call, or else since the lock was taken. Only a
+    /// file that was open before a failure is sure to learn of it, which is why this is a method of the lock.
+    fn sync_together_blocking(&self, dirs: &[PathBuf]) -> io::Result<bool>;
 }
 
 /// A piece of work that may wait for the device.
@@ -91,6 +98,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Runs `job` where it may block: on the disk's threads, or inline after the simulated latency of a read. If the
     /// future is dropped, the job may still run.
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()>;
+    /// Does the same for a consumer's read of old records. Such jobs can keep the device busy for hours, so they have
+    /// threads of their own, and the other jobs do not queue behind them.
+    fn execute_replay(&self, job: DiskJob) -> BoxFuture<'static, ()> {
+        self.execute(job)
+    }
     /// Returns the same file system, with threads of its own if it has any. This is for a directory on another device,
     /// so that a device that hangs does not hold up the others (T58).
     fn with_own_threads(self: Arc<Self>) -> Arc<dyn Disk>;
@@ -146,8 +158,16 @@ pub trait DiskFile: Send + Sync {
 
 /// Runs `work` with [`Disk::execute`], and returns its result.
 pub async fn run_on<T: Send + 'static>(disk: &dyn Disk, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    run_with(|job| disk.execute(job), work).await
+}
+
+/// Runs `work` with `execute`, and returns its result.
+pub(crate) async fn run_with<T: Send + 'static>(
+    execute: impl FnOnce(DiskJob) -> BoxFuture<'static, ()>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     let (tx, mut rx) = tokio::sync::oneshot::channel();
-    disk.execute(Box::new(move || {
+    execute(Box::new(move || {
         // The receiver is gone if the caller was dropped. Then nobody wants the result.
         let _ = tx.send(work());
     }))

@@ -28,6 +28,12 @@ pub(super) trait Platform: Send + Sync {
         None
     }
 
+    /// Syncs the file system that has `file`. Returns `false`, and does nothing, if that would promise less than an
+    /// fsync of each file.
+    fn sync_file_system(&self, _file: &File) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Returns an id of this boot of this machine, if its kernel knows all holders of a lock on `file`.
     fn lock_scope(&self, _file: &File) -> Option<String> {
         None
@@ -57,7 +63,24 @@ mod linux {
     /// sources of these file systems. Any other one counts as remote.
     const LOCAL: [u32; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xf2f5_2010];
 
+    /// The file systems whose `syncfs` is known to flush the device's cache: ext4, XFS and Btrfs.
+    const SYNCED_WHOLE: [u32; 3] = [LOCAL[0], LOCAL[1], LOCAL[2]];
+    /// The first version in which `syncfs` reports all errors. Those of data came with 5.8, and those of metadata here.
+    const SYNCFS_REPORTS_ERRORS: [u32; 2] = [5, 17];
+
     pub struct Linux;
+
+    fn is_on_one_of(file: &File, file_systems: &[u32]) -> bool {
+        // The width of the type depends on the platform. The magic numbers have 32 bits.
+        rustix::fs::fstatfs(file).is_ok_and(|stat| file_systems.contains(&(stat.f_type as u32)))
+    }
+
+    /// Returns the kernel's major and minor version, or zeros.
+    fn kernel_version() -> [u32; 2] {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+        let mut numbers = release.split(|letter: char| !letter.is_ascii_digit());
+        std::array::from_fn(|_| numbers.next().and_then(|number| number.parse().ok()).unwrap_or(0))
+    }
 
     /// Does not use the file's own name, which may belong to another file by now.
     fn reopen(file: &File, flags: OFlags) -> Option<File> {
@@ -103,9 +126,18 @@ mod linux {
             reopen(file, OFlags::WRONLY | OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned()))
         }
 
+        fn sync_file_system(&self, file: &File) -> io::Result<bool> {
+            if kernel_version() < SYNCFS_REPORTS_ERRORS || !is_on_one_of(file, &SYNCED_WHOLE) {
+                return Ok(false);
+            }
+            rustix::fs::syncfs(file)?;
+            Ok(true)
+        }
+
         fn lock_scope(&self, file: &File) -> Option<String> {
-            // The width of the type depends on the platform. The magic numbers have 32 bits.
-            rustix::fs::fstatfs(file).ok().filter(|stat| LOCAL.contains(&(stat.f_type as u32)))?;
+            if !is_on_one_of(file, &LOCAL) {
+                return None;
+            }
             Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
         }
     }

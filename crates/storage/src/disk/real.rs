@@ -1,11 +1,11 @@
-//! The files of the operating system. Syncs, and reads that may wait for the device, run on two separate pools of
-//! threads. So a slow fsync does not hold up a read.
+//! The files of the operating system. Syncs, consumers' reads of old records, and other work that may wait for the
+//! device run on three separate pools of threads. So none of them holds up the others.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -23,6 +23,8 @@ use super::{DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, Open
 
 /// The most buffers that one call can write (`IOV_MAX` on Linux is 1024).
 const BUFFERS_MAX: usize = 1024;
+/// The fewest directories for which the whole file system is synced. That also waits for the writes of other programs.
+const SYNCED_TOGETHER_MIN: usize = 256;
 
 /// The operating system's file system.
 pub struct RealDisk {
@@ -33,13 +35,14 @@ pub struct RealDisk {
 struct ThreadPools {
     sync: DiskThreads,
     read: DiskThreads,
+    replay: DiskThreads,
     remover: FileRemover,
     read_ahead: ReadAhead,
 }
 
 impl RealDisk {
-    /// Creates a disk with up to 16 threads for syncs and 8 for reads. Each starts when it is first needed. More
-    /// threads would hardly speed up the syncs of separate files.
+    /// Creates a disk with up to 16 threads for syncs, 8 for reads and 8 for replays. Each starts when it is first
+    /// needed. More threads would hardly speed up the syncs of separate files.
     pub fn new() -> Self {
         Self::with_remover(FileRemover::new(space_of))
     }
@@ -53,6 +56,7 @@ impl RealDisk {
         let threads = ThreadPools {
             sync: DiskThreads::new("disk-sync", 16),
             read: DiskThreads::new("disk-read", 8),
+            replay: DiskThreads::new("disk-replay", 8),
             remover,
             read_ahead: ReadAhead::default(),
         };
@@ -77,6 +81,15 @@ fn run_on_threads<T: Send + 'static>(
         let _ = tx.send(work());
     }));
     async move { rx.await.unwrap_or_else(|_| Err(io::Error::other("a disk thread panicked"))) }.boxed()
+}
+
+fn execute_on(threads: &DiskThreads, job: DiskJob) -> BoxFuture<'static, ()> {
+    let done = run_on_threads(threads, move || {
+        job();
+        Ok(())
+    });
+    // If the job panics, its caller notices that there is no result.
+    done.map(|_| ()).boxed()
 }
 
 pub(super) fn id_of(metadata: &fs::Metadata) -> FileId {
@@ -187,16 +200,15 @@ impl Disk for RealDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(RealLock { scope: self.platform.lock_scope(&file), file }))
+        Ok(Box::new(RealLock { scope: self.platform.lock_scope(&file), file, platform: self.platform }))
     }
 
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()> {
-        let done = run_on_threads(&self.threads.read, move || {
-            job();
-            Ok(())
-        });
-        // If the job panics, its caller notices that there is no result.
-        done.map(|_| ()).boxed()
+        execute_on(&self.threads.read, job)
+    }
+
+    fn execute_replay(&self, job: DiskJob) -> BoxFuture<'static, ()> {
+        execute_on(&self.threads.replay, job)
     }
 
     fn with_own_threads(self: Arc<Self>) -> Arc<dyn Disk> {
@@ -208,6 +220,7 @@ struct RealLock {
     /// See [`Platform::lock_scope`].
     scope: Option<String>,
     file: File,
+    platform: &'static dyn Platform,
 }
 
 impl DiskLock for RealLock {
@@ -216,6 +229,16 @@ impl DiskLock for RealLock {
     fn identity(&self) -> Option<String> {
         let file = self.file.metadata().ok()?;
         Some(format!("{}/{:x}/{:x}", self.scope.as_ref()?, file.dev(), file.ino()))
+    }
+
+    fn sync_together_blocking(&self, dirs: &[PathBuf]) -> io::Result<bool> {
+        let device = self.file.metadata()?.dev();
+        // A directory may be a mount point, or a symbolic link to another file system.
+        let is_elsewhere = |dir: &PathBuf| fs::metadata(dir).is_ok_and(|dir| dir.dev() != device);
+        if dirs.len() < SYNCED_TOGETHER_MIN || dirs.iter().any(is_elsewhere) {
+            return Ok(false);
+        }
+        self.platform.sync_file_system(&self.file)
     }
 }
 
@@ -295,7 +318,7 @@ impl DiskFile for RealFile {
         // The probe is in the middle, because the kernel's own read-ahead may have cached the beginning.
         let open = || self.platform.open_direct_if_uncached(&self.file, offset + READ_AHEAD_BYTES / 2);
         match self.threads.read_ahead.announce(self.id, offset, open) {
-            Announced::New(chunk) => self.threads.read.submit(Box::new(move || _ = chunk.load())),
+            Announced::New(chunk) => self.threads.replay.submit(Box::new(move || _ = chunk.load())),
             Announced::Known => {}
             Announced::Declined => self.prefetch(offset, READ_AHEAD_BYTES),
         }

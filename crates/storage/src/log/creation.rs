@@ -16,9 +16,10 @@ use crate::config::LogConfig;
 use crate::disk::{self, Disk, MemoryFile};
 use crate::epoch_file::EpochFile;
 use crate::error::{AppendError, LogError};
+use crate::indexer::Indexer;
 use crate::log_directory::{self, DirectoryOwner, TOPIC_ID_FILE};
 use crate::placeholder::{self, Placeholder};
-use crate::segment::{ActiveSegment, Indexer, Segment};
+use crate::segment::{ActiveSegment, Segment};
 
 /// The most bytes of batches that a log without files holds. 10,000 such logs take at most 160 MiB.
 const IN_MEMORY_BYTES_MAX: u64 = 16 << 10;
@@ -61,6 +62,7 @@ impl Log {
             durable: Offset::ZERO,
             high_watermark: Offset::ZERO,
             epochs: EpochHistory::new(),
+            has_unsynced_epochs: false,
             epoch_file: EpochFile::empty(&dir),
             checkpoint: CheckpointFile::synced(&dir, placeholder.checkpoint()),
             corruption: Vec::new(),

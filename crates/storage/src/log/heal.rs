@@ -26,8 +26,9 @@ use super::lost_bytes::are_lost_batches;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::{CorruptRange, HealError, LogError};
 use crate::index::{self, OffsetIndex};
+use crate::indexer::Indexer;
 use crate::scan::{Scanner, for_each_header};
-use crate::segment::{Indexer, SealedSegment, Segment, locate_batch};
+use crate::segment::{SealedSegment, Segment, locate_batch};
 use crate::time_index;
 
 const COPY_BYTES: usize = 1 << 20;

@@ -3,7 +3,9 @@
 use highwater_types::LeaderEpoch;
 
 use super::Log;
+use super::creation::DirectoryState;
 use super::sync_job::{SyncJob, SyncWork};
+use crate::error::LogError;
 use crate::journal::EntryHeader;
 use crate::log_directory::LogOrigin;
 
@@ -32,6 +34,25 @@ impl Log {
             self.config.journal.add_user(self.partition);
             self.sync.join_journal(id);
             let _ = self.write_checkpoint_to_sync();
+        }
+    }
+
+    /// Removes the journal of the previous run from the checkpoint, once a sync has covered all that recovery has
+    /// taken from it. A sync must follow.
+    pub(crate) fn leave_previous_journal(&mut self) -> Result<(), LogError> {
+        if self.sync.journal().is_none() || !matches!(self.directory, DirectoryState::Durable) {
+            return Ok(());
+        }
+        self.check_open()?;
+        self.sync.leave_journal();
+        self.write_checkpoint_to_sync()
+    }
+
+    /// Ends writing to a log that could not [leave](Self::leave_previous_journal) that journal, because its entries
+    /// could undo a truncation. Only a lack of file descriptors leaves a log so without failing it.
+    pub(crate) fn fail_unless_journal_is_left(&mut self) {
+        if !self.checkpoint.names_no_journal() && !self.is_failed() {
+            self.fail_after("syncing", &rustix::io::Errno::MFILE.into());
         }
     }
 

@@ -14,6 +14,7 @@
 
 mod append;
 mod checkpoint;
+mod close;
 mod compact;
 mod copy;
 mod creation;
@@ -80,6 +81,8 @@ pub struct LogOpenOptions {
     pub clean: bool,
     /// The origin that the log stores if it is created now. `None`: not known yet.
     pub origin: Option<LogOrigin>,
+    /// The log's files were synced since they were last written to: see [`crate::DataDir::begin_opening`].
+    pub is_synced: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,6 +143,7 @@ pub(crate) struct RecoveredLog {
     pub(crate) high_watermark: Offset,
     pub(crate) epochs: EpochHistory,
     pub(crate) epoch_file: EpochFile,
+    pub(crate) has_unsynced_epochs: bool,
     pub(crate) checkpoint: CheckpointFile,
     pub(crate) corruption: Vec<CorruptRange>,
     pub(crate) doubt: Option<Offset>,
@@ -162,7 +166,11 @@ impl Log {
         let directory =
             if report.clean { DirectoryState::Durable } else { DirectoryState::Unsynced { placeholder: None } };
         let owner = DirectoryOwner { partition, origin: report.origin };
+        let has_unsynced_epochs = recovered.has_unsynced_epochs;
         let mut log = Self::assemble(disk, dir, owner, config, recovered, directory);
+        if has_unsynced_epochs {
+            log.sync.add_epochs();
+        }
         if log.active.len > 0 {
             log.active.first_append_at = Some(now);
         }
@@ -179,7 +187,7 @@ impl Log {
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.
-        if log.sync.journal().is_none() {
+        if log.checkpoint.names_no_journal() {
             log.config.journal.remove_user(partition);
         }
         Ok((log, report))
@@ -194,7 +202,7 @@ impl Log {
         directory: DirectoryState,
     ) -> Self {
         Self {
-            cache: AppendCache::new(config.cache_budget.clone()),
+            cache: AppendCache::new(config.cache_budget.clone(), recovered.active.end),
             page_cache: PageCacheUse::default(),
             disk,
             dir,

@@ -6,11 +6,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use highwater_record::{Batch, BatchHeader, EpochHistory, HEADER_LEN};
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
-use crate::disk::{self, Disk, DiskFile, READ_AHEAD_BYTES};
+use crate::disk::{self, Disk, DiskFile, DiskJob, READ_AHEAD_BYTES};
 use crate::error::{CorruptRange, ReadError};
 use crate::index::{self, OffsetIndex};
 use crate::scan::{Scanned, Scanner};
@@ -56,6 +57,20 @@ impl ReadPlan {
         }
     }
 
+    /// Returns whether the records are in a file, and too old to be in the page cache for sure.
+    pub fn is_replay(&self) -> bool {
+        matches!(self, Self::File(read) if read.is_old)
+    }
+
+    /// Does the same as [`read`](Self::read) for a consumer. A [replay](Self::is_replay) waits only for other replays,
+    /// and only these wait for it.
+    pub async fn read_for_consumer(self) -> Result<Vec<Bytes>, ReadError> {
+        match self {
+            Self::File(file) if file.is_old => Ok(vec![file.run_by(<dyn Disk>::execute_replay).await?]),
+            plan => plan.read().await,
+        }
+    }
+
     /// Returns an offset that no record reaches which this plan reads.
     pub fn records_end(&self) -> Offset {
         let mut end = Offset::ZERO;
@@ -82,6 +97,7 @@ pub struct FileRead {
     segment: Arc<Segment>,
     /// False for the active segment, to which records are appended.
     is_sealed: bool,
+    is_old: bool,
     len: u64,
     end: Offset,
     /// The base offset and the position of a batch at or before `from`, if the log knows one.
@@ -98,9 +114,13 @@ impl FileRead {
     /// continue, and that the leader epoch is the one that is known for the offset. If corruption follows good batches,
     /// the next read reports it.
     pub async fn run(self) -> Result<Bytes, ReadError> {
+        self.run_by(<dyn Disk>::execute).await
+    }
+
+    async fn run_by(self, execute: fn(&dyn Disk, DiskJob) -> BoxFuture<'static, ()>) -> Result<Bytes, ReadError> {
         let disk = self.disk.clone();
         let path = self.segment.log_path();
-        let read = disk::run_on(&*disk, move || self.read()).await;
+        let read = disk::run_with(|job| execute(&*disk, job), move || self.read()).await;
         read.unwrap_or_else(|source| Err(ReadError::Io { path, source }))
     }
 
@@ -423,6 +443,7 @@ impl Log {
             disk: self.disk.clone(),
             start: self.active_index_floor(&sealed, from),
             is_sealed: sealed.base() != self.active.base(),
+            is_old: !self.cache.is_recent(from),
             len: sealed.len,
             end: sealed.end,
             segment: sealed.segment,

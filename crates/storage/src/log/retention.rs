@@ -199,10 +199,12 @@ impl Log {
         })
     }
 
-    /// Returns whether the log start offset has moved, and a sync has yet to make that durable. It can take two syncs, so
-    /// ask after each one, and request another. A deferred sync does not count, because it needs a pause first.
+    /// Returns whether the log start offset has moved, and a sync has yet to make that durable or to remove segments.
+    /// That can take several syncs, so ask after each one, and request another. A deferred sync does not count, because
+    /// it needs a pause first.
     pub fn has_unsynced_start(&self) -> bool {
-        self.durable_start < self.start && self.sync.has_unsynced_checkpoint() && !self.has_deferred_sync()
+        let has_work = self.durable_start < self.start || self.removals.has_any(self.checkpoint_start.removals);
+        has_work && self.sync.has_unsynced_checkpoint() && !self.has_deferred_sync()
     }
 
     pub(super) fn current_start(&self) -> LogStart {
@@ -219,7 +221,7 @@ impl Log {
         self.producers.on_start_moved(start);
         let segments = self.sealed.len();
         while let Some(first) = self.sealed.front().filter(|sealed| sealed.end <= start) {
-            self.removals.add(first.segment.paths());
+            self.removals.add(first);
             self.sealed.pop_front();
         }
         if self.sealed.len() < segments {

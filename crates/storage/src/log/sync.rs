@@ -8,13 +8,20 @@ use highwater_types::Offset;
 use highwater_types::reach::{self, Mark};
 use tokio::time::Instant;
 
+use super::Log;
 use super::creation::DirectoryState;
 use super::sync_job::{FileSync, PageCacheUse, SyncJob, SyncWork};
-use super::{Log, LogState};
+use super::sync_state::Unsynced;
 use crate::disk;
 use crate::error::LogError;
 use crate::log_directory::TOPIC_ID_FILE;
 use crate::segment::SealedSegment;
+
+/// A sync between [`Log::begin_sync_now`] and [`Log::end_sync_now`].
+pub(crate) struct BegunSync {
+    sync: FileSync,
+    before: Unsynced,
+}
 
 impl Log {
     /// Sets what becomes of this log's records in the page cache. Holds for syncs that begin later.
@@ -121,6 +128,7 @@ impl Log {
         if covers_checkpoint {
             self.checkpoint.on_sync_begun();
         }
+        let removed_before = self.checkpoint_start.removals;
         Some(FileSync {
             disk: self.disk.clone(),
             files,
@@ -130,7 +138,8 @@ impl Log {
             next_start: if can_delete { self.current_start() } else { self.checkpoint_start },
             covers_names: unsynced.directory_name,
             placeholder: self.directory.placeholder().cloned(),
-            removals: covers_checkpoint.then(|| (self.removals.clone(), self.checkpoint_start.removals)),
+            removals: (covers_checkpoint && self.removals.has_any(removed_before))
+                .then(|| (self.removals.clone(), removed_before)),
             page_cache: self.page_cache,
             void: unsynced.void_entries.then(|| (self.config.journal.clone(), self.entry_header())),
         })
@@ -148,15 +157,15 @@ impl Log {
             let SyncWork::Files(sync) = job.work else { return log.sync.durable() };
             log.sync.on_flushed();
             log.config.journal.unpin(log.partition);
-            if sync.placeholder.is_some() && log.sync.journal().is_none() {
-                log.config.journal.remove_user(log.partition);
-            }
             if sync.covers_names {
                 log.directory = DirectoryState::Durable;
             }
             // If the log was emptied while the job ran, `cut_to` is 0, and the job's start is that of other records.
             if log.checkpoint_start.offset < sync.next_start.offset.min(cut_to) {
                 log.checkpoint_start = sync.next_start;
+                log.sync.add_checkpoint();
+            }
+            if sync.removals.is_some_and(|(removals, before)| removals.has_any(before)) {
                 log.sync.add_checkpoint();
             }
             let mut written = match sync.start {
@@ -166,6 +175,9 @@ impl Log {
                 }
                 None => Ok(()),
             };
+            if (sync.placeholder.is_some() || sync.start.is_some()) && log.checkpoint.names_no_journal() {
+                log.config.journal.remove_user(log.partition);
+            }
             let state = log.state_to_checkpoint();
             if written.is_ok() && state != *log.checkpoint.latest() {
                 written = log.checkpoint.write(&*log.disk, state);
@@ -205,68 +217,25 @@ impl Log {
         unsynced.iter().for_each(|sealed| self.sync.add_sealed(sealed, None));
     }
 
-    /// Syncs everything, and marks the log as closed cleanly. It takes no more writes after that. Blocks, so call it at
-    /// shutdown or inside `Disk::execute`. No sync job may be running.
-    pub fn flush_and_close(&mut self, high_watermark: Offset) -> Result<(), LogError> {
-        self.checked(|log| {
-            log.check_open()?;
-            log.note_high_watermark(high_watermark);
-            log.create_files()?;
-            log.save_indexes()?;
-            log.sync_now()?;
-            let settled = log.settle_compaction();
-            log.check_retriable_io(settled)?;
-            if log.sync.flushed() < log.end_offset() {
-                if !log.is_syncing() {
-                    // The disk has not failed, so the data dir stays in use.
-                    let why = "its leader epochs can't be written for want of disk space or a file descriptor";
-                    return Err(LogError::Io(io::Error::other(why)));
-                }
-                log.fail("a sync was still running when the log was closed");
-                return Err(LogError::Closed);
-            }
-            if !log.active.is_small() {
-                let trimmed = disk::trim(&*log.active.file, log.active.len);
-                log.check_io(trimmed)?;
-                log.sync.add_active_segment();
-            }
-            // A small log is read quickly, but only a snapshot keeps the outcome of a marker that becomes corrupt.
-            let is_small = log.active.is_small() && log.sealed.is_empty();
-            if !is_small || log.producers.states.has_transactions() {
-                let _ = log.write_producer_snapshot();
-            }
-            log.state = LogState::Closed;
-            log.sync.leave_journal();
-            let [_, offsets, times] = log.active.segment.paths();
-            log.sync.add_closed_files([offsets, times]);
-            log.write_checkpoint_to_sync()?;
-            log.sync_now()?;
-            // Without a file descriptor the checkpoint may still name the journal.
-            if !log.checkpoint.is_newer_unsynced() {
-                log.config.journal.remove_user(log.partition);
-            }
-            Ok(())
-        })
-    }
-
-    /// Lets the log take writes again after [`flush_and_close`](Self::flush_and_close). Until the next sync, its
-    /// checkpoint still says that it is closed. That does not matter, because a data dir that is in use has no
-    /// clean-shutdown marker.
-    pub(super) fn undo_close(&mut self) {
-        if self.state == LogState::Closed {
-            self.state = LogState::Open;
-        }
-    }
-
     /// Syncs all files while the log is locked. Only for moments at which nobody else waits for the lock.
     ///
     /// Without a free file descriptor it fails, and leaves the work to the next sync. No fsync has failed then, so the
     /// log stays usable.
     pub(super) fn sync_now(&mut self) -> Result<(), LogError> {
+        self.begin_sync_now().map_or(Ok(()), |begun| self.end_sync_now(begun, Ok(false)))
+    }
+
+    /// The first half of [`Log::sync_now`]. Nothing else may be done with the log before the second half.
+    pub(crate) fn begin_sync_now(&mut self) -> Option<BegunSync> {
         self.request_flush();
         let before = self.sync.save(self.epoch_file.is_waiting());
-        let Some(sync) = self.take_unsynced() else { return Ok(()) };
-        let result = sync.run_blocking();
+        Some(BegunSync { sync: self.take_unsynced()?, before })
+    }
+
+    /// The second half. `is_covered` says whether a sync of the file system has made the fsyncs needless, or has failed.
+    pub(crate) fn end_sync_now(&mut self, begun: BegunSync, is_covered: io::Result<bool>) -> Result<(), LogError> {
+        let BegunSync { sync, before } = begun;
+        let result = is_covered.and_then(|is_covered| sync.run_blocking(is_covered));
         if result.as_ref().is_err_and(disk::is_out_of_descriptors) {
             reach::mark(Mark::CloseLacksDescriptor);
             self.sync.restore(before);

@@ -1,5 +1,6 @@
 //! The jobs that make a log durable. They run outside the log's lock.
 
+use std::collections::VecDeque;
 use std::future::ready;
 use std::io;
 use std::path::PathBuf;
@@ -16,12 +17,18 @@ use super::retention::LogStart;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::journal::{EntryHeader, GroupId, Journal};
 use crate::placeholder;
+use crate::segment::SealedSegment;
 
 /// Number of files that a sync opens at a time.
 const OPENED_AT_ONCE_MAX: usize = 16;
 /// Interval at which a sync tries again to open a file while no file descriptor is free. It never gives up, because a
 /// failed sync would end the log. Replicas on other disks take over meanwhile (T58).
 const DESCRIPTOR_RETRY_PERIOD: Duration = Duration::from_millis(20);
+/// One sync removes segments of about this size, and leaves the others to the following ones. The log's appends wait
+/// meanwhile, and a sync that takes seconds counts as a stalled disk.
+const REMOVED_BYTES_MAX: u64 = 1 << 30;
+/// A segment counts with at least this size.
+const REMOVED_SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
 /// The policy for a log's synced records in the operating system's page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,36 +41,51 @@ pub enum PageCacheUse {
     EvictSynced,
 }
 
-/// Files to be removed once the new log start offset is durable. They are numbered in order, so that a sync job removes
+/// Segments to be removed once the new log start offset is durable. They are numbered in order, so that a sync job removes
 /// only those that were added before it began. Jobs share the list with the log. So a log that is emptied can remove
 /// the files itself, and use their names again.
 #[derive(Clone, Default)]
 pub(super) struct PendingRemovals {
-    files: Arc<Mutex<Vec<(u64, PathBuf)>>>,
+    segments: Arc<Mutex<VecDeque<PendingRemoval>>>,
     pub(super) next: u64,
 }
 
+struct PendingRemoval {
+    number: u64,
+    bytes: u64,
+    paths: [PathBuf; 3],
+}
+
 impl PendingRemovals {
-    pub(super) fn add(&mut self, paths: impl IntoIterator<Item = PathBuf>) {
-        let mut files = self.files.lock();
-        for path in paths {
-            files.push((self.next, path));
-            self.next += 1;
-        }
+    pub(super) fn add(&mut self, sealed: &SealedSegment) {
+        let removal = PendingRemoval { number: self.next, bytes: sealed.len, paths: sealed.segment.paths() };
+        self.segments.lock().push_back(removal);
+        self.next += 1;
     }
 
-    /// Removes the files whose numbers are below `before`.
-    pub(super) fn remove(&self, disk: &dyn Disk, before: u64) -> io::Result<()> {
-        // The lock is held during the removal, so that nobody creates a file of the same name in between.
-        let mut files = self.files.lock();
-        let (go, stay) = files.drain(..).partition(|(number, _)| *number < before);
-        *files = stay;
-        let go: Vec<PathBuf> = go.into_iter().map(|(_, path)| path).collect();
-        remove_files(disk, &go)
+    /// Returns whether a segment waits whose number is below `before`.
+    pub(super) fn has_any(&self, before: u64) -> bool {
+        self.segments.lock().front().is_some_and(|first| first.number < before)
+    }
+
+    /// Removes segments whose numbers are below `before`, as many as one sync may.
+    fn remove_some(&self, disk: &dyn Disk, before: u64) -> io::Result<()> {
+        self.remove(disk, before, REMOVED_BYTES_MAX)
     }
 
     pub(super) fn remove_all(&self, disk: &dyn Disk) -> io::Result<()> {
-        self.remove(disk, u64::MAX)
+        self.remove(disk, u64::MAX, u64::MAX)
+    }
+
+    fn remove(&self, disk: &dyn Disk, before: u64, mut bytes_left: u64) -> io::Result<()> {
+        while bytes_left > 0 {
+            // The lock is held during the removal, so that nobody creates a file of the same name in between.
+            let mut segments = self.segments.lock();
+            let Some(first) = segments.pop_front_if(|first| first.number < before) else { break };
+            remove_files(disk, &first.paths)?;
+            bytes_left = bytes_left.saturating_sub(first.bytes.max(REMOVED_SEGMENT_BYTES_MIN));
+        }
+        Ok(())
     }
 }
 
@@ -169,24 +191,29 @@ impl FileSync {
             let removals = removals.clone();
             let before = *before;
             let disk = self.disk.clone();
-            disk::run_on(&*self.disk, move || removals.remove(&*disk, before)).await??;
+            disk::run_on(&*self.disk, move || removals.remove_some(&*disk, before)).await??;
         }
         Ok(())
     }
 
     /// Does the same, and blocks. A void entry becomes durable only with the journal's next group.
-    pub(super) fn run_blocking(&self) -> io::Result<()> {
-        for (path, must_exist) in &self.paths {
-            if *must_exist || self.disk.exists(path) {
-                self.disk.open(path, OpenMode::ReadWrite)?.sync_blocking()?;
+    ///
+    /// If a sync of the file system has covered the job, this only checks that the files exist, and removes others.
+    pub(super) fn run_blocking(&self, is_covered: bool) -> io::Result<()> {
+        for (path, _) in self.paths.iter().filter(|(path, must_exist)| *must_exist || self.disk.exists(path)) {
+            let file = self.disk.open(path, OpenMode::ReadWrite)?;
+            if !is_covered {
+                file.sync_blocking()?;
             }
         }
-        self.files.iter().try_for_each(|file| file.sync_blocking())?;
-        self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
+        if !is_covered {
+            self.files.iter().try_for_each(|file| file.sync_blocking())?;
+            self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
+        }
         self.placeholder.iter().try_for_each(|path| placeholder::remove_durably(&*self.disk, path))?;
         self.add_void_entry();
         match &self.removals {
-            Some((removals, before)) => removals.remove(&*self.disk, *before),
+            Some((removals, before)) => removals.remove_some(&*self.disk, *before),
             None => Ok(()),
         }
     }

@@ -82,8 +82,15 @@ fn open(hardware: &SimDisk, config: &LogConfig, clean: bool) -> (Log, RecoveryRe
     let partition = TopicPartition::new(TopicId::from_u128(7), PartitionId::new(3));
     // A new process has a health of its own.
     let config = LogConfig { status: Arc::default(), ..config.clone() };
-    Log::open(hardware.mount(), Path::new(DIR), partition, config, LogOpenOptions { clean, origin: None }, ms(0))
-        .unwrap()
+    Log::open(
+        hardware.mount(),
+        Path::new(DIR),
+        partition,
+        config,
+        LogOpenOptions { clean, ..Default::default() },
+        ms(0),
+    )
+    .unwrap()
 }
 
 impl Fixture {

@@ -13,8 +13,9 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::{self, OpenMode};
 use crate::epoch_file::EpochRecord;
 use crate::error::LogError;
+use crate::indexer::Indexer;
 use crate::producers::{ProducerStates, Snapshots};
-use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment, locate_batch};
+use crate::segment::{ActiveSegment, SealedSegment, Segment, locate_batch};
 
 /// The extension of a restarted log's first segment, until it replaces the old ones. A heal job may still write to `tmp`.
 const EMPTY_SEGMENT: &str = "empty.tmp";

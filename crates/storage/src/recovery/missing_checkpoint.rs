@@ -7,6 +7,7 @@ use highwater_types::Offset;
 
 use crate::checkpoint::{self, Checkpoint, CheckpointFile};
 use crate::disk::{Disk, OpenMode};
+use crate::log::LogOpenOptions;
 use crate::{index, segment};
 
 /// Opens the checkpoint of a log whose segments have the base offsets `bases`. Also returns its state, and whether the
@@ -16,13 +17,13 @@ use crate::{index, segment};
 /// So their offsets count as synced and missing. They are corrupt until they are healed, or the log start passes them.
 ///
 /// The file is created before the first segment. So a log with segments and without the file has lost files, perhaps
-/// also its last segments. It is in doubt. So is a log with records that `was_clean` and has no valid slot: the clean
-/// shutdown spares it the comparison with other replicas, and nothing says where it ended.
+/// also its last segments. It is in doubt. So is a log with records and no valid slot after a clean shutdown: that
+/// spares it the comparison with other replicas, and nothing says where it ended.
 pub(super) fn open_checkpoint(
     disk: &dyn Disk,
     dir: &Path,
     bases: &[Offset],
-    was_clean: bool,
+    options: LogOpenOptions,
 ) -> io::Result<(CheckpointFile, Checkpoint, bool)> {
     let first = bases.first().copied().unwrap_or_default();
     let mut substitute = Checkpoint { recovery_point: first, high_watermark: first, ..Checkpoint::default() };
@@ -36,12 +37,12 @@ pub(super) fn open_checkpoint(
         // The file must not exist without the doubt, because its absence is the only evidence.
         CheckpointFile::create_durably(disk, dir, Checkpoint { doubt: Some(first), ..substitute })?;
     }
-    let (mut file, found) = CheckpointFile::open(disk, dir)?;
+    let (mut file, found) = CheckpointFile::open_with(disk, dir, options.is_synced)?;
     if found.is_none() {
         let first_segment = index::path(dir, first, segment::EXTENSION);
         if bases.is_empty() {
             disk.open(&first_segment, OpenMode::Create)?;
-        } else if was_clean && (first > Offset::ZERO || !disk.open(&first_segment, OpenMode::Read)?.is_empty()?) {
+        } else if options.clean && (first > Offset::ZERO || !disk.open(&first_segment, OpenMode::Read)?.is_empty()?) {
             tracing::error!(
                 path = %dir.display(),
                 "the checkpoint of this log is corrupt. So the log may lack its newest records: it does not lead while \

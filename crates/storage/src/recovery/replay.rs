@@ -80,13 +80,13 @@ impl Replay {
         Ok(slices.iter().map(|slice| slice.len() as u64).sum())
     }
 
-    /// Flushes the journaled batches, so that the journal can be emptied.
+    /// Prepares the journaled batches for the sync after which the journal can be emptied. Returns whether there are any.
     ///
     /// They are written once more even if they were intact. The previous run may have ended with a failed fsync of this
     /// segment, after which the page cache has them, and no later fsync would write them (T44).
-    pub(super) fn flush(self, file: &dyn DiskFile) -> io::Result<()> {
-        let Some(passed) = self.passed else { return Ok(()) };
+    pub(super) fn rewrite(self, file: &dyn DiskFile) -> io::Result<bool> {
+        let Some(passed) = self.passed else { return Ok(false) };
         copy_range(file, passed.start, passed.end, file, passed.start)?;
-        file.sync_blocking()
+        Ok(true)
     }
 }

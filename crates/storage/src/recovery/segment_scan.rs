@@ -9,8 +9,9 @@ use highwater_types::reach::{self, Mark};
 use super::replay::Replay;
 use super::{Recovery, ScannedSegment};
 use crate::disk::{DiskFile, OpenMode};
+use crate::indexer::Indexer;
 use crate::scan::{Fault, Scanned, Scanner};
-use crate::segment::{Indexer, Segment};
+use crate::segment::Segment;
 
 impl Recovery<'_> {
     /// Scans a segment from its last index entry at or below the recovery point on, and completes its indexes.
@@ -108,7 +109,11 @@ impl Recovery<'_> {
             }
         }
         index.max_timestamp = index.max_timestamp.max(sealed_with.map(|entry| entry.max_timestamp));
-        replays.into_iter().try_for_each(|replay| replay.flush(&*file))?;
+        for replay in replays {
+            if replay.rewrite(&*file)? {
+                self.replayed.insert(segment.log_path());
+            }
+        }
         Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position(), has_corrupt_tail })
     }
 

@@ -104,6 +104,8 @@ struct SimState {
     /// The number of calls that still succeed in this run; `None`: no limit.
     calls_left: Option<u64>,
     syncs: u64,
+    /// See [`SimDisk::set_syncs_together`].
+    syncs_together: bool,
     bytes_read: u64,
     /// The number of syncs after which the file's pages left the page cache.
     evictions: u64,
@@ -137,6 +139,7 @@ impl SimDisk {
             time: None,
             calls_left: None,
             syncs: 0,
+            syncs_together: false,
             bytes_read: 0,
             evictions: 0,
             open_files: 0,
@@ -216,6 +219,11 @@ impl SimDisk {
 
     pub fn set_latency(&self, latency: SimLatency) {
         self.state().latency = latency;
+    }
+
+    /// Sets whether the disk can sync the directories of many logs with one call. At first it can't.
+    pub fn set_syncs_together(&self, syncs_together: bool) {
+        self.state().syncs_together = syncs_together;
     }
 
     /// Sets the time of the writes from now on. Before the first call, files do not say when they were last written to.
@@ -365,6 +373,13 @@ impl SimState {
     fn begin_sync(&mut self, file: NodeId) -> (u64, Duration) {
         let covered = self.tree.content(file).written();
         (covered, self.random.between(self.latency.sync))
+    }
+
+    fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
+        if Self::is_hit(&self.faults.fail_syncs, path) || self.faults.fail_dir_syncs.as_deref() == Some(path) {
+            return Err(io::Error::other("simulated: the device failed to write"));
+        }
+        if self.faults.lie_about_syncs { Ok(()) } else { self.tree.sync_dir(path) }
     }
 
     fn end_sync(&mut self, file: NodeId, path: &Path, covered: u64) -> io::Result<()> {

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
 
 use super::tree::NodeId;
-use super::{Discard, Faults, SimDisk, SimState};
+use super::{Discard, SimDisk, SimState, View};
 use crate::disk::bad_blocks::failed_read;
 use crate::disk::{DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode};
 
@@ -98,13 +98,7 @@ impl Disk for Mount {
     }
 
     fn sync_dir_blocking(&self, path: &Path) -> io::Result<()> {
-        self.with_descriptor(|state| {
-            let Faults { fail_syncs, fail_dir_syncs, .. } = &state.faults;
-            if SimState::is_hit(fail_syncs, path) || fail_dir_syncs.as_deref() == Some(path) {
-                return Err(io::Error::other("simulated: the device failed to write"));
-            }
-            if state.faults.lie_about_syncs { Ok(()) } else { state.tree.sync_dir(path) }
-        })
+        self.with_descriptor(|state| state.sync_dir(path))
     }
 
     fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
@@ -150,6 +144,30 @@ struct SimLock {
 impl DiskLock for SimLock {
     fn identity(&self) -> Option<String> {
         None
+    }
+
+    /// Syncs no more than it promises, and in steps between which the run can end.
+    fn sync_together_blocking(&self, dirs: &[PathBuf]) -> io::Result<bool> {
+        let mut state = self.disk.state();
+        if !state.syncs_together {
+            return Ok(false);
+        }
+        let syncs = state.syncs;
+        for dir in dirs {
+            let names = state.tree.names_in(dir, View::Cached);
+            for path in names.iter().map(|name| dir.join(name)) {
+                state.check_run(self.run)?;
+                if let Ok(file) = state.tree.file_at(&path) {
+                    let covered = state.tree.content(file).written();
+                    state.end_sync(file, &path, covered)?;
+                }
+            }
+            if !names.is_empty() {
+                dir.ancestors().take(2).try_for_each(|dir| state.sync_dir(dir))?;
+            }
+        }
+        state.syncs = syncs + 1;
+        Ok(true)
     }
 }
 

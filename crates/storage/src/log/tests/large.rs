@@ -96,3 +96,58 @@ fn producers_are_forgotten_by_their_last_batch_unless_they_have_an_open_transact
     let left: Vec<_> = f.log.producers().iter().map(|known| known.producer_id).collect();
     assert_eq!(left, [1, 3].map(ProducerId::new));
 }
+
+#[test]
+fn the_indexes_of_a_long_segment_stay_small_and_find_every_record() {
+    let starts: [fn(&mut Fixture); 3] = [|_| {}, |f| f.reopen(Crash::Power), Fixture::restart_in_order];
+    let mut f = Fixture::with(|config| config.index_interval_bytes = 100);
+    for (round, start) in (0..).zip(starts) {
+        for time in round * 1500..(round + 1) * 1500 {
+            f.append(batch(1, 100, time));
+            if time % 400 == 0 {
+                f.commit();
+            }
+        }
+        f.commit();
+        f.hardware.take_bytes_read();
+        start(&mut f);
+        assert!(f.hardware.take_bytes_read() < 64 * KIB);
+        let index = &f.log.active.index;
+        assert!((512..=1024).contains(&index.offsets.len()) && index.times.len() == index.offsets.len());
+        let gaps: Vec<u64> =
+            index.offsets.entries().windows(2).map(|it| (it[1].position - it[0].position).into()).collect();
+        assert!(gaps.iter().all(|gap| *gap < f.log.size_bytes() / 200));
+        assert!(gaps.iter().rev().take(250).all(|gap| *gap < 400));
+        f.drop_cache();
+        for at in (0..f.log.end_offset().get()).step_by(97) {
+            let batches = split(f.read_limited(at, Offset::MAX, 1, true).unwrap()).unwrap();
+            let found = block_on(f.log.offset_for_timestamp(ms(at), Offset::MAX).run()).unwrap().unwrap();
+            assert_eq!((batches[0].header().base_offset, found.offset), (offset(at), offset(at)));
+        }
+    }
+}
+
+#[test]
+fn a_stop_and_a_start_do_not_rewrite_unchanged_indexes() {
+    for start in [|f: &mut Fixture| f.reopen(Crash::Process), Fixture::restart_in_order] {
+        let mut f = filled(512, 4096);
+        start(&mut f);
+        f.hardware.fail_writes(Some("index"));
+        f.restart_in_order();
+    }
+}
+
+#[test]
+fn very_many_segments_are_removed_by_several_syncs() {
+    let mut f = Fixture::with(|config| config.segment_bytes = 400);
+    f.fill(601);
+    f.commit();
+    f.log.advance_start(offset(1200)).unwrap();
+    let mut left = Vec::new();
+    while f.log.has_unsynced_start() {
+        f.sync();
+        left.push(f.segments().len());
+    }
+    left.retain(|segments| *segments < 601);
+    assert_eq!(left, [345, 89, 1]);
+}

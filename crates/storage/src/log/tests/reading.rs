@@ -104,6 +104,28 @@ fn caches_of_several_logs_stay_within_the_shared_budget() {
 }
 
 #[test]
+fn very_many_logs_take_little_more_than_twice_the_cache_budget() {
+    let budget = Arc::new(crate::CacheBudget::new(256 << 10));
+    let mut logs: Vec<_> = (0..20).map(|_| Fixture::with(|config| config.cache_budget = budget.clone())).collect();
+    (0..20).for_each(|_| logs.iter_mut().for_each(|f| _ = f.append(batch(1, 10_000, 0))));
+    assert!(budget.used_bytes() < 3 * (256 << 10), "{}", budget.used_bytes());
+}
+
+#[test]
+fn records_become_old_some_time_after_they_leave_the_cache() {
+    let mut f = Fixture::new();
+    f.fill(1);
+    let is_replay = |f: &Fixture, from| f.log.read(offset(from), Offset::MAX, 1000, true).unwrap().is_replay();
+    f.drop_cache();
+    assert!(!is_replay(&f, 0));
+    f.fill(1);
+    (0..2).for_each(|_| f.drop_cache());
+    assert!(is_replay(&f, 0) && !is_replay(&f, 2));
+    f.restart_in_order();
+    assert!(is_replay(&f, 2));
+}
+
+#[test]
 fn a_later_log_gets_an_even_share_of_the_cache_budget() {
     let budget = Arc::new(crate::CacheBudget::new(4 << 20));
     let mut first = Fixture::with(|config| config.cache_budget = budget.clone());
