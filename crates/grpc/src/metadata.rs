@@ -7,6 +7,8 @@
 //!   Its metadata may be outdated, and its clients would keep asking leaders that were replaced long ago. This
 //!   interrupts no request, so it needs no proof that the broker is isolated.
 
+mod pieces;
+
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,18 +16,21 @@ use std::time::Duration;
 
 use futures::Stream;
 use highwater_broker::access::{AccessControl, Caller};
-use highwater_broker::controller_link::{ClusterLink, ISOLATION_GRACE, ImageStep};
+use highwater_broker::controller_link::{ClusterLink, ISOLATION_GRACE, ImageWatch};
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, TopicState};
 use highwater_proto::v1::metadata_server::Metadata;
 use highwater_proto::v1::{
-    BrokerInfo, GetMetadataRequest, MetadataUpdate, PartitionInfo, RemovedTopic, TopicInfo, WatchMetadataRequest,
+    BrokerInfo, GetMetadataRequest, MetadataUpdate, PartitionInfo, TopicInfo, WatchMetadataRequest,
 };
 use highwater_proto::{status_from_error, topic_id_bytes, v1};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::{BrokerId, ErrorCode, MetadataVersion, RequestError, TopicName};
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
 use super::caller::caller_of;
+use pieces::UpdatePieces;
 
 /// The time for which a request waits for the first metadata after the broker's start.
 const FIRST_IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,11 +46,16 @@ pub struct MetadataService {
     access: Arc<AccessControl>,
     /// The broker's setting `kafka.auto_create_topics`.
     auto_create_topics: bool,
+    /// The single permit to build a piece of a large update for a stream.
+    piece_turns: Arc<Semaphore>,
+    /// The single permit to build a large response to GetMetadata, which is in memory as a whole.
+    unary_turns: Arc<Semaphore>,
 }
 
 impl MetadataService {
     pub fn new(link: ClusterLink, access: Arc<AccessControl>, auto_create_topics: bool) -> Self {
-        Self { link, access, auto_create_topics }
+        let [piece_turns, unary_turns] = [1, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self { link, access, auto_create_topics, piece_turns, unary_turns }
     }
 }
 
@@ -59,7 +69,14 @@ impl Metadata for MetadataService {
             return Err(status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message)));
         }
         view.check_access().map_err(status_from_error)?;
-        Ok(Response::new(snapshot(&self.link.image(), &view)))
+        let mut pieces = UpdatePieces::snapshot(self.link.image(), &view);
+        let mut update = pieces.next(&view);
+        let _turn = if update.has_more { self.unary_turns.acquire().await.ok() } else { None };
+        while update.has_more {
+            yield_now().await;
+            update.append(pieces.next(&view));
+        }
+        Ok(Response::new(update))
     }
 
     type WatchMetadataStream = Pin<Box<dyn Stream<Item = Result<MetadataUpdate, Status>> + Send>>;
@@ -69,7 +86,10 @@ impl Metadata for MetadataService {
         request: Request<WatchMetadataRequest>,
     ) -> Result<Response<Self::WatchMetadataStream>, Status> {
         let view = ClientView::from_request(request, self, |request| request.topics)?;
-        Ok(Response::new(Box::pin(watch_updates(self.link.clone(), view))))
+        let (link, turns) = (self.link.clone(), Arc::clone(&self.piece_turns));
+        let watcher = Watcher { images: link.watch(), link, view, turns, is_first: true, unsent: None };
+        let updates = futures::stream::unfold(watcher, async |mut watcher| Some((watcher.next().await?, watcher)));
+        Ok(Response::new(Box::pin(updates)))
     }
 }
 
@@ -116,10 +136,6 @@ impl ClientView {
         self.topics.iter().try_for_each(|topic| self.access.check_topic(&self.caller, Operation::Describe, topic))
     }
 
-    fn describe(&self, topic: &TopicState) -> TopicInfo {
-        topic_info(topic, &self.access, &self.caller)
-    }
-
     /// The clients within nodes act for users who may lack the permission, so they create nothing.
     fn auto_creates_topics(&self, image: &ClusterImage) -> bool {
         !self.caller.is_node && image.cluster_configs.auto_creates_topics(self.auto_create_topics)
@@ -132,86 +148,74 @@ impl ClientView {
     }
 }
 
-/// Returns a snapshot of the metadata, and then each change. Ends with an error after [`ISOLATION_GRACE`] without
-/// an active controller.
-fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Result<MetadataUpdate, Status>> + Send {
-    let images = link.watch();
-    futures::stream::unfold((link, images, view, true), |(link, mut images, view, is_first)| async move {
+/// The state of one WatchMetadata stream.
+struct Watcher {
+    link: ClusterLink,
+    images: ImageWatch,
+    view: ClientView,
+    turns: Arc<Semaphore>,
+    is_first: bool,
+    /// The rest of an update that has not fit into one message.
+    unsent: Option<UpdatePieces>,
+}
+
+impl Watcher {
+    /// Returns a snapshot of the metadata, and then each change. Ends with an error after [`ISOLATION_GRACE`] without
+    /// an active controller.
+    async fn next(&mut self) -> Option<Result<MetadataUpdate, Status>> {
         loop {
-            let step = tokio::select! {
-                biased;
-                step = images.next() => step?,
-                () = link.wait_until_controller_lost(ISOLATION_GRACE) => {
-                    let message = "this broker has lost the controllers, and its metadata may be outdated; ask another";
-                    let error = status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message));
-                    images.close();
-                    return Some((Err(error), (link, images, view, false)));
+            let (mut pieces, is_begun) = match self.unsent.take() {
+                Some(pieces) => {
+                    // All other tasks run between two such pieces, however many clients need a large update at once.
+                    let _turn = self.turns.acquire().await;
+                    yield_now().await;
+                    (pieces, true)
                 }
+                None => match self.next_update().await? {
+                    Ok(pieces) => (pieces, false),
+                    Err(status) => {
+                        self.images.close();
+                        return Some(Err(status));
+                    }
+                },
             };
-            // With other ACLs, the client may see other topics, unless it needs no ACLs.
-            let has_other_acls = !Arc::ptr_eq(&step.before.access, &step.image.access);
-            let needed_acls = !view.caller.is_node && !step.before.access.acls.is_empty();
-            // The client may have ignored all updates so far, because it knew higher versions from before the restore.
-            let is_restored = step.before.restorations != step.image.restorations;
-            let is_whole = is_first
-                || is_restored
-                || view.auto_creates_topics(&step.before) != view.auto_creates_topics(&step.image)
-                || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
-            if is_whole && let Err(error) = view.check_access() {
-                images.close();
-                return Some((Err(status_from_error(error)), (link, images, view, false)));
-            }
-            let update = if is_whole { Some(snapshot(&step.image, &view)) } else { changes(&step, &view) };
-            if let Some(update) = update {
-                return Some((Ok(update), (link, images, view, false)));
+            let piece = pieces.next(&self.view);
+            self.unsent = piece.has_more.then_some(pieces);
+            if is_begun || has_news(&piece) {
+                return Some(Ok(piece));
             }
         }
-    })
+    }
+
+    async fn next_update(&mut self) -> Option<Result<UpdatePieces, Status>> {
+        let Self { link, images, view, .. } = self;
+        let step = tokio::select! {
+            biased;
+            step = images.next() => step?,
+            () = link.wait_until_controller_lost(ISOLATION_GRACE) => {
+                let message = "this broker has lost the controllers, and its metadata may be outdated; ask another";
+                return Some(Err(status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message))));
+            }
+        };
+        // With other ACLs, the client may see other topics, unless it needs no ACLs.
+        let has_other_acls = !Arc::ptr_eq(&step.before.access, &step.image.access);
+        let needed_acls = !view.caller.is_node && !step.before.access.acls.is_empty();
+        // The client may have ignored all updates so far, because it knew higher versions from before the restore.
+        let is_restored = step.before.restorations != step.image.restorations;
+        let is_whole = std::mem::take(&mut self.is_first)
+            || is_restored
+            || view.auto_creates_topics(&step.before) != view.auto_creates_topics(&step.image)
+            || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
+        if !is_whole {
+            return Some(Ok(UpdatePieces::changes(step, view)));
+        }
+        Some(view.check_access().map(|()| UpdatePieces::snapshot(step.image, view)).map_err(status_from_error))
+    }
 }
 
-fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
-    MetadataUpdate {
-        version: image.version.get(),
-        snapshot: true,
-        brokers: image.brokers.values().map(|broker| broker_info(broker, &view.caller.listener)).collect(),
-        removed_brokers: Vec::new(),
-        topics: image.topics.values().filter(|topic| view.wants(topic)).map(|topic| view.describe(topic)).collect(),
-        removed_topics: Vec::new(),
-        cluster_id: image.cluster_id.clone(),
-        restorations: image.restorations,
-        auto_create_topics: view.auto_creates_topics(image),
-        term_ids: image.terms.iter().map(|term| term.id).collect(),
-    }
-}
-
-/// Returns the changes that the client has asked for. `None`: there are none.
-fn changes(step: &ImageStep, view: &ClientView) -> Option<MetadataUpdate> {
-    let ImageStep { before, image, changes } = step;
-    let mut update = MetadataUpdate {
-        version: image.version.get(),
-        cluster_id: image.cluster_id.clone(),
-        restorations: image.restorations,
-        ..MetadataUpdate::default()
-    };
-    for id in &changes.brokers {
-        match image.broker(*id) {
-            Some(broker) => update.brokers.push(broker_info(broker, &view.caller.listener)),
-            None => update.removed_brokers.push(id.get()),
-        }
-    }
-    for id in &changes.topics {
-        if let Some(topic) = image.topic(*id) {
-            update.topics.extend(view.wants(topic).then(|| view.describe(topic)));
-        } else if let Some(topic) = before.topic(*id).filter(|topic| view.wants(topic)) {
-            let name = topic.name.as_str().to_owned();
-            update.removed_topics.push(RemovedTopic { topic_id: topic_id_bytes(topic.id), name });
-        }
-    }
-    let is_empty = update.brokers.is_empty()
-        && update.removed_brokers.is_empty()
-        && update.topics.is_empty()
-        && update.removed_topics.is_empty();
-    (!is_empty).then_some(update)
+fn has_news(update: &MetadataUpdate) -> bool {
+    let MetadataUpdate { snapshot, brokers, removed_brokers, topics, removed_topics, .. } = update;
+    *snapshot || brokers.len() + removed_brokers.len() + topics.len() + removed_topics.len() > 0
 }
 
 /// Describes a broker to clients of the listener `listener`.
@@ -226,12 +230,22 @@ pub(super) fn broker_info(broker: &BrokerState, listener: &str) -> BrokerInfo {
 
 /// Describes a topic. A caller that may not describe its configs gets only [`CONFIGS_FOR_PRODUCERS`].
 pub(super) fn topic_info(topic: &TopicState, access: &AccessControl, caller: &Caller) -> TopicInfo {
+    let partitions = (0..).zip(&topic.partitions).map(|(index, state)| partition_info(index, state)).collect();
+    topic_info_with(topic, partitions, access, caller)
+}
+
+fn topic_info_with(
+    topic: &TopicState,
+    partitions: Vec<PartitionInfo>,
+    access: &AccessControl,
+    caller: &Caller,
+) -> TopicInfo {
     let sees_all = access.allows(caller, Operation::DescribeConfigs, ResourceType::Topic, topic.name.as_str());
     let configs = topic.configs.iter().filter(|(key, _)| sees_all || CONFIGS_FOR_PRODUCERS.contains(&key.as_str()));
     TopicInfo {
         topic_id: topic_id_bytes(topic.id),
         name: topic.name.as_str().to_owned(),
-        partitions: (0..).zip(&topic.partitions).map(|(index, state)| partition_info(index, state)).collect(),
+        partitions,
         defaulted_configs: configs.clone().filter_map(|(key, _)| topic.defaulted.get(key).cloned()).collect(),
         configs: configs.map(|(key, value)| (key.clone(), value.clone())).collect(),
     }

@@ -11,6 +11,7 @@ mod delta_assembler;
 mod error;
 mod ids;
 mod inbound;
+mod metadata_update;
 mod move_reason;
 pub mod queue;
 mod tier_status;

@@ -5,6 +5,7 @@
 
 use highwater_types::HostPort;
 use parking_lot::Mutex;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use highwater_env::{Env, RejectionWatch, TlsRejection};
 use highwater_proto::{MESSAGE_SIZE_MAX, error_from_status, v1};
 use highwater_types::{ErrorCode, innermost_cause};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Status, Streaming};
 use v1::metadata_client::MetadataClient;
 
@@ -22,8 +23,8 @@ use crate::metadata::ClusterMetadata;
 
 /// A stream is kept for at least this long, even if its metadata seems to be stale.
 const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
-/// The time that a broker has to send its first metadata.
-const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(3);
+/// The time that a broker has for each message of its first update.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 const RETRY_WAIT: Duration = Duration::from_millis(50);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -49,36 +50,38 @@ pub(crate) async fn follow_metadata(
     let mut failed_in_a_row = 0u32;
     // The errors of the latest consecutive attempts that failed in the TLS handshake.
     let mut tls_rejections: Vec<String> = Vec::new();
+    let mut suspected = None;
     loop {
         let addresses = candidate_addresses(&bootstrap, &image.borrow());
         let address = addresses[next_address % addresses.len()].clone();
         next_address = next_address.wrapping_add(1);
-        match open_stream(&connector, &address).await {
+        let opened = tokio::select! {
+            biased;
+            opened = open_stream(&connector, &address) => opened,
+            never = follow_suspected(&mut suspected, &image) => match never {},
+        };
+        match opened {
             Ok((first, mut stream)) => {
+                suspected = None;
                 apply_update(&image, &first);
                 failed_in_a_row = 0;
                 tls_rejections.clear();
                 unreachable.send_if_modified(|unreachable| unreachable.take().is_some());
                 let opened = Instant::now();
-                loop {
-                    let next = tokio::select! {
-                        biased;
-                        next = stream.message() => next,
-                        () = stale.notified() => {
-                            if opened.elapsed() >= STREAM_AGE_MIN {
-                                break;
-                            }
-                            continue;
-                        }
-                    };
-                    match next {
-                        Ok(Some(update)) => apply_update(&image, &update),
-                        Ok(None) => break,
-                        Err(status) => {
-                            tracing::debug!(%address, %status, "the metadata stream failed; another broker is asked");
+                let is_stale = async {
+                    loop {
+                        stale.notified().await;
+                        if opened.elapsed() >= STREAM_AGE_MIN {
                             break;
                         }
                     }
+                };
+                tokio::select! {
+                    biased;
+                    result = stream.follow(&image) => if let Err(status) = result {
+                        tracing::debug!(%address, %status, "the metadata stream failed; another broker is asked");
+                    },
+                    () = is_stale => suspected = Some(stream),
                 }
             }
             Err((status, tls_rejection)) => {
@@ -112,6 +115,45 @@ pub(crate) async fn follow_metadata(
     }
 }
 
+/// A WatchMetadata stream.
+struct UpdateStream {
+    messages: Streaming<v1::MetadataUpdate>,
+    /// The messages of an update that is not complete yet.
+    partial: Option<v1::MetadataUpdate>,
+}
+
+impl UpdateStream {
+    /// Adds a message to its update. Returns the update if it is complete.
+    fn assemble(&mut self, message: v1::MetadataUpdate) -> Option<v1::MetadataUpdate> {
+        match &mut self.partial {
+            Some(partial) => partial.append(message),
+            None => self.partial = Some(message),
+        }
+        self.partial.take_if(|update| !update.has_more)
+    }
+
+    /// Applies the updates to `image` until the stream ends. Cancel safe.
+    async fn follow(&mut self, image: &watch::Sender<Arc<ClusterMetadata>>) -> Result<(), Status> {
+        while let Some(message) = self.messages.message().await? {
+            self.assemble(message).inspect(|update| apply_update(image, update));
+        }
+        Ok(())
+    }
+}
+
+/// Goes on with a stream that seems stale, while another one is opened. It may be about to name the new leaders, and
+/// the first update of the other one takes long in a large cluster.
+async fn follow_suspected(
+    stream: &mut Option<UpdateStream>,
+    image: &watch::Sender<Arc<ClusterMetadata>>,
+) -> Infallible {
+    if let Some(open) = stream {
+        let _ = open.follow(image).await;
+        *stream = None;
+    }
+    std::future::pending().await
+}
+
 /// Adds the rejection of the last attempt to those before it. Returns an error once TLS has rejected the connections to
 /// all `addresses`, one after the other. Each broker has a certificate of its own, so one rejection says nothing about
 /// the others.
@@ -142,7 +184,7 @@ fn candidate_addresses(bootstrap: &[HostPort], image: &ClusterMetadata) -> Vec<H
 }
 
 /// A metadata stream, with its first update.
-type OpenedStream = (v1::MetadataUpdate, Streaming<v1::MetadataUpdate>);
+type OpenedStream = (v1::MetadataUpdate, UpdateStream);
 
 /// Opens a metadata stream to one broker, and waits for the first update. Fails with the status of the call and, if TLS is
 /// the cause, with its rejection.
@@ -153,18 +195,25 @@ async fn open_stream(
     let net = RejectionWatch::new(Arc::clone(&connector.env.net));
     let env = Env { net: Arc::new(net.clone()), ..connector.env.clone() };
     let connector = Connector { env, ..connector.clone() };
+    let silent = |_| Status::deadline_exceeded(format!("no response within {SILENCE_MAX:?}"));
     let opening = async {
         // The stream has a connection of its own. A connection that is stuck with data must not hold up the news of a
         // new leader.
         let mut client = MetadataClient::new(connector.channel(address)).max_decoding_message_size(MESSAGE_SIZE_MAX);
-        let mut stream = client.watch_metadata(v1::WatchMetadataRequest::default()).await?.into_inner();
-        let first = stream.message().await?.ok_or_else(|| Status::unavailable("the broker has no metadata yet"))?;
-        Ok((first, stream))
+        let mut deadline = Instant::now() + SILENCE_MAX;
+        let call = client.watch_metadata(v1::WatchMetadataRequest::default());
+        let messages = timeout_at(deadline, call).await.map_err(silent)??.into_inner();
+        let mut stream = UpdateStream { messages, partial: None };
+        loop {
+            let message = timeout_at(deadline, stream.messages.message()).await.map_err(silent)??;
+            let message = message.ok_or_else(|| Status::unavailable("the broker has no metadata yet"))?;
+            if let Some(first) = stream.assemble(message) {
+                return Ok((first, stream));
+            }
+            deadline = Instant::now() + SILENCE_MAX;
+        }
     };
-    let opened = timeout(FIRST_RESPONSE_WAIT, opening)
-        .await
-        .unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {FIRST_RESPONSE_WAIT:?}"))));
-    opened.map_err(|status| (status, net.rejection().cloned()))
+    opening.await.map_err(|status| (status, net.rejection().cloned()))
 }
 
 fn apply_update(image: &watch::Sender<Arc<ClusterMetadata>>, update: &v1::MetadataUpdate) {

@@ -1,6 +1,7 @@
 //! Metadata: lists the brokers and topics. Brokers have the addresses at which clients of this listener reach them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use highwater_broker::requests::{Caller, CreateTopic};
 use highwater_metadata::{ClusterImage, PartitionState, TopicState};
@@ -24,6 +25,9 @@ use crate::listener::KafkaListener;
 const CREATED_TOPICS_MAX: usize = 100;
 /// A response with so many partitions waits for its turn. It takes about half a millisecond to build.
 const LARGE_PARTITIONS_MIN: usize = 1000;
+/// While unsent responses exceed their budget, a large response first waits so long for each partition. That is the
+/// time in which 70 Mbit/s carry it, so the clients take responses faster than new ones are built.
+const PAUSE_FOR_EACH_PARTITION: Duration = Duration::from_micros(5);
 
 pub(super) struct Metadata;
 
@@ -49,11 +53,15 @@ impl Handler for Metadata {
         }
         let mut image = link.image_with_brokers().await.map_err(|_| CloseConnection::NotReady)?;
         let mut _turn = None;
-        if count_partitions(&image, topics.as_deref()) >= LARGE_PARTITIONS_MIN {
+        let partitions = count_partitions(&image, topics.as_deref());
+        if partitions >= LARGE_PARTITIONS_MIN {
             // All other tasks run between two such responses, however many clients ask at once after a failover.
             drop(image);
             _turn = call.listener.metadata_turns.acquire().await.ok();
             tokio::task::yield_now().await;
+            if call.client.memory.budgets.is_exceeded() {
+                tokio::time::sleep(PAUSE_FOR_EACH_PARTITION * partitions as u32).await;
+            }
             image = link.image_with_brokers().await.map_err(|_| CloseConnection::NotReady)?;
         }
         let mut found: Vec<_> = match topics {

@@ -54,6 +54,11 @@ impl ClientBudgets {
     pub fn unsent_bytes(&self) -> usize {
         self.unsent_bytes.load(Relaxed)
     }
+
+    /// Returns whether responses that reserve no room beforehand have passed `limits.unsent_bytes_max`.
+    pub fn is_exceeded(&self) -> bool {
+        self.unsent_bytes() > self.unsent_bytes_max
+    }
 }
 
 /// The memory that one connection occupies. All of its streams share this.

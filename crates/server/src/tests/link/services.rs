@@ -208,6 +208,36 @@ async fn a_watcher_gets_a_snapshot_and_then_only_changes_of_its_topics() {
 }
 
 #[tokio::test]
+async fn large_metadata_comes_in_pieces_and_a_change_lists_only_its_partitions() {
+    let (fake, link) = unfenced(1).await;
+    let (service, admin) = (MetadataService::new(link.clone(), open_access(), false), admin(&link));
+    for (name, partitions) in [("a", 700), ("b", 2_300), ("c", 1)] {
+        let request = CreateTopicRequest { name: name.into(), partitions, replication_factor: 1, ..Default::default() };
+        within(admin.create_topic(Request::new(request))).await.unwrap();
+    }
+    caught_up(&fake, &link).await;
+    let mut updates = service.watch_metadata(Request::new(WatchMetadataRequest::default())).await.unwrap().into_inner();
+    let mut whole = within(updates.next()).await.unwrap().unwrap();
+    let mut sizes = vec![whole.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>()];
+    while whole.has_more {
+        let piece = within(updates.next()).await.unwrap().unwrap();
+        sizes.push(piece.topics.iter().map(|topic| topic.partitions.len()).sum());
+        whole.append(piece);
+    }
+    assert_eq!(sizes, [1000, 1000, 1000, 1]);
+    let unary = within(service.get_metadata(Request::new(GetMetadataRequest::default()))).await.unwrap().into_inner();
+    assert_eq!(whole, unary);
+    assert_eq!(whole.topics.len(), 3);
+    assert!(whole.topics.iter().all(|topic| (0..).zip(&topic.partitions).all(|(index, it)| it.partition == index)));
+
+    let request = AlterTopicRequest { name: "b".into(), partitions: 2_301, ..Default::default() };
+    within(admin.alter_topic(Request::new(request))).await.unwrap();
+    let change = within(updates.next()).await.unwrap().unwrap();
+    let listed: Vec<_> = change.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.partition).collect();
+    assert_eq!((listed, change.has_more), (vec![2_300], false));
+}
+
+#[tokio::test]
 async fn metadata_is_filtered_by_topic_name_and_an_invalid_name_is_rejected() {
     let (fake, link) = unfenced(1).await;
     fake.create_topic("a", &[1], &[]);
