@@ -136,7 +136,7 @@ where
     /// Starts a driver for each partition of the internal topic that this broker has begun to lead. Ends the drivers
     /// of those that it no longer leads in the same leader epoch.
     fn apply_metadata(&self, image: &ClusterImage, seen: &ClusterImage, tasks: &TaskTracker) {
-        if image.topics != seen.topics || image.brokers != seen.brokers || image.access != seen.access {
+        if !has_same_replicas(image, seen) || image.brokers != seen.brokers || image.access != seen.access {
             let topics = subscribable_topics(image).with_acls(self.access.acls_of(image));
             self.context.topics.send_if_modified(|current| {
                 let is_new = *current != topics;
@@ -407,6 +407,16 @@ where
             appended.map_err(|error| error.map_shard(|error| error.to_string()))
         })
     }
+}
+
+/// Returns whether two images have the same topics and partitions, on the same brokers. Most changes are only those of
+/// leaders and ISRs.
+fn has_same_replicas(one: &ClusterImage, other: &ClusterImage) -> bool {
+    let is_same = |(one, other): (&Arc<TopicState>, &Arc<TopicState>)| {
+        let [these, those] = [one, other].map(|topic| topic.partitions.iter().map(|state| &state.replicas));
+        Arc::ptr_eq(one, other) || (one.id == other.id && these.eq(those))
+    };
+    one.topics.len() == other.topics.len() && one.topics.values().zip(other.topics.values()).all(is_same)
 }
 
 /// Returns the topics that groups can subscribe to: all but the internal ones. Lists the racks of each partition's

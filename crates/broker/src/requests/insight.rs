@@ -29,6 +29,9 @@ use crate::controller_link::ClusterLink;
 /// Timeout for the report of a broker. A coordinator gives up on the leader of a partition sooner than this.
 /// Otherwise one dead broker would make groups look unknown.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_300);
+/// The time that is added for each partition of the cluster. The reports have about 200 bytes for each partition that
+/// a group reads, and all of them arrive at one broker. This lets them pass at 100 Mbit/s.
+const RESPONSE_TIME_FOR_EACH_PARTITION: Duration = Duration::from_micros(20);
 /// The time that the metadata has to say that a broker without a response is dead.
 const DEATH_KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The age up to which a report is used again.
@@ -131,7 +134,9 @@ impl InsightRequests {
 
     async fn collect(&self, image: Arc<ClusterImage>) -> ClusterReport {
         let asked = image.brokers.values().filter(|broker| broker.id == self.link.broker() || should_respond(broker));
-        let responses = join_all(asked.map(|broker| self.ask(broker)));
+        let partitions: usize = image.topics.values().map(|topic| topic.partitions.len()).sum();
+        let patience = RESPONSE_TIMEOUT + RESPONSE_TIME_FOR_EACH_PARTITION * partitions as u32;
+        let responses = join_all(asked.map(|broker| self.ask(broker, patience)));
         let (controllers, responses) = tokio::join!(self.link.check_controllers(), responses);
         let mut brokers = BTreeMap::new();
         // While a group moves to another coordinator, both may report it.
@@ -157,17 +162,19 @@ impl InsightRequests {
     }
 
     /// Asks a broker about itself and its groups. `None`: it does not respond.
-    async fn ask(&self, broker: &BrokerState) -> (BrokerId, Option<BrokerReport>, Option<CoordinatedGroups>) {
+    async fn ask(
+        &self,
+        broker: &BrokerState,
+        patience: Duration,
+    ) -> (BrokerId, Option<BrokerReport>, Option<CoordinatedGroups>) {
         let id = broker.id;
         if id == self.link.broker() {
-            let (report, groups) = tokio::join!(self.me.broker(), timeout(RESPONSE_TIMEOUT, self.me.groups()));
+            let (report, groups) = tokio::join!(self.me.broker(), timeout(patience, self.me.groups()));
             return (id, Some(report), groups.ok());
         }
         let at = &broker.internal_endpoint;
-        let (report, groups) = tokio::join!(
-            timeout(RESPONSE_TIMEOUT, self.others.report(at)),
-            timeout(RESPONSE_TIMEOUT, self.others.report_groups(at)),
-        );
+        let (report, groups) =
+            tokio::join!(timeout(patience, self.others.report(at)), timeout(patience, self.others.report_groups(at)),);
         (id, report.ok().and_then(Result::ok), groups.ok().and_then(Result::ok))
     }
 }

@@ -14,13 +14,13 @@ use crate::words::{count, sentence};
 
 pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let mut all = Vec::new();
-    let at_source = report.groups_at_source();
+    let (at_source, clients) = (report.groups_at_source(), lag_chain::Clients::of(report));
     // A publisher's group stores what was written, and not what was read.
     for group in report.groups.iter().filter(|group| !group.group.as_str().starts_with(PUBLISHER_PREFIX)) {
         if group.members == 0 && at_source.contains(&group.group) {
             continue;
         }
-        all.extend(lag_chain::find(report, group));
+        all.extend(lag_chain::find(report, &clients, group));
         all.extend(retention::find(report, group));
     }
     all.sort_by_key(|finding| FINDING_KINDS.iter().position(|kind| kind.code == finding.code));

@@ -3,7 +3,7 @@
 //! Fetches and connections do not name their group, so they are matched by client id and address. Other clients can share
 //! both. Therefore they only break a link if the group's own heartbeats or commits have stopped or fallen behind too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_types::units::{format_duration, format_thousands};
@@ -36,6 +36,7 @@ const GROWING_RECORDS_MIN: u64 = 100;
 pub(super) struct GroupFacts<'a> {
     pub report: &'a ClusterReport,
     pub group: &'a GroupReport,
+    clients: &'a Clients<'a>,
     /// The members keep leaving, or have all gone.
     pub membership: Option<Finding>,
     /// The consumers assign partitions to themselves, and only commit to the group.
@@ -80,8 +81,27 @@ fn is_off_by_one(partition: &GroupPartition) -> bool {
         && backlog.oldest.is_some_and(|(_, written_at)| partition.last_commit >= Some(written_at))
 }
 
+/// The clients of all brokers, by client id and address. A large cluster has too many to search them for each partition.
+pub(crate) struct Clients<'a>(BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a ClientReport>>>);
+
+impl<'a> Clients<'a> {
+    pub fn of(report: &'a ClusterReport) -> Self {
+        let mut all = Self(BTreeMap::new());
+        for client in report.brokers.values().flat_map(|broker| &broker.clients) {
+            all.0.entry(&client.name.client_id).or_default().entry(&client.name.address).or_default().push(client);
+        }
+        all
+    }
+
+    /// Returns those for which [`is_owner`] holds.
+    fn owning(&self, partition: &GroupPartition) -> &[&'a ClientReport] {
+        let find = |(id, host): &(String, String)| self.0.get(id.as_str())?.get(host.trim_start_matches('/'));
+        partition.member.as_ref().and_then(find).map_or(&[], Vec::as_slice)
+    }
+}
+
 impl<'a> GroupFacts<'a> {
-    pub fn new(report: &'a ClusterReport, group: &'a GroupReport) -> Self {
+    pub fn new(report: &'a ClusterReport, clients: &'a Clients<'a>, group: &'a GroupReport) -> Self {
         let is_empty = group.state == GroupState::Empty;
         let is_standalone = is_empty && absences::has_standalone_consumers(report, group);
         // A group that works through an old topic delays nothing new.
@@ -95,7 +115,7 @@ impl<'a> GroupFacts<'a> {
         let blocker =
             owned.filter_map(|partition| partition.backlog.owner.as_ref()).find(|owner| owner.blocks_rebalance);
         let trend = if is_written { trend(group) } else { unknown("no new records") };
-        Self { report, group, membership, is_standalone, owned_topics, blocker, trend }
+        Self { report, group, clients, membership, is_standalone, owned_topics, blocker, trend }
     }
 
     /// Returns the facts of a partition. `None`: it does not lag.
@@ -177,8 +197,7 @@ impl<'a> GroupFacts<'a> {
 
     /// Returns what the brokers report about the clients with the owner's client id and address.
     fn clients(&self, partition: &'a GroupPartition) -> impl Iterator<Item = &'a ClientReport> + use<'a> {
-        let all = self.report.brokers.values().flat_map(|broker| &broker.clients);
-        all.filter(move |client| is_owner(partition, &client.name.client_id, &client.name.address))
+        self.clients.owning(partition).iter().copied()
     }
 
     fn connections(&self, partition: &'a GroupPartition) -> u32 {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use highwater_types::{MemberStatus, TopicName};
 use highwater_views::LagCheck;
 
+pub(super) use self::facts::Clients;
 use self::facts::GroupFacts;
 use crate::finding::{Finding, Subject};
 use crate::report::{ClientErrorReport, ClusterReport, GroupPartition, GroupReport, Rejection, RepeatedFetch};
@@ -99,9 +100,9 @@ impl<'a> LagChain<'a> {
 }
 
 /// Returns one finding for each way in which the group's chains first break, with the facts of the worst such partition.
-pub(super) fn find(report: &ClusterReport, group: &GroupReport) -> Vec<Finding> {
+pub(super) fn find(report: &ClusterReport, clients: &Clients<'_>, group: &GroupReport) -> Vec<Finding> {
     let subscribed = without_unsubscribed(group);
-    let facts = GroupFacts::new(report, &subscribed);
+    let facts = GroupFacts::new(report, clients, &subscribed);
     let mut chains: Vec<LagChain<'_>> =
         group.partitions.iter().filter_map(|partition| facts.chain(partition)).collect();
     chains.sort_by_key(|chain| Reverse((chain.partition.backlog.repeated.is_some(), chain.partition.lag())));
@@ -136,7 +137,8 @@ pub(super) fn find(report: &ClusterReport, group: &GroupReport) -> Vec<Finding> 
 /// Returns the facts of the worst partition whose commits have paused, while no link of the group counts as broken yet. The
 /// reader may know how often the members should commit.
 pub(crate) fn undecided_checks(report: &ClusterReport, group: &GroupReport) -> Vec<String> {
-    let facts = GroupFacts::new(report, group);
+    let clients = Clients::of(report);
+    let facts = GroupFacts::new(report, &clients, group);
     let chains: Vec<LagChain<'_>> = group.partitions.iter().filter_map(|partition| facts.chain(partition)).collect();
     let is_decided = chains.iter().any(|chain| chain.breaks().next().is_some());
     let paused = chains.iter().filter(|chain| !is_decided && !facts::is_advancing(report, chain.partition));
