@@ -131,12 +131,12 @@ def thin_publish(role, topic, partitions, publisher_id=""):
         report(role, value)
 
 
-def thin_subscribe(stub, requests):
+def thin_subscribe(stub, requests, join):
     def ask(**request):
         requests.put(records_pb2.SubscribeRequest(**request))
 
     last_values = {}
-    ask(join={"group_id": GROUP, "topics": ["events"], "credit": 100})
+    ask(join=join)
     for response in stub.Subscribe(iter(requests.get, None)):
         kind = response.WhichOneof("response")
         if kind == "delivery":
@@ -144,6 +144,8 @@ def thin_subscribe(stub, requests):
             last_values[number] = records[-1].value
             ask(commit={"commit_id": number, "up_to_delivery": number})
             ask(credit={"records": len(records)})
+        elif kind == "change" and response.change.member_id:
+            join["replaces_member"] = response.change.member_id
         elif kind == "change" and response.change.awaits_release:
             ask(release={"change_id": response.change.change_id})
         elif kind == "commit" and response.commit.HasField("error"):
@@ -153,10 +155,11 @@ def thin_subscribe(stub, requests):
 
 
 def thin_consume():
+    join = {"group_id": GROUP, "topics": ["events"], "credit": 100}
     for stub in gateways():
         requests = queue.Queue()
         try:
-            thin_subscribe(stub, requests)
+            thin_subscribe(stub, requests, join)
         except grpc.RpcError as error:
             log("consume:", error.code(), error.details())
         requests.put(None)

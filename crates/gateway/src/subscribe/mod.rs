@@ -80,15 +80,18 @@ impl SubscribedStream {
             self.fail(v1::Error::new(ErrorCode::RequestTimedOut, message));
         }
     }
+}
 
-    async fn send_change(&self, change_id: u64, kind: Kind, of: &[(TopicName, PartitionId)], awaits_release: bool) {
-        let named = |(topic, partition): &(TopicName, PartitionId)| v1::NamedPartition {
-            topic: topic.to_string(),
-            partition: partition.get(),
-        };
-        let partitions = of.iter().map(named).collect();
-        let change = v1::AssignmentChange { change_id, kind: kind.into(), partitions, awaits_release };
-        self.send(Response::Change(change)).await;
+fn change(change_id: u64, kind: Kind, of: &[(TopicName, PartitionId)]) -> v1::AssignmentChange {
+    let named = |(topic, partition): &(TopicName, PartitionId)| v1::NamedPartition {
+        topic: topic.to_string(),
+        partition: partition.get(),
+    };
+    v1::AssignmentChange {
+        change_id,
+        kind: kind.into(),
+        partitions: of.iter().map(named).collect(),
+        ..Default::default()
     }
 }
 
@@ -97,9 +100,9 @@ struct AssignmentListener(Arc<SubscribedStream>);
 
 #[async_trait]
 impl RebalanceListener for AssignmentListener {
-    async fn assigned(&mut self, partitions: &[(TopicName, PartitionId)], _: &GroupCommitter) {
-        let change_id = self.0.lock().next_change();
-        self.0.send_change(change_id, Kind::Assigned, partitions, false).await;
+    async fn assigned(&mut self, partitions: &[(TopicName, PartitionId)], member: &GroupCommitter) {
+        let change = change(self.0.lock().next_change(), Kind::Assigned, partitions);
+        self.0.send(Response::Change(v1::AssignmentChange { member_id: member.metadata().member_id, ..change })).await;
     }
 
     async fn revoked(&mut self, partitions: &[(TopicName, PartitionId)], _: &GroupCommitter) {
@@ -107,8 +110,9 @@ impl RebalanceListener for AssignmentListener {
         // A client that is gone is not told, and not waited for. Its positions stay, so that a commit which still
         // waits is not confirmed without them.
         if !stream.closing.is_cancelled() {
-            let (change_id, awaits) = stream.lock().begin_revocation(partitions);
-            stream.send_change(change_id, Kind::Revoked, partitions, awaits).await;
+            let (change_id, awaits_release) = stream.lock().begin_revocation(partitions);
+            let change = change(change_id, Kind::Revoked, partitions);
+            stream.send(Response::Change(v1::AssignmentChange { awaits_release, ..change })).await;
             let released = async {
                 while !stream.lock().is_released() {
                     stream.released.notified().await;
@@ -130,6 +134,6 @@ impl RebalanceListener for AssignmentListener {
             session.remove(partitions);
             change_id
         };
-        self.0.send_change(change_id, Kind::Lost, partitions, false).await;
+        self.0.send(Response::Change(change(change_id, Kind::Lost, partitions))).await;
     }
 }

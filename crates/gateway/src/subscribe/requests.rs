@@ -111,6 +111,7 @@ fn member_config(
     consumer.isolation = wire::parse_isolation(join.isolation_level)?;
     let config = GroupConfig::new(&join.group_id)
         .instance_id(Some(join.instance_id.clone()).filter(|id| !id.is_empty()))
+        .replaces_member(Some(join.replaces_member.clone()).filter(|id| !id.is_empty()))
         // The client says when to commit.
         .auto_commit(false)
         .offset_reset(offset_reset)

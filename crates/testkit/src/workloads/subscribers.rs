@@ -85,9 +85,10 @@ impl Subscriber {
     /// Subscribes, and commits everything that it is given. When the stream ends, subscribes again through the next
     /// broker, until told to stop.
     pub async fn subscribe(self, mut stopping: watch::Receiver<bool>) {
+        let mut member = String::new();
         for turn in 0_u32.. {
             let (host, port) = &self.brokers[turn as usize % self.brokers.len()];
-            let end = self.run_stream(host, *port, self.first_reader + turn, stopping.clone()).await;
+            let end = self.run_stream(host, *port, self.first_reader + turn, &mut member, stopping.clone()).await;
             match end {
                 Some(StreamEnd::Stopped) => return,
                 Some(StreamEnd::LogTruncated) => self.rewind_group(&mut stopping).await,
@@ -112,12 +113,14 @@ impl Subscriber {
         }
     }
 
-    /// Runs one stream as `reader`. Returns `None` if it has failed, and the next one may succeed.
+    /// Runs one stream as `reader`. Returns `None` if it has failed, and the next one may succeed. `member` is
+    /// the id of the last stream that had partitions.
     async fn run_stream(
         &self,
         host: &str,
         port: u16,
         reader: u32,
+        member: &mut String,
         mut stopping: watch::Receiver<bool>,
     ) -> Option<StreamEnd> {
         let habits = if *self.is_load_over.borrow() { Habits::EAGER } else { Habits::draw(&self.rng) };
@@ -132,6 +135,7 @@ impl Subscriber {
             topics: self.topics.clone(),
             offset_reset: reset.into(),
             credit: habits.credit,
+            replaces_member: member.clone(),
             ..v1::SubscribeJoin::default()
         }))
         .await?;
@@ -155,6 +159,11 @@ impl Subscriber {
                     return is_truncated.then_some(StreamEnd::LogTruncated);
                 }
             };
+            if let Some(Response::Change(change)) = &response.response
+                && change.kind() == AssignmentChangeKind::Assigned
+            {
+                member.clone_from(&change.member_id);
+            }
             if habits.lifetime.is_some_and(|lifetime| opened.elapsed() > lifetime) {
                 return None;
             }

@@ -117,6 +117,9 @@ pub struct GroupConfig {
     /// The client for which this is a member. Only nodes of the cluster can be members for others: in the group, the
     /// permissions of that client count then. Brokers ignore this value if anybody else sends it.
     pub on_behalf_of: Option<ClientIdentity>,
+    /// The id of an earlier member of this application, which must have stopped processing records. It is removed from
+    /// the group before this one joins, so its partitions need not wait for its session timeout.
+    pub replaces_member: Option<String>,
     /// Settings for fetching records. Their `offset_reset` is not used.
     pub consumer: ConsumerConfig,
 }
@@ -131,6 +134,7 @@ setters!(GroupConfig {
     max_poll_interval: Duration,
     client_id: String,
     on_behalf_of: Option<ClientIdentity>,
+    replaces_member: Option<String>,
     consumer: ConsumerConfig,
 });
 
@@ -148,6 +152,7 @@ impl GroupConfig {
             max_poll_interval: Duration::from_secs(300),
             client_id: String::new(),
             on_behalf_of: None,
+            replaces_member: None,
             consumer: ConsumerConfig::default(),
         }
     }

@@ -49,6 +49,8 @@ pub(crate) struct Identity {
     pub client: String,
     /// See [`GroupConfig::on_behalf_of`](crate::GroupConfig::on_behalf_of).
     pub on_behalf_of: Option<ClientIdentity>,
+    /// See [`GroupConfig::replaces_member`](crate::GroupConfig::replaces_member). `None` once that member is removed.
+    pub replaces_member: Option<String>,
     pub max_poll_interval: Duration,
 }
 
@@ -312,7 +314,7 @@ impl Membership {
             }
             MembershipState::Member | MembershipState::Joining if self.next_heartbeat <= now => {
                 self.in_flight = Some(now);
-                NextStep::Send(Box::new(self.request()))
+                NextStep::Send(Box::new(self.removal_request().unwrap_or_else(|| self.request())))
             }
             MembershipState::Member | MembershipState::Joining => {
                 let times = [expires, session_ends_at].into_iter().flatten();
@@ -376,6 +378,12 @@ impl Membership {
         }
     }
 
+    /// Returns the request with which the replaced member would leave, until the coordinator has responded to it.
+    fn removal_request(&mut self) -> Option<v1::GroupHeartbeatRequest> {
+        let member_id = self.identity.replaces_member.clone()?;
+        Some(v1::GroupHeartbeatRequest { member_id, number: 0, ..self.leave_request() })
+    }
+
     /// Ends the membership. Returns the request to leave the group, or `None` if the coordinator does not know the
     /// member. The request of a static member says that it may come back.
     pub fn leave(&mut self) -> Option<v1::GroupHeartbeatRequest> {
@@ -396,6 +404,10 @@ impl Membership {
     pub fn on_response(&mut self, response: &v1::GroupHeartbeatResponse, now: Instant) {
         let sent = self.in_flight.take().unwrap_or(now);
         if !matches!(self.state, MembershipState::Member | MembershipState::Joining) {
+            return;
+        }
+        if self.identity.replaces_member.take().is_some() {
+            self.next_heartbeat = now;
             return;
         }
         // The member has begun to join again since the heartbeat was sent, so the response is about its former
@@ -450,6 +462,8 @@ impl Membership {
             return;
         }
         match code {
+            // The replaced member has left already.
+            _ if self.identity.replaces_member.take_if(|_| !code.is_retriable()).is_some() => self.next_heartbeat = now,
             ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch => {
                 tracing::info!(group = self.identity.group, member = self.identity.member, %code,
                     partitions = self.owned.len(),

@@ -25,6 +25,7 @@ impl Member {
             assignor: "range".into(),
             client: "c".into(),
             on_behalf_of: None,
+            replaces_member: None,
             max_poll_interval: POLLS,
         };
         let now = Instant::now();
@@ -103,6 +104,25 @@ fn every_heartbeat_of_a_member_for_another_client_names_that_client() {
         assert_eq!((&*sent.principal, &*sent.client_host), ("User:alice", "10.0.0.1"));
         member.respond(1, Some(&[]));
         member.now += Duration::from_secs(3);
+    }
+}
+
+#[test]
+fn a_replaced_member_is_removed_before_this_one_joins() {
+    for has_left in [false, true] {
+        let mut member = Member::new();
+        member.membership.identity.replaces_member = Some("old".into());
+        for failure in [Some(ErrorCode::RequestTimedOut), has_left.then_some(ErrorCode::UnknownMemberId)] {
+            let sent = member.sends();
+            assert_eq!((&*sent.member_id, sent.member_epoch, sent.number), ("old", MemberEpoch::LEAVE.get(), 0));
+            match failure {
+                Some(code) => member.membership.on_failure(code, "", member.now),
+                None => member.respond(MemberEpoch::LEAVE.get(), None),
+            }
+            member.now += RETRY_PAUSE;
+        }
+        let sent = member.sends();
+        assert_eq!((&*sent.member_id, sent.member_epoch, sent.subscription.is_some()), ("m", 0, true));
     }
 }
 
