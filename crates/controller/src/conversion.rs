@@ -1,10 +1,11 @@
 //! Converts the store of a controller of 0.6.0. No other module of this crate knows that format.
 //!
-//! Raft's log and snapshot stay as they are, so it does not matter how the controller was stopped.
+//! Raft's log stays as it is, and its snapshot is compressed. It does not matter how the controller was stopped.
 //!
-//! **Invariant**: the last step is one atomic write of the new format version. After a crash before it, the next start
-//! converts the store again. After it, 0.6.0 rejects the store.
+//! **Invariant**: the last step is one atomic write of the snapshot and the new format version. After a crash before it,
+//! the next start converts the store again. After it, 0.6.0 rejects the store.
 
+use std::io::Write as _;
 use std::path::Path;
 
 use highwater_types::{FormatHeader, FormatVersion, UnsupportedFormat};
@@ -12,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::config::ControllerConfig;
 use crate::error::StartError;
-use crate::raft::decode;
+use crate::raft::{decode, stored_image};
 use crate::store::{MetaKey, MetaOp, MetaStore, SledStore, StoreError, Stored};
 
 /// The feature level that a broker of 0.6.0 states when it registers. Only this tells a store of 0.6.0 from an older
@@ -32,7 +33,13 @@ pub(crate) async fn convert(config: &ControllerConfig, store: &dyn MetaStore) ->
     let mut identity: Map<String, Value> = decode("the identity", identity)?;
     identity.insert("format_version".to_owned(), json!(FormatVersion::CURRENT));
     let identity = Value::Object(identity).to_string();
-    store.write(vec![MetaOp::Put(MetaKey::Identity, identity.into())]).await?;
+    let mut ops = vec![MetaOp::Put(MetaKey::Identity, identity.into())];
+    if let Some((first_line, image)) = split_snapshot(&stored) {
+        let image = stored_image::compress(|writer| writer.write_all(image));
+        let image = image.map_err(|error| StoreError::Failed(error.to_string()))?;
+        ops.push(MetaOp::Put(MetaKey::Snapshot, [first_line, &image].concat().into()));
+    }
+    store.write(ops).await?;
     tracing::info!(path = %path.display(), "converted the controller's data directory from the format of 0.6.0");
     Ok(())
 }
@@ -51,11 +58,16 @@ fn needs_conversion(config: &ControllerConfig, stored: &Stored) -> Result<bool, 
     Ok(true)
 }
 
+/// Returns the first line of the snapshot, and the image after it, which 0.6.0 did not compress.
+fn split_snapshot(stored: &Stored) -> Option<(&[u8], &[u8])> {
+    let snapshot = stored.snapshot.as_ref()?;
+    Some(snapshot.split_at(snapshot.iter().position(|byte| *byte == b'\n')? + 1))
+}
+
 /// Returns the highest feature level with which a broker has registered. `None` if the store knows no broker.
 fn highest_broker_level(stored: &Stored) -> Result<Option<u64>, StoreError> {
     let mut highest: Option<u64> = None;
-    // The image follows the first line of a snapshot.
-    if let Some(image) = stored.snapshot.as_ref().and_then(|bytes| bytes.splitn(2, |byte| *byte == b'\n').nth(1)) {
+    if let Some((_, image)) = split_snapshot(stored) {
         let image: Value = decode("a metadata snapshot", image)?;
         for broker in image["brokers"].as_object().into_iter().flat_map(|brokers| brokers.values()) {
             highest = highest.max(broker["feature_level"].as_u64());

@@ -136,7 +136,10 @@ async fn a_store_of_the_previous_release_gets_the_current_format_version() {
     let mut quorum = Quorum::start(1).await;
     quorum.kill(1).await;
     let store = Arc::new(MemStore::default());
-    store.write(vec![MetaOp::Put(MetaKey::Identity, PREVIOUS_IDENTITY.into())]).await.unwrap();
+    let position = serde_json::to_vec(&openraft::SnapshotMeta::<u64, openraft::EmptyNode>::default()).unwrap();
+    let snapshot = [position, b"\n".to_vec(), ClusterImage::default().to_json()].concat();
+    let content = [(MetaKey::Identity, PREVIOUS_IDENTITY.into()), (MetaKey::Snapshot, snapshot.into())];
+    store.write(content.map(|(key, value)| MetaOp::Put(key, value)).into()).await.unwrap();
     let controller = Controller::start(quorum.config_with(1, |_| {}), Env::real(), store.clone()).await.unwrap();
     let identity: serde_json::Value = serde_json::from_slice(&store.load().await.unwrap().identity.unwrap()).unwrap();
     assert_eq!(identity["format_version"], json!(FormatVersion::CURRENT));

@@ -14,6 +14,7 @@ mod reach;
 mod runtime;
 pub(crate) mod service;
 mod state_machine;
+pub(crate) mod stored_image;
 
 use std::sync::Arc;
 

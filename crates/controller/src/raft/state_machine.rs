@@ -8,7 +8,7 @@ use std::io::Cursor;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use highwater_metadata::{ClusterImage, ReplayError, SnapshotError};
+use highwater_metadata::{ClusterImage, ReplayError};
 use highwater_types::MetadataVersion;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::history::{AppliedEntry, EncodedImage, RecordHistory};
 use super::{
     ChangeResult, Entry, LogId, MetadataChange, Snapshot, SnapshotMeta, StorageError, StorageIOError, StoreError,
-    StoredMembership, TypeConfig, decode,
+    StoredMembership, TypeConfig, decode, stored_image,
 };
 use crate::store::{MetaKey, MetaOp, MetaStore};
 
@@ -88,7 +88,7 @@ impl StoredSnapshot {
         Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(self.image.to_vec())) }
     }
 
-    /// Encodes the snapshot: one line of JSON with its position, and then the image.
+    /// Encodes the snapshot: one line of JSON with its position, and then the [image](stored_image).
     fn to_bytes(&self) -> Result<Bytes, AnyError> {
         let mut bytes = serde_json::to_vec(&self.meta).map_err(|error| AnyError::new(&error))?;
         bytes.push(b'\n');
@@ -107,10 +107,7 @@ impl StateMachine {
     pub(super) fn open(store: Arc<dyn MetaStore>, snapshot: Option<&Bytes>) -> Result<Self, StoreError> {
         let snapshot = snapshot.map(StoredSnapshot::from_bytes).transpose()?;
         let image = match &snapshot {
-            Some(snapshot) => ClusterImage::from_json(&snapshot.image).map_err(|error| match error {
-                SnapshotError::Malformed(error) => StoreError::Corrupt(error.to_string()),
-                SnapshotError::Unsupported(error) => StoreError::Unsupported(error),
-            })?,
+            Some(snapshot) => stored_image::decode(&snapshot.image)?,
             None => ClusterImage::default(),
         };
         let image = Arc::new(image);
@@ -237,7 +234,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let received = StoredSnapshot { meta: meta.clone(), image: snapshot.into_inner().into() };
         // The received image is parsed before anything is written, so that a corrupt snapshot does not replace
         // a good one (T43).
-        let image = ClusterImage::from_json(&received.image).map_err(|error| snapshot_error(AnyError::new(&error)))?;
+        let image = stored_image::decode(&received.image).map_err(|error| snapshot_error(AnyError::new(&error)))?;
         let mut current = self.snapshot.lock().await;
         let ops = vec![MetaOp::Put(MetaKey::Snapshot, received.to_bytes().map_err(snapshot_error)?)];
         self.store.write(ops).await.map_err(|error| snapshot_error(AnyError::new(&error)))?;
@@ -276,7 +273,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if let Some(newer) = current.as_ref().filter(|current| current.meta.last_log_id > self.position) {
             return Ok(newer.to_raft());
         }
-        let built = StoredSnapshot { meta, image: self.image.to_json().into() };
+        let image = stored_image::encode(&self.image).map_err(|error| StorageIOError::write(AnyError::new(&error)))?;
+        let built = StoredSnapshot { meta, image };
         let ops = vec![MetaOp::Put(MetaKey::Snapshot, built.to_bytes().map_err(StorageIOError::write)?)];
         let written = self.store.write(ops).await;
         written.map_err(|error| StorageIOError::write_snapshot(Some(built.meta.signature()), AnyError::new(&error)))?;

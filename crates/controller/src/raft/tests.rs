@@ -1,7 +1,7 @@
 //! Runs openraft's conformance suite on both stores, and tests what a crash leaves behind.
 
 use std::collections::BTreeSet;
-use std::io::Cursor;
+use std::io::{Cursor, Write as _};
 use std::sync::Arc;
 
 use highwater_metadata::Record;
@@ -104,7 +104,8 @@ async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_lev
     assert!(error.to_string().contains("newer build"), "{error}");
 
     let position = serde_json::to_string(&SnapshotMeta::default()).unwrap();
-    let snapshot = format!("{position}\n{{\"feature_level\":{level}}}");
+    let image = super::stored_image::compress(|json| write!(json, "{{\"feature_level\":{level}}}")).unwrap();
+    let snapshot = [position.as_bytes(), b"\n", &image].concat();
     store.write(vec![MetaOp::Put(MetaKey::Snapshot, snapshot.into())]).await.unwrap();
     assert!(matches!(open(store).await, Err(StoreError::Unsupported(_))));
 
