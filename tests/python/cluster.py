@@ -74,6 +74,8 @@ class Node:
         self.process = None
         # The group id under which the process runs, if not that of the test.
         self.group = None
+        # The command that executes the binary, if any.
+        self.launcher = []
         self.directory.mkdir(exist_ok=True)
         (self.directory / "highwater.toml").touch()
         self.read_config()
@@ -107,7 +109,7 @@ class Node:
         return int(self.kafka.split(":")[1])
 
     def start(self, *flags, **variables):
-        command = [self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml", *flags]
+        command = [*self.launcher, self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml", *flags]
         with open(self.directory / "node.log", "ab") as log:
             options = {"cwd": self.directory, "env": os.environ | variables, "group": self.group}
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, **options)

@@ -1,16 +1,12 @@
-"""Situations with much data, or with the disks of a cloud."""
+"""Situations with much data, or with many logs."""
 
 import os
 import signal
 import struct
 import time
 
-from confluent_kafka import Producer
-
 import wire
-from nodes import MIB, Cluster, batch, seconds_until, until
-
-CLOUD_FSYNC_MS = 5
+from nodes import CLOUD_FSYNC_MS, MIB, Cluster, batch, seconds_until, until
 
 
 def truncation(binary):
@@ -115,30 +111,3 @@ def stop_and_start(binary):
             step()
             figures |= {f"{name}: s": time.monotonic() - began, f"{name}: fsyncs for each replica": (broker.fsyncs() - before) / len(partitions)}
         return figures
-
-
-def p99_ms(cluster, partitions, rate, settings):
-    """Returns the 99th percentile of the latency of librdkafka during ten seconds."""
-    producer, latencies = Producer({"bootstrap.servers": cluster.brokers[1].kafka, "acks": "all", **settings}), []
-    for partition in range(partitions):
-        producer.produce("t", b"first", partition=partition)
-    producer.flush(60)
-    began, count = time.monotonic(), 10 * rate
-    for number in range(count):
-        time.sleep(max(0, began + number / rate - time.monotonic()))
-        producer.produce("t", bytes(100), partition=number % partitions, on_delivery=lambda error, it: error or latencies.append(it.latency()))
-        producer.poll(0)
-    producer.flush(120)
-    assert len(latencies) == count, "records have failed"
-    return sorted(latencies)[count * 99 // 100] * 1000
-
-
-def idempotent_producer(binary):
-    """librdkafka sends 2,000 records a second to 200 partitions, on three brokers with cloud disks."""
-    with Cluster(binary) as cluster:
-        for broker in cluster.brokers.values():
-            broker.slow_disk(CLOUD_FSYNC_MS)
-        cluster.start()
-        cluster.create("t", [[1 + (partition + place) % 3 for place in range(3)] for partition in range(200)])
-        until("the files of all logs", lambda: not any(any(it.directory.glob("data/*.new-*")) for it in cluster.brokers.values()))
-        return {f"p99 ms, {name}": p99_ms(cluster, 200, 2000, {"enable.idempotence": is_on}) for name, is_on in [("plain", False), ("idempotent", True)]}

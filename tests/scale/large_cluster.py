@@ -61,6 +61,10 @@ class StandIn:
                         if not message.delta.has_more:
                             self.version = message.delta.to_version
 
+    def is_online(self):
+        assert not self.session.done(), f"the session of broker {self.number} has ended: {self.session.details()}"
+        return not self.is_fenced
+
     def stop(self):
         self.is_running = False
         self.session.cancel()
@@ -79,17 +83,28 @@ class StandIns:
         until("an active controller", cluster.elections)
         self.brokers = {n: StandIn(self.controller, n, self.port, deltas=self.deltas if n == 1 else None) for n in range(1, brokers + 1)}
         cluster.stack.callback(lambda: [broker.stop() for broker in self.brokers.values()])
-        until("all stand-ins are online", lambda: not any(broker.is_fenced for broker in self.brokers.values()))
+        until("all stand-ins are online", lambda: all(broker.is_online() for broker in self.brokers.values()))
         for number in range(partitions // TOPIC_PARTITIONS):
             topic = {"name": f"t{number}", "partitions": TOPIC_PARTITIONS, "replication_factor": 3, "configs": {}, "assignments": []}
             command = {"admin": {"type": "create_topic", "validate_only": False, **topic}}
             self.brokers[1].stub.Execute(messages.ExecuteRequest(command=json.dumps(command).encode()))
         self.deltas.clear()
 
+    def settled_version(self):
+        """Returns the version of the metadata, once the controller has no more work."""
+
+        def is_idle():
+            before = self.controller.cpu_seconds()
+            time.sleep(1)
+            return self.controller.cpu_seconds() - before < 0.1
+
+        until("an idle controller", is_idle)
+        return self.brokers[1].version
+
     def lose(self, numbers):
         """Returns the seconds until all other brokers know of the loss, and the snapshots that they needed."""
         # Each changed partition is one version.
-        version = self.brokers[1].version + 0.9 * len(numbers) * 3 * self.partitions / len(self.brokers)
+        version = self.settled_version() + 0.9 * len(numbers) * 3 * self.partitions / len(self.brokers)
         others = [broker for number, broker in self.brokers.items() if number not in numbers]
         before = sum(len(broker.snapshots) for broker in others)
         for number in numbers:
@@ -99,8 +114,9 @@ class StandIns:
 
     def restart(self, number):
         """Starts a lost broker, and lets the leaders take it into their ISRs again."""
+        self.settled_version()
         broker = self.brokers[number] = StandIn(self.controller, number, self.port, self.brokers[number].epoch)
-        until("the stand-in is online", lambda: not broker.is_fenced)
+        until("the stand-in is online", broker.is_online)
         states, proposals = {}, collections.defaultdict(list)
         while self.deltas:
             for record in map(json.loads, self.deltas.popleft().records):

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import os
 import re
+import socket
 import subprocess
 import tempfile
 import time
@@ -16,6 +17,8 @@ from links import Link
 MIB = 1 << 20
 CGROUPS = Path("/sys/fs/cgroup")
 CPU_PERIOD_US = 100_000
+CLOUD_FSYNC_MS, CLOUD_READ_BYTES_PER_S = 5, 125 * MIB
+DISCARDED = bytearray(MIB)
 until = functools.partial(cluster.until, within_s=120)
 # Clusters run one after another, so they share their ports.
 first_port = functools.cache(functools.partial(cluster.reserve_ports, 10))
@@ -46,6 +49,19 @@ class Connection(wire.Connection):
         """Receives the response to `send_records`."""
         return not any(it["ErrorCode"] for it in self.receive(120)["Responses"][0]["PartitionResponses"])
 
+    def fetch(self, topic, partitions, offset, bytes_max):
+        """Asks for up to `bytes_max` of each partition. Returns the size of the response, which it does not decode."""
+        asked = [{"Partition": partition, "FetchOffset": offset, "PartitionMaxBytes": bytes_max} for partition in partitions]
+        self.send("Fetch", 4, {"ReplicaId": -1, "MaxBytes": 50 * MIB, "Topics": [{"Topic": topic, "Partitions": asked}]})
+        self.socket.settimeout(120)
+        left = size = int.from_bytes(self.read(4))
+        while left:
+            # With this flag, Linux discards the bytes.
+            received = self.socket.recv_into(DISCARDED, min(left, MIB), socket.MSG_TRUNC)
+            assert received, "the broker has closed the connection"
+            left -= received
+        return size
+
     def produce(self, topic, partitions, records, times=1):
         """Sends the same request so many times, up to 16 at once."""
         for sent in range(0, times, 16):
@@ -63,9 +79,10 @@ class Node(cluster.Node):
         self.link, self.cgroups, self.variables = link, set(), {}
 
     def start(self):
+        # A node reads its limits at its start, so it must be in its cgroups by then.
+        joins = "".join(f"echo $$ > {cgroup}/cgroup.procs && " for cgroup in self.cgroups)
+        self.launcher = ["sh", "-c", joins + 'exec "$@"', "sh"]
         super().start(**self.variables)
-        for cgroup in self.cgroups:
-            (cgroup / "cgroup.procs").write_text(str(self.process.pid))
 
     def limit(self, controller, version_1, version_2):
         """Puts the node into a cgroup. Each version is a file of that cgroup and its content, see cgroups(7)."""
@@ -83,6 +100,12 @@ class Node(cluster.Node):
         quota = int(cores * CPU_PERIOD_US)
         self.limit("cpu", ("cpu.cfs_quota_us", quota), ("cpu.max", f"{quota} {CPU_PERIOD_US}"))
 
+    def limit_reads(self, bytes_per_s):
+        device = os.stat(self.directory).st_dev
+        device = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
+        disk = ((device.parent if (device / "partition").exists() else device) / "dev").read_text().strip()
+        self.limit("blkio", ("blkio.throttle.read_bps_device", f"{disk} {bytes_per_s}"), ("io.max", f"{disk} rbps={bytes_per_s}"))
+
     def slow_disk(self, latency_ms):
         library = self.directory / "slow_disk.so"
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).parents[1] / "bench/slow_disk.c"], check=True)
@@ -98,6 +121,12 @@ class Node(cluster.Node):
 
     def segments(self, pattern="*"):
         return sorted(self.directory.glob(f"data/{pattern}/*.log"))
+
+    def evict_from_page_cache(self):
+        for path in self.segments():
+            with open(path) as file:
+                os.fsync(file)
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def connect(self):
         return Connection(self.kafka)
@@ -158,10 +187,12 @@ class Cluster:
         partitions = self.partitions(topic, broker)
         return partitions and all(it["LeaderId"] > 0 and len(it["IsrNodes"]) == len(it["ReplicaNodes"]) for it in partitions)
 
-    def create(self, topic, assignments):
+    def create(self, topic, assignments, configs=()):
         """`assignments` has the brokers of each partition."""
         assignments = [{"PartitionIndex": index, "BrokerIds": brokers} for index, brokers in enumerate(assignments)]
-        request = {"Topics": [{"Name": topic, "NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments}], "timeoutMs": 60_000}
+        configs = [{"Name": name, "Value": str(value)} for name, value in dict(configs).items()]
+        new = {"Name": topic, "NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments, "Configs": configs}
+        request = {"Topics": [new], "timeoutMs": 60_000}
         self.brokers[1].connect().call("CreateTopics", 4, request)
         until(f"the topic {topic}", lambda: self.is_in_sync(topic), pause_s=0.2)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "conformance"))
 
+import cloud_disks
 import disks
 import distance
 import large_cluster
@@ -22,8 +23,11 @@ from figures import as_text, table
 SITUATIONS = {
     "truncation": (disks.truncation, {"KiB read for each partition": 1024, "healthy brokers fenced": 0}),
     "start with 2 TiB": (disks.start_with_terabytes, {"after a crash: MiB read": 64, "after a crash: peak MiB": 256}),
-    "stop and start": (disks.stop_and_start, {}),
-    "idempotent producer": (disks.idempotent_producer, {}),
+    "stop and start": (disks.stop_and_start, {f"{step}: fsyncs for each replica": 0.1 for step in ("start", "start after a crash", "stop")}),
+    "idempotent producer": (cloud_disks.idempotent_producer, {}),
+    "small writes": (cloud_disks.small_writes, {}),
+    "replay": (cloud_disks.replay, {}),
+    "scrubbers": (cloud_disks.scrubbers, {}),
     "controllers 150 ms apart": (distance.distant_controllers, {"elections": 0}),
     "controllers with fsyncs of 1 s": (distance.slow_controllers, {"elections": 0}),
     "distant follower": (distance.distant_follower, {}),
