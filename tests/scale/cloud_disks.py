@@ -112,8 +112,8 @@ def scrubbers(binary):
     def configure(cluster, scrubber=None):
         for broker in cluster.brokers.values():
             broker.configure("broker", scrub_interval_ms=4000 * (scrubber == "disks"), scrub_bytes_per_second_max=32 * MIB)
-            bucket = f"file://{broker.directory.parent}/bucket"
-            broker.configure("tier", bucket=bucket, object_bytes=32 * MIB, scrub_interval_ms=4000 * (scrubber == "bucket"))
+            (bucket := broker.directory.parent / "bucket").mkdir(exist_ok=True)
+            broker.configure("tier", bucket=bucket.as_uri(), object_bytes=32 * MIB, scrub_interval_ms=4000 * (scrubber == "bucket"))
 
     figures = {}
     with cloud_cluster(binary, 6, configure) as cluster:

@@ -89,7 +89,7 @@ def start_with_terabytes(binary):
 
 
 def stop_and_start(binary):
-    """A broker with 1,000 replicas on a cloud disk stops and starts. No replica gets a record after the first stop."""
+    """A broker with 1,000 replicas on a cloud disk stops and starts. In the end it gets 1,000 more, twice."""
     partitions, figures = range(1000), {}
     with Cluster(binary, brokers=1) as cluster:
         broker = cluster.brokers[1]
@@ -106,8 +106,17 @@ def stop_and_start(binary):
             broker.kill()
             start()
 
-        for name, step in ("stop with new records", broker.stop), ("start", start), ("start after a crash", crash_and_start), ("stop", broker.stop):
+        def create(topic):
+            cluster.create(topic, [[1]] * len(partitions))
+            broker.connect().produce(topic, partitions, batch(100))
+
+        steps = [("stop with new records", broker.stop), ("start", start), ("start after a crash", crash_and_start), ("stop", broker.stop)]
+        # These logs are so new that they have no files yet.
+        steps += [(None, start), (None, lambda: create("u")), ("start after a crash with new logs", crash_and_start)]
+        steps += [(None, lambda: create("v")), ("stop with new logs", broker.stop)]
+        for name, step in steps:
             before, began = broker.fsyncs(), time.monotonic()
             step()
-            figures |= {f"{name}: s": time.monotonic() - began, f"{name}: fsyncs for each replica": (broker.fsyncs() - before) / len(partitions)}
+            if name:
+                figures |= {f"{name}: s": time.monotonic() - began, f"{name}: fsyncs for each replica": (broker.fsyncs() - before) / len(partitions)}
         return figures

@@ -19,11 +19,12 @@ import large_cluster
 import overload
 from figures import as_text, table
 
+STEPS_WITHOUT_FSYNCS = "start", "start after a crash", "stop", "stop with new logs"
 # Each situation takes a binary and returns figures. Beside it are the limits of those figures that are counts.
 SITUATIONS = {
     "truncation": (disks.truncation, {"KiB read for each partition": 1024, "healthy brokers fenced": 0}),
     "start with 2 TiB": (disks.start_with_terabytes, {"after a crash: MiB read": 64, "after a crash: peak MiB": 256}),
-    "stop and start": (disks.stop_and_start, {f"{step}: fsyncs for each replica": 0.1 for step in ("start", "start after a crash", "stop")}),
+    "stop and start": (disks.stop_and_start, {f"{step}: fsyncs for each replica": 0.1 for step in STEPS_WITHOUT_FSYNCS}),
     "idempotent producer": (cloud_disks.idempotent_producer, {}),
     "small writes": (cloud_disks.small_writes, {}),
     "replay": (cloud_disks.replay, {}),

@@ -75,8 +75,8 @@ pub use log::{
 };
 pub use log_directory::LogOrigin;
 pub use producers::{
-    AbortedTransaction, BATCHES_KEPT, DuplicateOf, OngoingTransaction, ProducerDescription, ProducerGeneration,
-    ProducerStateError, ProducerStates, SequenceCheck,
+    AbortedTransaction, BATCHES_KEPT, DuplicateOf, OngoingTransaction, ProducerCutoff, ProducerDescription,
+    ProducerGeneration, ProducerStateError, ProducerStates, SequenceCheck,
 };
 pub use recovery::RecoveryReport;
 pub use scan::Fault;

@@ -21,12 +21,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TopicPartition};
 
 use crate::checkpoint::{self, Checkpoint, CheckpointFile};
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::journal::JournalId;
 use crate::log::remove_files;
 use crate::log_directory::{self, DirectoryOwner, LogOrigin, TOPIC_ID_FILE};
@@ -92,11 +93,25 @@ impl Placeholder {
         data_dir: &Path,
         running: Option<JournalId>,
     ) -> io::Result<()> {
+        let files = self.write_directory(disk, data_dir, running)?;
+        files.iter().try_for_each(|file| file.sync_blocking())?;
+        disk.sync_dir_blocking(&data_dir.join(self.partition.to_string()))?;
+        disk.sync_dir_blocking(data_dir)?;
+        remove_durably(disk, &self.path_in(data_dir))
+    }
+
+    /// Writes that directory without an fsync. Returns the files that have content. Blocks.
+    pub(crate) fn write_directory(
+        &self,
+        disk: &dyn Disk,
+        data_dir: &Path,
+        running: Option<JournalId>,
+    ) -> io::Result<[Arc<dyn DiskFile>; 2]> {
         reach::mark(Mark::LogRecoveredFromPlaceholder);
         let dir = data_dir.join(self.partition.to_string());
         disk.create_dir_all(&dir)?;
         let owner = DirectoryOwner { partition: self.partition, origin: Some(self.origin) };
-        log_directory::write_owner(disk, &dir, owner)?.sync_blocking()?;
+        let owner_file = log_directory::write_owner(disk, &dir, owner)?;
         disk.open(&index::path(&dir, Offset::ZERO, segment::EXTENSION), OpenMode::Create)?;
         let (mut file, found) = CheckpointFile::open(disk, &dir)?;
         // A running journal is not read. So the records that the log had in memory in this run are lost.
@@ -104,11 +119,13 @@ impl Placeholder {
             Checkpoint { doubt: (running == Some(self.journal)).then_some(Offset::ZERO), ..Checkpoint::default() };
         let checkpoint = Checkpoint { journal: Some(self.journal), ..found.unwrap_or(empty) };
         if found != Some(checkpoint) {
+            file.write(disk, checkpoint)?;
+        }
+        // Without a free descriptor, the write was put off.
+        if !file.write_waiting(disk)? {
             file.write_durably(disk, checkpoint)?;
         }
-        disk.sync_dir_blocking(&dir)?;
-        disk.sync_dir_blocking(data_dir)?;
-        remove_durably(disk, &self.path_in(data_dir))
+        Ok([owner_file, disk.open(&dir.join(checkpoint::FILE_NAME), OpenMode::ReadWrite)?])
     }
 }
 

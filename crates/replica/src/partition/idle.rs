@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_storage::{ProducerDescription, ProducerGeneration};
+use highwater_storage::{ProducerCutoff, ProducerDescription, ProducerGeneration};
 use highwater_types::{ProducerId, TimestampMs};
 
 use super::Partition;
@@ -51,11 +51,11 @@ impl Partition {
         self.lock().log.open().into_iter().for_each(|log| log.count_producers(counts));
     }
 
-    /// See [`highwater_storage::Log::forget_producers_before`].
-    pub(crate) fn forget_producers_before(&self, generation: ProducerGeneration) {
+    /// See [`highwater_storage::Log::forget_producers`].
+    pub(crate) fn forget_producers(&self, cutoff: ProducerCutoff) {
         let state = &mut *self.lock();
         let Some(log) = state.log.open_mut() else { return };
-        log.forget_producers_before(generation);
+        log.forget_producers(cutoff);
         state.written_markers.expire(log);
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use highwater_storage::ProducerGeneration;
+use highwater_storage::{ProducerCutoff, ProducerGeneration};
 
 use super::every;
 use crate::metrics::ReplicaMetrics;
@@ -37,27 +37,27 @@ pub(crate) async fn run(partitions: Arc<Partitions>, metrics: Arc<ReplicaMetrics
         if known > producers_max {
             let mut counts = BTreeMap::new();
             partitions.for_each(|partition| partition.count_producers(&mut counts)).await;
-            let kept = oldest_to_keep(&counts, known - producers_max, ended);
-            partitions.for_each(|partition| partition.forget_producers_before(kept)).await;
+            let cutoff = find_cutoff(&counts, known - producers_max, ended);
+            partitions.for_each(|partition| partition.forget_producers(cutoff)).await;
         }
         ended = generation;
     }
 }
 
-/// Returns the generation before which there are `surplus` producers, but none later than `newest`.
-fn oldest_to_keep(
+/// Returns the cutoff that forgets `surplus` producers, but none from the generation `newest` on. After a start, all
+/// producers are in one generation, so forgetting whole generations would hit the most recent ones.
+fn find_cutoff(
     counts: &BTreeMap<ProducerGeneration, usize>,
-    surplus: usize,
+    mut surplus: usize,
     newest: ProducerGeneration,
-) -> ProducerGeneration {
-    let mut before = 0;
-    for (generation, count) in counts.range(..newest) {
-        if before >= surplus {
-            return *generation;
+) -> ProducerCutoff {
+    for (&generation, &count) in counts.range(..newest) {
+        if surplus < count {
+            return ProducerCutoff { generation, per_mille: surplus * 1000 / count };
         }
-        before += count;
+        surplus -= count;
     }
-    newest
+    ProducerCutoff { generation: newest, per_mille: 0 }
 }
 
 #[cfg(test)]
@@ -65,9 +65,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_generations_are_forgotten_but_never_the_one_that_has_just_ended() {
-        let counts = [(0, 10), (4, 10), (7, 10), (8, 10), (9, 10)].map(|(at, count)| (ProducerGeneration(at), count));
-        let kept = [1, 10, 11, 21, 45].map(|surplus| oldest_to_keep(&counts.into(), surplus, ProducerGeneration(8)).0);
-        assert_eq!(kept, [4, 4, 7, 8, 8]);
+    fn only_the_surplus_is_forgotten_and_never_the_generation_that_has_just_ended() {
+        let counts = [(1, 10), (4, 10), (7, 10), (8, 10), (9, 10)].map(|(at, count)| (ProducerGeneration(at), count));
+        let cutoffs = [1, 10, 11, 29, 45].map(|surplus| find_cutoff(&counts.into(), surplus, ProducerGeneration(8)));
+        let cutoffs = cutoffs.map(|cutoff| (cutoff.generation.0, cutoff.per_mille));
+        assert_eq!(cutoffs, [(1, 100), (4, 0), (4, 100), (7, 900), (8, 0)]);
     }
 }

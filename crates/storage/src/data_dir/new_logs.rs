@@ -66,7 +66,7 @@ impl DataDir {
 
     /// Returns whether the disk has room for the files of `count` more logs. The logs that were created in bulk before
     /// count as having no files yet. Blocks.
-    fn has_room_for_logs(&self, count: usize) -> bool {
+    pub(super) fn has_room_for_logs(&self, count: usize) -> bool {
         let logs = (self.placeholders.lock().len() + count) as u64;
         self.disk.space(&self.path).is_ok_and(|space| {
             space.free_inodes >= logs * INODES_OF_LOG && space.available >= self.reserve_bytes + logs * BYTES_OF_LOG

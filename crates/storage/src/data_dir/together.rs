@@ -5,12 +5,13 @@
 //! say so.
 
 use std::io;
+use std::path::PathBuf;
 
 use highwater_types::TopicPartition;
 
 use super::DataDir;
 use crate::error::LogError;
-use crate::log::Log;
+use crate::log::{Log, remove_files};
 
 type StepResult = Result<(), LogError>;
 
@@ -19,11 +20,34 @@ impl DataDir {
     /// has. If so, open them, and pass them to [`DataDir::finish_opening`] before any use, and before the journal
     /// starts. Blocks.
     pub fn begin_opening(&self, partitions: &[TopicPartition]) -> bool {
-        let is_synced = self.sync_together(partitions).unwrap_or(false);
+        let sync = || self.sync_together(partitions).unwrap_or(false);
+        let is_synced = sync() && self.replace_placeholders(partitions, sync);
         if is_synced {
             self.synced.lock().extend(partitions);
         }
         is_synced
+    }
+
+    /// Gives the logs with placeholders their directories. Returns false if a sync has failed. A placeholder that stays is
+    /// replaced when its log is opened.
+    fn replace_placeholders(&self, partitions: &[TopicPartition], sync: impl Fn() -> bool) -> bool {
+        let mut placeholders: Vec<_> = partitions.iter().filter_map(|partition| self.placeholder(*partition)).collect();
+        if placeholders.is_empty() || !self.has_room_for_logs(0) {
+            return true;
+        }
+        placeholders
+            .retain(|placeholder| placeholder.write_directory(&*self.disk, &self.path, self.journal.id()).is_ok());
+        if !sync() {
+            return false;
+        }
+        let paths: Vec<_> = placeholders.iter().map(|placeholder| placeholder.path_in(&self.path)).collect();
+        self.remove_placeholders(&paths).is_ok()
+    }
+
+    /// Removes the files of placeholders durably, with one fsync. Blocks.
+    fn remove_placeholders(&self, paths: &[PathBuf]) -> io::Result<()> {
+        let removed = remove_files(&*self.disk, paths);
+        self.disk.sync_dir_blocking(&self.path).and(removed)
     }
 
     /// Makes durable what recovery has found and written. A log whose sync fails takes no more writes. Blocks.
@@ -61,7 +85,13 @@ impl DataDir {
                 syncs.push((log, result, sync));
             }
         }
-        let is_covered = if syncs.is_empty() { Ok(false) } else { self.sync_together(&partitions) };
+        let mut is_covered = if syncs.is_empty() { Ok(false) } else { self.sync_together(&partitions) };
+        if matches!(is_covered, Ok(true)) {
+            let paths: Vec<_> = syncs.iter().filter_map(|(_, _, sync)| sync.removable_placeholder()).collect();
+            if !paths.is_empty() {
+                is_covered = self.remove_placeholders(&paths).and(is_covered);
+            }
+        }
         for (log, result, sync) in syncs {
             let is_covered = is_covered.as_ref().copied().map_err(|error| io::Error::other(error.to_string()));
             *result = log.end_sync_now(sync, is_covered);

@@ -15,8 +15,8 @@ use crate::disk::{self, Disk, OpenMode};
 use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
 use crate::producers::{
-    AbortedTransaction, Gap, OngoingTransaction, ProducerDescription, ProducerGeneration, ProducerStateError,
-    ProducerStates, SequenceCheck, Snapshots, UndoList, marker_of,
+    AbortedTransaction, Gap, OngoingTransaction, ProducerCutoff, ProducerDescription, ProducerGeneration,
+    ProducerStateError, ProducerStates, SequenceCheck, Snapshots, UndoList, marker_of,
 };
 use crate::scan::{Scanned, Scanner};
 use crate::segment::SealedSegment;
@@ -150,9 +150,9 @@ impl Log {
         self.producers.states.count_by_generation(counts);
     }
 
-    /// Forgets the producers without an open transaction that have last written before `generation`.
-    pub fn forget_producers_before(&mut self, generation: ProducerGeneration) {
-        self.checked(|log| log.producers.states.forget_before(generation));
+    /// Forgets the least recent producers without an open transaction.
+    pub fn forget_producers(&mut self, cutoff: ProducerCutoff) {
+        self.checked(|log| log.producers.states.forget_until(cutoff));
     }
 
     /// Encodes what the log remembers of batches before its start, for [`Self::restart_at`] of another replica.

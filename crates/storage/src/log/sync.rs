@@ -23,6 +23,15 @@ pub(crate) struct BegunSync {
     before: Unsynced,
 }
 
+impl BegunSync {
+    /// Returns the placeholder that the caller has to remove durably if a sync of the file system covers this one. It
+    /// stays if files of the log are missing, in which case this sync fails.
+    pub(crate) fn removable_placeholder(&self) -> Option<PathBuf> {
+        let FileSync { disk, paths, placeholder, .. } = &self.sync;
+        placeholder.clone().filter(|_| paths.iter().all(|(path, must_exist)| !must_exist || disk.exists(path)))
+    }
+}
+
 impl Log {
     /// Sets what becomes of this log's records in the page cache. Holds for syncs that begin later.
     pub fn set_page_cache_use(&mut self, page_cache: PageCacheUse) {

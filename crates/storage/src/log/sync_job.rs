@@ -198,7 +198,7 @@ impl FileSync {
 
     /// Does the same, and blocks. A void entry becomes durable only with the journal's next group.
     ///
-    /// If a sync of the file system has covered the job, this only checks that the files exist, and removes others.
+    /// If a sync of the file system has covered the job, this only checks that the files exist, and removes segments.
     pub(super) fn run_blocking(&self, is_covered: bool) -> io::Result<()> {
         for (path, _) in self.paths.iter().filter(|(path, must_exist)| *must_exist || self.disk.exists(path)) {
             let file = self.disk.open(path, OpenMode::ReadWrite)?;
@@ -209,8 +209,8 @@ impl FileSync {
         if !is_covered {
             self.files.iter().try_for_each(|file| file.sync_blocking())?;
             self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
+            self.placeholder.iter().try_for_each(|path| placeholder::remove_durably(&*self.disk, path))?;
         }
-        self.placeholder.iter().try_for_each(|path| placeholder::remove_durably(&*self.disk, path))?;
         self.add_void_entry();
         match &self.removals {
             Some((removals, before)) => removals.remove_some(&*self.disk, *before),

@@ -7,9 +7,18 @@ use std::collections::BTreeMap;
 
 use super::{ProducerState, ProducerStates};
 
-/// A span of time in this run of the broker. Producers that were read from a snapshot are in the first, 0.
+/// A span of time in this run of the broker, from 1 on. The default, 0, means that it is not known yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProducerGeneration(pub u32);
+
+/// The producers to forget: all that have last written before a generation, and a share of that generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProducerCutoff {
+    /// The oldest generation of which producers are kept.
+    pub generation: ProducerGeneration,
+    /// Below 1,000. Each log forgets this share of that generation, rounded down, beginning at the lowest offset.
+    pub per_mille: usize,
+}
 
 /// The generation of a batch. It does not follow from the batches, so it makes no difference between two states.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,7 +48,12 @@ impl ProducerStates {
         self.current.0
     }
 
+    /// The first generation also applies to the states that exist already. They come from a snapshot or a new log, and may
+    /// be the most recent ones.
     pub(crate) fn set_generation(&mut self, generation: ProducerGeneration) {
+        if self.generation() == ProducerGeneration::default() {
+            self.producers.values_mut().for_each(|producer| producer.last_write = LastWrite(generation));
+        }
         self.current = LastWrite(generation);
     }
 
@@ -51,8 +65,13 @@ impl ProducerStates {
             .for_each(|at| *counts.entry(at).or_default() += 1);
     }
 
-    /// Forgets the producers without an open transaction that have last written before `generation`.
-    pub(crate) fn forget_before(&mut self, generation: ProducerGeneration) {
-        self.producers.retain(|_, producer| producer.idle_since().is_none_or(|at| at >= generation));
+    /// Forgets producers without an open transaction.
+    pub(crate) fn forget_until(&mut self, cutoff: ProducerCutoff) {
+        let on_edge = self.producers.values().filter(|producer| producer.idle_since() == Some(cutoff.generation));
+        let mut offsets: Vec<_> = on_edge.map(ProducerState::last_offset).collect();
+        offsets.sort_unstable();
+        let first_kept = (cutoff.generation, offsets.get(offsets.len() * cutoff.per_mille / 1000).copied().flatten());
+        self.producers
+            .retain(|_, producer| producer.idle_since().is_none_or(|at| (at, producer.last_offset()) >= first_kept));
     }
 }

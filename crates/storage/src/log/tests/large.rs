@@ -4,7 +4,7 @@ use highwater_types::ProducerId;
 
 use super::producers::{end_of, numbered};
 use super::*;
-use crate::{ProducerGeneration, SequenceCheck};
+use crate::{ProducerCutoff, ProducerGeneration, SequenceCheck};
 
 const KIB: u64 = 1 << 10;
 
@@ -82,6 +82,19 @@ fn each_start_after_a_crash_finds_a_sealed_segment_that_is_too_short() {
 }
 
 #[test]
+fn producers_of_unknown_age_count_as_recent_and_are_forgotten_in_the_order_of_their_batches() {
+    let mut f = Fixture::new();
+    for id in [4, 3, 2, 1] {
+        f.append(numbered(id, 0, 0, 1, false));
+    }
+    let generation = ProducerGeneration(7);
+    f.log.begin_producer_generation(generation);
+    f.log.forget_producers(ProducerCutoff { generation, per_mille: 700 });
+    let left: Vec<_> = f.log.producers().iter().map(|known| known.producer_id).collect();
+    assert_eq!(left, [1, 2].map(ProducerId::new));
+}
+
+#[test]
 fn producers_are_forgotten_by_their_last_batch_unless_they_have_an_open_transaction() {
     let mut f = Fixture::new();
     for (generation, batch) in [(1, (1, 0, false)), (1, (2, 0, false)), (1, (3, 0, true)), (2, (1, 1, false))] {
@@ -92,7 +105,7 @@ fn producers_are_forgotten_by_their_last_batch_unless_they_have_an_open_transact
     let mut counts = std::collections::BTreeMap::new();
     f.log.count_producers(&mut counts);
     assert_eq!(counts, [(ProducerGeneration(1), 1), (ProducerGeneration(2), 1)].into());
-    f.log.forget_producers_before(ProducerGeneration(2));
+    f.log.forget_producers(ProducerCutoff { generation: ProducerGeneration(2), per_mille: 0 });
     let left: Vec<_> = f.log.producers().iter().map(|known| known.producer_id).collect();
     assert_eq!(left, [1, 3].map(ProducerId::new));
 }

@@ -1,4 +1,4 @@
-"""A network link with a delay and a bandwidth, as a TCP proxy on loopback."""
+"""A network link with a delay and a bandwidth, which can be cut, as a TCP proxy on loopback."""
 
 import contextlib
 import queue
@@ -19,6 +19,9 @@ class Link:
 
     def __init__(self, port):
         self.round_trip_s, self.bytes_per_s = 0, float("inf")
+        # While this is not set, nothing arrives, not even the end of a connection.
+        self.is_up = threading.Event()
+        self.is_up.set()
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
         spawn(self.accept, port)
@@ -47,10 +50,11 @@ class Link:
                 in_flight.put((busy_until + self.round_trip_s / 2, data))
         in_flight.put(None)
 
-    @staticmethod
-    def deliver(in_flight, sink):
+    def deliver(self, in_flight, sink):
         with contextlib.suppress(OSError):
             for arrival, data in iter(in_flight.get, None):
                 time.sleep(max(0, arrival - time.monotonic()))
+                self.is_up.wait()
                 sink.sendall(data)
+            self.is_up.wait()
             sink.shutdown(socket.SHUT_WR)
