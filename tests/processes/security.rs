@@ -478,8 +478,8 @@ async fn neither_logs_nor_commands_show_passwords_or_private_keys() {
     let net = certificates.net(None);
     for (user, is_known) in [("carol", true), ("mallory", false)] {
         assert_eq!(log_in_by_kafka(&net, port, user).await, is_known, "{user}");
-        let env = Env { net: Arc::clone(&net), ..Env::real() };
-        let client = Client::builder().bootstrap([format!("127.0.0.1:{port}")]).user(user, PASSWORD).env(env);
+        let tls = ClientTls { ca: Some(certificates.ca()), own: None };
+        let client = Client::builder().bootstrap([format!("127.0.0.1:{port}")]).user(user, PASSWORD).tls(tls);
         let connected = client.connect_timeout(SOON).build().await;
         assert_eq!(connected.is_ok(), is_known, "{user}");
         if let Err(error) = connected {

@@ -35,8 +35,7 @@ async fn publish(through: &mut RecordsClient<Channel>, values: std::ops::Range<u
 }
 
 async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
-    let isolation_level = v1::IsolationLevel::ReadCommitted.into();
-    let request = v1::ReadRequest { topic: TOPIC.to_owned(), isolation_level, ..Default::default() };
+    let request = v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() };
     let mut responses = through.read(request).await.expect("the topic is there").into_inner();
     let mut values = Vec::new();
     while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("the read succeeds")

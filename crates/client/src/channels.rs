@@ -59,7 +59,7 @@ impl Connection {
 
     /// Takes a place for a stream that stays open.
     fn add_stream(&self) -> StreamChannel {
-        StreamChannel { channel: self.channel.clone(), _stream: Arc::clone(&self.streams) }
+        StreamChannel { channel: self.channel.tracking(), _stream: Arc::clone(&self.streams) }
     }
 
     fn is_idle(&self) -> bool {

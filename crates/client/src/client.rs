@@ -55,6 +55,8 @@ pub struct ClientBuilder {
     token: Option<TokenSource>,
     client_id: Option<String>,
     env: Option<Env>,
+    #[cfg(feature = "tls")]
+    tls: Option<crate::ClientTls>,
     connect_timeout: Duration,
     request_timeout: Duration,
     topic_wait: Duration,
@@ -107,6 +109,8 @@ impl Client {
             token: None,
             client_id: None,
             env: None,
+            #[cfg(feature = "tls")]
+            tls: None,
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             topic_wait: Duration::from_secs(2),
@@ -224,6 +228,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Encrypts all connections with TLS. [`ClientTls::default`](crate::ClientTls::default) trusts the CAs of the operating
+    /// system. [`build`](Self::build) reads the files once. Needs the feature `tls`.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls(mut self, tls: crate::ClientTls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
+
     /// Replaces network, clock and randomness, for tests.
     #[must_use]
     pub fn env(mut self, env: Env) -> Self {
@@ -266,6 +279,14 @@ impl ClientBuilder {
         };
         let client_id = self.client_id.and_then(|id| id.replace(|c| !matches!(c, ' '..='~'), "?").try_into().ok());
         let env = self.env.unwrap_or_else(Env::real);
+        #[cfg(feature = "tls")]
+        let env = match self.tls {
+            Some(tls) => {
+                let net = highwater_tls::TlsNet::client(env.net, tls);
+                Env { net: Arc::new(net.map_err(|error| ConnectError::TlsFiles { reason: error.to_string() })?), ..env }
+            }
+            None => env,
+        };
         let (image, mut changes) = watch::channel(Arc::new(ClusterMetadata::default()));
         let inner = ClientInner {
             env: env.clone(),

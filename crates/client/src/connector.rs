@@ -6,9 +6,13 @@ use std::task::{Context, Poll};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use highwater_env::{Env, channel};
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
+use highwater_env::{Env, LastArrival, watched_channel};
 use highwater_proto::CLIENT_ID_HEADER;
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
@@ -92,8 +96,10 @@ pub(crate) struct Connector {
 impl Connector {
     /// Returns a connection to one broker. It connects when it is first used.
     pub fn channel(&self, address: &HostPort) -> BrokerChannel {
-        let channel = channel(&self.env.net, &address.host, address.port);
-        BrokerChannel { channel, login: self.login.clone(), client_id: self.client_id.clone() }
+        let slow_arrival = LastArrival::now();
+        let channel = watched_channel(&self.env.net, &address.host, address.port, Some(slow_arrival.clone()));
+        let (login, client_id) = (self.login.clone(), self.client_id.clone());
+        BrokerChannel { channel, login, client_id, slow_arrival, last_arrival: None }
     }
 }
 
@@ -103,12 +109,36 @@ pub(crate) struct BrokerChannel {
     channel: Channel,
     login: Option<Login>,
     client_id: Option<HeaderValue>,
+    /// The progress of a slow frame on the connection, which all calls wait behind.
+    slow_arrival: LastArrival,
+    /// The last frame for the calls of this handle, if it tracks them.
+    last_arrival: Option<LastArrival>,
+}
+
+impl BrokerChannel {
+    /// Returns a handle of the same connection that tracks the responses to its calls.
+    pub fn tracking(&self) -> Self {
+        Self { last_arrival: Some(LastArrival::now()), ..self.clone() }
+    }
+
+    /// Returns when a response has last made progress. On a slow link, a large response takes longer than any fixed
+    /// timeout, so timeouts count from here.
+    pub fn last_arrival(&self) -> Instant {
+        self.last_arrival.iter().map(LastArrival::get).fold(self.slow_arrival.get(), Instant::max)
+    }
+}
+
+fn track_arrivals(body: Body, last_arrival: LastArrival) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        last_arrival.update();
+        frame
+    }))
 }
 
 impl Service<Request<Body>> for BrokerChannel {
     type Response = Response<Body>;
     type Error = <Channel as Service<Request<Body>>>::Error;
-    type Future = <Channel as Service<Request<Body>>>::Future;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Service::<Request<Body>>::poll_ready(&mut self.channel, cx)
@@ -122,7 +152,11 @@ impl Service<Request<Body>> for BrokerChannel {
             request.headers_mut().insert(CLIENT_ID_HEADER, client_id.clone());
         }
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
-        self.channel.call(request)
+        let last_arrival = self.last_arrival.clone();
+        Box::pin(self.channel.call(request).map_ok(|response| match last_arrival {
+            Some(last_arrival) => response.map(|body| track_arrivals(body, last_arrival)),
+            None => response,
+        }))
     }
 }
 

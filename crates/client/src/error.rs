@@ -27,6 +27,12 @@ pub enum ConnectError {
         /// The name as it was given.
         user: String,
     },
+    /// A file for TLS can't be read or used.
+    #[error("{reason}")]
+    TlsFiles {
+        /// The file, and what is wrong with it.
+        reason: String,
+    },
     /// There is no token to authenticate with.
     #[error("can't get the token to log in with: {reason}")]
     NoToken {

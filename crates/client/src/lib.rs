@@ -63,8 +63,8 @@ pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
 pub use consumer::{
     Assignor, BoundedRead, CommittedOffset, Consumer, ConsumerConfig, ConsumerRecord, GroupCommitter, GroupConfig,
-    GroupConsumer, GroupMetadata, NoListener, OffsetReset, OffsetToCommit, Position, RebalanceListener, StallTimeout,
-    StalledPartition, StartAt, Subscription,
+    GroupConsumer, GroupMetadata, NoListener, OffsetReset, OffsetToCommit, PartitionProgress, PollLimit, Position,
+    RebalanceListener, StallTimeout, StalledPartition, StartAt, Subscription,
 };
 pub use error::{
     AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, FlushError, InvalidSetting, ProduceError,
@@ -75,6 +75,8 @@ pub use highwater_security::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, ClientIdentity, Operation, PatternFilter, PatternType,
     Permission, Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
 };
+#[cfg(feature = "tls")]
+pub use highwater_tls::{CertificateFiles, ClientTls};
 pub use highwater_types::backup::{
     BackedUpRecords, BackedUpTopic, Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredPartition,
     RestoredTopic, TakeOverOptions,

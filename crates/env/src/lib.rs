@@ -16,6 +16,7 @@ mod log_limiter;
 mod net;
 mod newest_connections;
 mod pacer;
+mod ping_watch;
 mod queued_listener;
 mod skew;
 mod tls_rejection;
@@ -28,10 +29,11 @@ pub use first_bytes::{ClientProtocol, FIRST_BYTES, reject_http1};
 pub use log_limiter::{KeyedLogLimiter, LogLimiter};
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,
-    incoming, node_channel,
+    incoming, node_channel, watched_channel,
 };
 pub use newest_connections::serve_newest;
 pub use pacer::Pacer;
+pub use ping_watch::{LastArrival, PING_TIMEOUT_OFF, PingWatch};
 pub use queued_listener::QueuedListener;
 pub use skew::{CLOCK_SKEW_MAX, Skew, SkewWatch};
 pub use tls_rejection::{RejectionWatch, TlsRejection};

@@ -15,6 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::{LastArrival, PING_TIMEOUT_OFF, PingWatch};
+
+/// A channel sends a ping after this much silence, and is closed if the silence then lasts as long again.
+const PING_INTERVAL: Duration = Duration::from_secs(3);
+
 /// A byte stream in both directions, such as a TCP connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
@@ -243,10 +248,21 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = io::Result<Bo
 }
 
 /// Returns a gRPC channel to one node. The channel connects when it is first used, and again after the
-/// connection broke. HTTP/2 keep-alive detects a peer that does not respond, within 6 seconds.
+/// connection broke. HTTP/2 pings detect a silent peer within 6 seconds, however slow the link is.
 pub fn channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
+    watched_channel(net, host, port, None)
+}
+
+/// Returns a [`channel`] that updates `slow_arrival`: see [`PingWatch::client`].
+pub fn watched_channel(net: &Arc<dyn Net>, host: &str, port: u16, slow_arrival: Option<LastArrival>) -> Channel {
     // The URI is only a label, which HTTP/2 requires. The connector goes to `host` and `port`.
-    connect(net, host, port, Endpoint::from_static("http://highwater").initial_stream_window_size(8 << 20))
+    connect(
+        net,
+        host,
+        port,
+        Endpoint::from_static("http://highwater").initial_stream_window_size(8 << 20),
+        slow_arrival,
+    )
 }
 
 /// The user agent with which nodes call each other. The gRPC library adds its version. Controllers tell nodes from
@@ -260,7 +276,7 @@ pub fn node_channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
     // The constant is a valid header, so this never fails.
     let endpoint = endpoint.clone().user_agent(NODE_AGENT).unwrap_or(endpoint);
     // A follower gets at most one window for each round trip.
-    connect(net, host, port, endpoint.initial_stream_window_size(16 << 20))
+    connect(net, host, port, endpoint.initial_stream_window_size(16 << 20), None)
 }
 
 /// Returns a gRPC channel to a service outside of the cluster. It differs from a [`channel`] in two ways: proxies can
@@ -269,28 +285,43 @@ pub fn node_channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
 pub fn foreign_channel(net: &Arc<dyn Net>, at: &HostPort) -> Channel {
     // An address that is not a valid URI can't be routed by proxies. The connector goes to the right host all the same.
     let endpoint = Endpoint::from_shared(format!("http://{at}"));
-    connect_lazily(net, &at.host, at.port, endpoint.unwrap_or_else(|_| Endpoint::from_static("http://service")))
+    let endpoint = endpoint.unwrap_or_else(|_| Endpoint::from_static("http://service"));
+    connect_lazily(net, &at.host, at.port, endpoint, |io| io)
 }
 
-fn connect(net: &Arc<dyn Net>, host: &str, port: u16, endpoint: Endpoint) -> Channel {
+fn connect(
+    net: &Arc<dyn Net>,
+    host: &str,
+    port: u16,
+    endpoint: Endpoint,
+    slow_arrival: Option<LastArrival>,
+) -> Channel {
     let endpoint = endpoint
-        .http2_keep_alive_interval(Duration::from_secs(3))
-        .keep_alive_timeout(Duration::from_secs(3))
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT_OFF)
         .keep_alive_while_idle(true)
         .initial_connection_window_size(32 << 20)
         // Allows the peer to send large frames, so that large responses arrive in few pieces.
         .max_frame_size(1 << 20);
-    connect_lazily(net, host, port, endpoint)
+    connect_lazily(net, host, port, endpoint, move |io| {
+        BoxedIo::new(PingWatch::client(io, PING_INTERVAL, slow_arrival.clone()))
+    })
 }
 
-fn connect_lazily(net: &Arc<dyn Net>, host: &str, port: u16, endpoint: Endpoint) -> Channel {
+fn connect_lazily(
+    net: &Arc<dyn Net>,
+    host: &str,
+    port: u16,
+    endpoint: Endpoint,
+    wrap: impl Fn(BoxedIo) -> BoxedIo + Clone + Send + 'static,
+) -> Channel {
     let endpoint = endpoint.connect_timeout(Duration::from_secs(3)).tcp_nodelay(true);
     let net = Arc::clone(net);
     let host = host.to_owned();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let net = Arc::clone(&net);
-        let host = host.clone();
-        async move { net.connect(&host, port).await.map(TokioIo::new) }
+        let (host, wrap) = (host.clone(), wrap.clone());
+        async move { net.connect(&host, port).await.map(wrap).map(TokioIo::new) }
     }))
 }
 

@@ -11,6 +11,10 @@ pub(crate) fn invalid(message: impl Into<String>) -> v1::Error {
     v1::Error::new(ErrorCode::InvalidRequest, message)
 }
 
+pub(crate) fn unexpected_credit() -> v1::Error {
+    invalid("this stream has joined without `credit`, so the broker manages the credit")
+}
+
 /// The error of a broker that is shutting down, and has done nothing for the request.
 pub(crate) fn ending() -> v1::Error {
     v1::Error::new(ErrorCode::BrokerShuttingDown, "this broker shuts down; connect to another one")

@@ -8,6 +8,8 @@
 #![warn(missing_docs)]
 
 mod availability;
+mod decompressed;
+mod delivery_ids;
 mod error;
 mod publish;
 mod publisher;

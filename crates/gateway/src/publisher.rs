@@ -43,11 +43,14 @@ use crate::publish::stored_at;
 use crate::state::{DELIVERY_TIMEOUT, GatewayState};
 use crate::thin_client::ThinClient;
 use crate::wire;
-use stored::{Positions, SequenceCheck, StoredRange, check_sequence};
+use stored::{SequenceCheck, StoredRange, check_sequence, digest};
 
 const ID_MAX: usize = 200;
 /// The time without a request after which a session is closed. The publisher's next request opens a new one.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// A broker that dies during a request leaves its transaction open. Readers of committed records then wait for this long,
+/// unless the publisher sends another request.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
 
@@ -157,6 +160,22 @@ pub(crate) async fn publish(
     published.into_result()
 }
 
+/// Returns the last stored sequence number of a publisher, or 0. Fences its attempts at other brokers.
+pub(crate) async fn last_sequence(
+    state: &GatewayState,
+    thin_client: &ThinClient,
+    publisher_id: &str,
+    topic: &str,
+) -> Result<u64, v1::Error> {
+    check_id(publisher_id)?;
+    let key = (thin_client.publisher_name(publisher_id), topic.to_owned());
+    let slot = state.publishers.slot(&key)?;
+    let mut kept = slot.session.lock().await;
+    *kept = None;
+    let session = PublisherSession::open(state, &key, state.find_topic(topic).await?).await?;
+    Ok(kept.insert(session).stored.as_ref().map_or(0, |stored| stored.last))
+}
+
 /// The outcome of a request, as far as one session can tell.
 enum SessionOutcome {
     Stored(StoredRequest),
@@ -174,21 +193,25 @@ impl SessionOutcome {
         }
     }
 
-    fn out_of_order(request: &v1::PublishRequest, why: &str) -> Self {
+    fn out_of_order(request: &v1::PublishRequest, why: &str, outcome_unknown: bool) -> Self {
         let v1::PublishRequest { publisher_id, topic, sequence, .. } = request;
         let message = format!("sequence {sequence} of publisher {publisher_id:?} to topic {topic:?}: {why}");
-        Self::Outdated(v1::Error::new(ErrorCode::OutOfOrderSequence, message))
+        Self::Outdated(v1::Error { outcome_unknown, ..v1::Error::new(ErrorCode::OutOfOrderSequence, message) })
     }
 }
 
-fn check_request(request: &v1::PublishRequest) -> Result<(), v1::Error> {
-    let id = &request.publisher_id;
+fn check_id(id: &str) -> Result<(), v1::Error> {
     let is_plain = |c: u8| c.is_ascii_alphanumeric() || b"._-".contains(&c);
-    if id.len() > ID_MAX || !id.bytes().all(is_plain) {
+    if !(1..=ID_MAX).contains(&id.len()) || !id.bytes().all(is_plain) {
         return Err(invalid(format!(
             "a publisher_id has 1 to {ID_MAX} of a-z, A-Z, 0-9, '.', '_' and '-', not {id:?}"
         )));
     }
+    Ok(())
+}
+
+fn check_request(request: &v1::PublishRequest) -> Result<(), v1::Error> {
+    check_id(&request.publisher_id)?;
     if request.sequence == 0 || i64::try_from(request.sequence).is_err() {
         return Err(invalid(format!(
             "a publisher numbers its requests from 1 on; {} is no sequence",
@@ -225,6 +248,7 @@ impl PublisherSession {
         let client = state.client().await?.clone();
         let buffer_bytes = state.limits.publish_bytes_max;
         let config = TransactionalConfig::new(transactional_id(publisher, topic))
+            .timeout(TRANSACTION_TIMEOUT)
             .producer(ProducerConfig::default().buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT));
         // The producer is opened before the group is asked. An attempt that was cancelled may have left its
         // transaction open, and the group responds only after the end of that transaction. Opening the producer ends
@@ -244,18 +268,23 @@ impl PublisherSession {
         request: &v1::PublishRequest,
         failed_before: Option<u64>,
     ) -> (SessionOutcome, Option<Self>) {
-        let outcome = match check_sequence(self.stored.as_ref(), request.sequence, failed_before) {
+        let digest = digest(&request.records);
+        let outcome = match check_sequence(self.stored.as_ref(), request.sequence, digest, failed_before) {
             SequenceCheck::StoredBefore(positions) => {
                 SessionOutcome::Stored(StoredRequest { results: positions.results(&request.records), before: true })
             }
             SequenceCheck::Gap { expected } => {
-                SessionOutcome::out_of_order(request, &format!("the next one is {expected}"))
+                SessionOutcome::out_of_order(request, &format!("the next one is {expected}"), false)
             }
-            SequenceCheck::BelowFirst { first, expected } => {
-                let why = format!("the requests known to be stored begin at {first}; the next one is {expected}");
-                SessionOutcome::out_of_order(request, &why)
+            SequenceCheck::Used { expected } => {
+                let why = format!("other records are stored under this number; the next one is {expected}");
+                SessionOutcome::out_of_order(request, &why, false)
             }
-            SequenceCheck::Store => match self.store(key, request).await {
+            SequenceCheck::TooOld { first, expected } => {
+                let why = format!("only the requests from {first} on are remembered; the next one is {expected}");
+                SessionOutcome::out_of_order(request, &why, true)
+            }
+            SequenceCheck::Store => match self.store(key, request, digest).await {
                 Ok(results) => SessionOutcome::Stored(StoredRequest { results, before: false }),
                 Err(StoreFailure::Aborted(error)) => SessionOutcome::Failed(error),
                 Err(StoreFailure::Fenced(error)) => return (SessionOutcome::Outdated(error), None),
@@ -269,6 +298,7 @@ impl PublisherSession {
         &mut self,
         (publisher, topic): &PublisherKey,
         request: &v1::PublishRequest,
+        digest: u32,
     ) -> Result<Vec<v1::PublishResult>, StoreFailure> {
         let transaction = self.producer.begin().await?;
         let topic_ref = TopicRef::from(topic.clone());
@@ -285,16 +315,13 @@ impl PublisherSession {
             Err(failed) => {
                 let code = failed.code;
                 transaction.abort().await?;
-                let mut error = failed.into_error();
-                error.outcome_unknown = false;
+                let message = format!("no record of the request is stored: {}", failed.message);
+                let mut error = v1::Error { message, outcome_unknown: false, ..failed.into_error() };
+                error.retriable |= is_fencing(code);
                 return Err(if is_fencing(code) { StoreFailure::Fenced(error) } else { StoreFailure::Aborted(error) });
             }
         };
-        let stored = StoredRange {
-            first: self.stored.as_ref().map_or(request.sequence, |stored| stored.first),
-            last: request.sequence,
-            positions: Positions::Listed(positions.clone()),
-        };
+        let stored = StoredRange::after(self.stored.as_ref(), request.sequence, digest, positions.clone());
         let own_topic = || self.client.metadata().topic(topic).filter(|topic| topic.id == self.topic_id).cloned();
         let partitions = own_topic().and_then(|topic| NonZeroU32::new(topic.partitions.len() as u32));
         let sequence = OffsetToCommit {
@@ -320,7 +347,8 @@ impl PublisherSession {
             let message = format!("topic {topic:?} was deleted while the request was being stored");
             return Err(StoreFailure::Aborted(v1::Error::new(ErrorCode::UnknownTopic, message)));
         }
-        transaction.commit().await?;
+        // Even a fenced commit may have succeeded. A retry here would report a duplicate for the client's first attempt.
+        transaction.commit().await.map_err(|error| StoreFailure::Unknown(error.into_error()))?;
         self.stored = Some(stored);
         Ok(positions)
     }

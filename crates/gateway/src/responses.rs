@@ -7,6 +7,7 @@
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::Stream;
 use highwater_client::ErrorCode;
@@ -19,6 +20,9 @@ use crate::state::CallSlot;
 
 /// Responses that may wait for the client, besides those that HTTP/2 buffers.
 const RESPONSES_AHEAD: usize = 1;
+
+/// A stream that reads sends a response this often. Clients and proxies can then tell an idle topic from a frozen broker.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state that both sides of a stream share.
 #[derive(Default)]
@@ -70,6 +74,11 @@ impl<T> Responses<T> {
     /// Sends a response. Waits while the queue is full.
     pub async fn send(&self, response: T) -> Result<(), ClientGone> {
         self.queue.send(response).await.map_err(|_| ClientGone)
+    }
+
+    /// Returns room for a response, unless another one is still waiting for the client.
+    pub fn try_reserve(&self) -> Option<mpsc::Permit<'_, T>> {
+        self.queue.try_reserve().ok()
     }
 
     /// Waits until a response can be sent immediately.

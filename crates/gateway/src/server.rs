@@ -15,6 +15,7 @@ use highwater_client::ErrorCode;
 use highwater_proto::{status_from_error, v1};
 use prost::bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic::codegen::{Body, Service as HttpService, StdError, http};
 use tonic::server::{Grpc, NamedService};
@@ -23,9 +24,10 @@ use tonic_prost::ProstCodec;
 use tower::service_fn;
 use v1::records_server::{Records as _, RecordsServer};
 
+use crate::decompressed::LargestRequest;
 use crate::service::Service;
 
-/// The largest request of `Read`, `Subscribe` and `Work`, in bytes. These have only names, positions and offsets.
+/// The largest request that does not publish, in bytes after decompression. These have only names and positions.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -33,14 +35,16 @@ pub(crate) struct RecordsService {
     service: Arc<Service>,
     others: RecordsServer<Service>,
     message_bytes_max: usize,
-    codec: PublishCodec,
+    records_max: usize,
 }
 
 impl RecordsService {
     pub fn new(service: Service, message_bytes_max: usize, records_max: usize) -> Self {
         let service = Arc::new(service);
-        let others = RecordsServer::from_arc(Arc::clone(&service)).max_decoding_message_size(REQUEST_BYTES_MAX);
-        Self { service, others, message_bytes_max, codec: PublishCodec { records_max } }
+        let others = RecordsServer::from_arc(Arc::clone(&service))
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .accept_compressed(Gzip);
+        Self { service, others, message_bytes_max, records_max }
     }
 }
 
@@ -61,9 +65,14 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
+        let largest = LargestRequest::default();
+        if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
+            request.extensions_mut().insert(largest.clone());
+        }
+        let codec = PublishCodec { records_max: self.records_max, largest };
         let service = Arc::clone(&self.service);
-        let mut grpc = Grpc::new(self.codec).max_decoding_message_size(self.message_bytes_max);
+        let mut grpc = Grpc::new(codec).max_decoding_message_size(self.message_bytes_max).accept_compressed(Gzip);
         match request.uri().path() {
             "/highwater.v1.Records/Publish" => Box::pin(async move {
                 let publish = service_fn(move |request: Request<v1::PublishRequest>| {
@@ -84,13 +93,14 @@ where
     }
 }
 
-#[derive(Clone, Copy)]
 struct PublishCodec {
     records_max: usize,
+    largest: LargestRequest,
 }
 
 struct PublishDecoder {
     records_max: usize,
+    largest: LargestRequest,
     messages: <ProstCodec<v1::PublishResponse, v1::PublishRequest> as Codec>::Decoder,
 }
 
@@ -107,6 +117,7 @@ impl Codec for PublishCodec {
     fn decoder(&mut self) -> Self::Decoder {
         PublishDecoder {
             records_max: self.records_max,
+            largest: self.largest.clone(),
             messages: ProstCodec::<v1::PublishResponse, _>::default().decoder(),
         }
     }
@@ -117,6 +128,7 @@ impl Decoder for PublishDecoder {
     type Error = Status;
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
+        self.largest.note(message.remaining());
         // The whole message is in one chunk. If it is malformed, the decoder below reports that.
         let records = count_fields(message.chunk(), PUBLISH_REQUEST_RECORDS, &|record| {
             1 + count_fields(record, PUBLISH_RECORD_HEADERS, &|_| 1)

@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::availability::ResponseStream;
+use crate::decompressed::DecompressionShare;
 use crate::error::{ending, invalid, status};
 use crate::publish::{self, Accepted, Publishing};
-use crate::publisher::FailedRequests;
+use crate::publisher::{self, FailedRequests};
 use crate::read::Reading;
 use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
@@ -43,9 +44,11 @@ impl Service {
 impl Records for Service {
     async fn publish(&self, request: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
         let thin_client = self.state.thin_client(&request);
-        let (metadata, _, mut request) = request.into_parts();
+        let (metadata, extensions, mut request) = request.into_parts();
         publish::check(&thin_client, &request).map_err(status)?;
         let _slot = self.state.admit_call(&thin_client).map_err(status)?;
+        let mut share = DecompressionShare::of(&extensions);
+        self.state.decompressed.cover(&mut share, &thin_client).map_err(status)?;
         thin_client.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
@@ -75,9 +78,24 @@ impl Records for Service {
         }
         let (accepted, to_settle) = mpsc::channel(self.state.limits.stream_requests_max);
         let state = Arc::clone(&self.state);
-        tokio::spawn(accept_requests(state, thin_client.clone(), request.into_inner(), accepted, responses.clone()));
+        tokio::spawn(accept_requests(state, thin_client.clone(), request, accepted, responses.clone()));
         tokio::spawn(serve_requests(thin_client, to_settle, responses));
         Ok(Response::new(self.state.availability.guard_stream(out)))
+    }
+
+    async fn get_publisher(
+        &self,
+        request: Request<v1::GetPublisherRequest>,
+    ) -> Result<Response<v1::GetPublisherResponse>, Status> {
+        let thin_client = self.state.thin_client(&request);
+        let v1::GetPublisherRequest { topic, publisher_id } = request.get_ref();
+        thin_client.check_topic(Operation::Write, topic).map_err(status)?;
+        let _slot = self.state.admit_call(&thin_client).map_err(status)?;
+        thin_client.auto_create_topic(topic).await;
+        let found = Box::pin(publisher::last_sequence(&self.state, &thin_client, publisher_id, topic));
+        let found = self.state.availability.guard(found).await?;
+        let last_sequence = found.inspect_err(|error| thin_client.note_error(topic, error)).map_err(status)?;
+        Ok(Response::new(v1::GetPublisherResponse { last_sequence }))
     }
 
     type ReadStream = ResponseStream<v1::ReadResponse>;
@@ -150,13 +168,15 @@ enum PublishStep {
 async fn accept_requests(
     state: Arc<GatewayState>,
     thin_client: ThinClient,
-    mut requests: Streaming<v1::PublishRequest>,
+    call: Request<Streaming<v1::PublishRequest>>,
     taken: mpsc::Sender<PublishStep>,
     responses: Responses<v1::PublishResponse>,
 ) {
     let timeout = Duration::from_millis(state.limits.unauthorized_stream_timeout_ms);
     let deadline = Instant::now() + timeout;
     let mut failed = FailedRequests::default();
+    let mut share = DecompressionShare::of(call.extensions());
+    let mut requests = call.into_inner();
     loop {
         let request = tokio::select! {
             biased;
@@ -172,7 +192,7 @@ async fn accept_requests(
                 state.log_rejection(&thin_client, &message);
                 Err(status(v1::Error::new(ErrorCode::TopicNotAuthorized, message)))
             }
-            request = next_request(&thin_client, &mut requests) => request,
+            request = next_request(&state, &thin_client, &mut share, &mut requests) => request,
         };
         let step = match request {
             Ok(Some(request)) => {
@@ -214,11 +234,14 @@ async fn accept_with_slot(
 
 /// Returns the next request, once the client's quota allows it. Until then, HTTP/2's flow control stops the client.
 async fn next_request(
+    state: &GatewayState,
     thin_client: &ThinClient,
+    share: &mut DecompressionShare,
     requests: &mut Streaming<v1::PublishRequest>,
 ) -> Result<Option<v1::PublishRequest>, Status> {
     let request = requests.message().await?;
     if let Some(request) = &request {
+        state.decompressed.cover(share, thin_client).map_err(status)?;
         thin_client.wait_and_charge(QuotaKey::ProducerByteRate, request).await;
     }
     Ok(request)
@@ -242,12 +265,16 @@ async fn serve_requests(
 }
 
 async fn send_records(mut reading: Reading, responses: &Responses<v1::ReadResponse>) -> Result<(), v1::Error> {
-    while let Some(batch) = reading.next().await? {
-        for response in batch {
-            reading.wait_and_charge(&response).await?;
-            if responses.send(response).await.is_err() {
-                return Ok(());
+    let mut heartbeat = v1::ReadResponse { resume_token: reading.resume_token(), ..Default::default() };
+    while let Some(response) = reading.next().await? {
+        while !reading.wait_and_charge(&response).await? {
+            if let Some(room) = responses.try_reserve() {
+                room.send(heartbeat.clone());
             }
+        }
+        heartbeat.resume_token = response.resume_token.clone();
+        if responses.send(response).await.is_err() {
+            break;
         }
     }
     Ok(())

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Request;
 
+use crate::decompressed::DecompressionBudget;
 use crate::error::{IntoError as _, ending};
 use crate::publisher::Publishers;
 use crate::thin_client::{ClientControl, ThinClient};
@@ -49,6 +50,7 @@ pub(crate) struct GatewayState {
     by_all: OnceCell<Producer>,
     /// Publishers with an id.
     pub publishers: Publishers,
+    pub decompressed: DecompressionBudget,
     missing: Mutex<MissingTopics>,
     calls: FairSlots<ShareOwner>,
     streams: FairSlots<ShareOwner>,
@@ -65,6 +67,7 @@ impl GatewayState {
     ) -> Self {
         Self {
             publishers: Publishers::new(limits.publishers_max),
+            decompressed: DecompressionBudget::new(&limits),
             missing: Mutex::default(),
             calls: FairSlots::new(limits.calls_max),
             streams: FairSlots::new(limits.streams_max),
@@ -162,8 +165,7 @@ impl GatewayState {
         max: usize,
     ) -> Result<CallSlot, v1::Error> {
         self.check_serving()?;
-        let ClientIdentity { principal, address } = client.identity();
-        slots.try_acquire(ShareOwner::new(principal, *address)).ok_or_else(|| {
+        slots.try_acquire(client.share_owner()).ok_or_else(|| {
             let why = format!("this client has its share of the {max} {what} that thin clients can have open here");
             self.log_rejection(client, &why);
             v1::Error::new(ErrorCode::Throttled, format!("{why}; try another broker, or later"))

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_proto::v1;
 use highwater_security::{
-    Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, ResourceType, UsageMeter,
+    Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, ResourceType, ShareOwner, UsageMeter,
 };
 use highwater_types::{ErrorCode, GroupId, TopicName};
 use tokio::time::{sleep, timeout};
@@ -53,6 +53,10 @@ impl ThinClient {
 
     pub fn identity(&self) -> &ClientIdentity {
         &self.identity
+    }
+
+    pub fn share_owner(&self) -> ShareOwner {
+        ShareOwner::new(&self.identity.principal, self.identity.address)
     }
 
     /// Fails if the client may not read from the topic, or may not write to it.

@@ -21,7 +21,7 @@ pub(crate) fn parse_acks(number: i32) -> Result<Acks, v1::Error> {
 pub(crate) fn parse_isolation(number: i32) -> Result<IsolationLevel, v1::Error> {
     match v1::IsolationLevel::try_from(number) {
         Ok(v1::IsolationLevel::ReadUncommitted) => Ok(IsolationLevel::ReadUncommitted),
-        Ok(v1::IsolationLevel::ReadCommitted) => Ok(IsolationLevel::ReadCommitted),
+        Ok(v1::IsolationLevel::Unspecified | v1::IsolationLevel::ReadCommitted) => Ok(IsolationLevel::ReadCommitted),
         Err(_) => Err(invalid(format!("isolation_level can't be {number}"))),
     }
 }
@@ -67,13 +67,6 @@ pub(crate) fn to_read_record(record: ConsumerRecord) -> v1::ReadRecord {
 /// invalid bytes are replaced.
 fn header(header: Header) -> v1::RecordHeader {
     v1::RecordHeader { name: header.name_str().into_owned(), value: header.value }
-}
-
-/// The approximate size of a record in a response, in bytes.
-pub(crate) fn size_of_record(record: &v1::ReadRecord) -> usize {
-    let length = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, |part| part.len());
-    let headers: usize = record.headers.iter().map(|header| header.name.len() + length(&header.value) + 8).sum();
-    length(&record.key) + length(&record.value) + headers + record.topic.len() + 60
 }
 
 /// Parses a topic id that a client has copied from a record. `None` if it is empty.
@@ -144,6 +137,6 @@ mod tests {
     fn unspecified_acks_mean_all_replicas_and_unknown_values_are_rejected() {
         assert_eq!(parse_acks(0), Ok(Acks::All));
         assert_eq!(parse_acks(v1::Acks::None.into()), Ok(Acks::None));
-        assert!(parse_acks(4).is_err() && parse_isolation(2).is_err());
+        assert!(parse_acks(4).is_err() && parse_isolation(3).is_err());
     }
 }

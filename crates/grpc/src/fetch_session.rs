@@ -343,7 +343,9 @@ fn rejection(request_id: u64, error: v1::Error) -> VectoredMessage {
 /// Decodes an isolation level. Rejects one that this version does not know.
 pub(crate) fn isolation(level: i32) -> Result<IsolationLevel, v1::Error> {
     match v1::IsolationLevel::try_from(level) {
-        Ok(v1::IsolationLevel::ReadUncommitted) => Ok(IsolationLevel::ReadUncommitted),
+        Ok(v1::IsolationLevel::Unspecified | v1::IsolationLevel::ReadUncommitted) => {
+            Ok(IsolationLevel::ReadUncommitted)
+        }
         Ok(v1::IsolationLevel::ReadCommitted) => Ok(IsolationLevel::ReadCommitted),
         Err(_) => Err(invalid(format!("the isolation level can't be {level}"))),
     }

@@ -8,6 +8,7 @@ mod admin_check;
 mod admin_wire;
 mod backups;
 mod budget_wait;
+mod by_encoding;
 mod caller;
 mod cluster_configs;
 mod coordinator;

@@ -18,9 +18,11 @@ use highwater_proto::v1::insight_server::InsightServer;
 use highwater_proto::v1::metadata_server::MetadataServer;
 use highwater_proto::v1::mirrors_server::MirrorsServer;
 use highwater_proto::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 
 use super::admin::AdminService;
+use super::by_encoding::ByEncoding;
 use super::cluster_configs::ClusterConfigsService;
 use super::coordinator::CoordinatorService;
 use super::data::DataService;
@@ -34,6 +36,9 @@ use super::queues::QueuesService;
 use super::reports::ReportsService;
 use super::share_partitions::SharePartitionsService;
 use crate::backups::{BackupsService, GroupBackupsService};
+
+/// The largest compressed request to the service `Admin`, after decompression.
+const DECOMPRESSED_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the services for clients.
 pub fn client_routes(parts: &BrokerParts, api: &BrokerApi, mirrors: &Arc<MirrorService>, health: &Health) -> Routes {
@@ -73,11 +78,15 @@ pub fn node_routes(
 fn shared_services(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
     let BrokerApi { link, admin, coordinator, insight, access, quotas, clock, .. } = api;
     let admin = AdminService::new(Arc::clone(admin), Arc::clone(insight), Arc::clone(quotas), clock.clone());
+    let admin = AdminServer::new(admin);
     let coordinator = CoordinatorService::new(Arc::clone(coordinator));
     let metadata = MetadataService::new(link.clone(), Arc::clone(access), api.config.kafka.auto_create_topics);
     Routes::new(DataService::new(parts))
         .add_service(MetadataServer::new(metadata))
-        .add_service(AdminServer::new(admin).max_decoding_message_size(MESSAGE_SIZE_MAX))
+        .add_service(ByEncoding {
+            plain: admin.clone().max_decoding_message_size(MESSAGE_SIZE_MAX),
+            compressed: admin.accept_compressed(Gzip).max_decoding_message_size(DECOMPRESSED_BYTES_MAX),
+        })
         .add_service(CoordinatorServer::new(coordinator).max_decoding_message_size(MESSAGE_SIZE_MAX))
         .add_service(QueuesService::new(parts, api))
         .add_service(InsightServer::new(InsightService(Arc::clone(insight))))

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use highwater_broker::BrokerParts;
 use highwater_broker::authentication::Authentication;
+use highwater_env::{PING_TIMEOUT_OFF, PingWatch};
 use highwater_settings::Limits;
 use highwater_transport::{ConnectionInfo, GrpcConnections, GuardedIo};
 use tokio::sync::mpsc;
@@ -70,8 +71,9 @@ where
     <L::Service as Service<http::Request<Body>>>::Future: Send,
     <L::Service as Service<http::Request<Body>>>::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
-    let connections = ReceiverStream::new(connections).map(Ok::<_, std::convert::Infallible>);
     let keepalive = Duration::from_millis(limits.keepalive_ms);
+    let watch = move |io| Ok::<_, std::convert::Infallible>(PingWatch::server(io, keepalive));
+    let connections = ReceiverStream::new(connections).map(watch);
     let mut server = Server::builder()
         .layer(layer)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -80,7 +82,7 @@ where
         .max_concurrent_streams(limits.streams_per_connection_max)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(keepalive))
-        .http2_keepalive_timeout(Some(keepalive));
+        .http2_keepalive_timeout(Some(PING_TIMEOUT_OFF));
     let router = server.add_routes(routes);
     tokio::spawn(async move {
         let stopped = stop.cancelled_owned();

@@ -1,4 +1,4 @@
-//! The gRPC API: code generated from `/proto`, and conversions between its messages and the types of
+//! The gRPC API: code that `just generate` creates from `/proto`, and conversions between its messages and the types of
 //! [`highwater_types`], [`highwater_security`] and [`highwater_views`].
 //!
 //! Clients use [`v1`]. Brokers and controllers call each other by [`internal`]. Error codes are mapped to gRPC
@@ -23,15 +23,15 @@ mod views;
 #[allow(clippy::all, clippy::unwrap_used, missing_docs)]
 mod generated {
     pub mod v1 {
-        tonic::include_proto!("highwater.v1");
+        include!("generated/highwater.v1.rs");
     }
     pub mod internal {
         pub mod v1 {
-            tonic::include_proto!("highwater.internal.v1");
+            include!("generated/highwater.internal.v1.rs");
         }
     }
     pub mod otlp {
-        tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
+        include!("generated/opentelemetry.proto.collector.trace.v1.rs");
     }
 }
 
@@ -49,10 +49,10 @@ pub use ids::{PartitionKey, topic_id_bytes};
 pub use inbound::Inbound;
 
 /// The descriptors of the services for clients, which gRPC reflection serves.
-pub const CLIENT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/highwater_descriptors.bin"));
+pub const CLIENT_DESCRIPTORS: &[u8] = include_bytes!("generated/highwater_descriptors.bin");
 
 /// The sorted names of the methods of all services for clients, as in `ListOffsets`.
-pub const CLIENT_METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/client_methods.rs"));
+pub const CLIENT_METHODS: &[&str] = include!("generated/client_methods.rs");
 
 /// The largest gRPC message that is accepted, in bytes: the largest `max.message.bytes` (64 MiB), and 1 MiB for
 /// the rest of the message.

@@ -116,7 +116,11 @@ pub(super) fn publish(target: &Target, bytes: usize) -> PublishRequest {
 }
 
 fn subscribe(target: &Target) -> SubscribeRequest {
-    let join = message!(SubscribeJoin { group_id: GROUP_WITH_MEMBERS.into(), topics: vec![target.topic.into()] });
+    let join = message!(SubscribeJoin {
+        group_id: GROUP_WITH_MEMBERS.into(),
+        credit: Some(0),
+        topics: vec![target.topic.into()]
+    });
     SubscribeRequest { request: Some(subscribe_request::Request::Join(join)) }
 }
 
@@ -124,7 +128,8 @@ fn subscribe(target: &Target) -> SubscribeRequest {
 const QUEUE_WITH_WORKERS: &str = "packing";
 
 fn work(target: &Target) -> WorkRequest {
-    let join = message!(WorkJoin { group_id: QUEUE_WITH_WORKERS.into(), topics: vec![target.topic.into()] });
+    let join =
+        message!(WorkJoin { group_id: QUEUE_WITH_WORKERS.into(), credit: Some(0), topics: vec![target.topic.into()] });
     WorkRequest { request: Some(work_request::Request::Join(join)) }
 }
 
@@ -150,10 +155,12 @@ fn records() -> Vec<Row> {
         }).needs(&[describe_topic]),
         grpc!(RecordsClient.publish, |target| publish(&target, 1)).needs(&[write]),
         grpc!(RecordsClient.publish_stream, |target| only(publish(&target, 1)), first).needs(&[write]),
+        grpc!(RecordsClient.get_publisher, |target| {
+            GetPublisherRequest { topic: target.topic.into(), publisher_id: "shop".into() }
+        }).needs(&[write]),
         grpc!(RecordsClient.read, |target| message!(ReadRequest { topic: target.topic.into() }), first).needs(&[read]),
         grpc!(RecordsClient.subscribe, |target| only(subscribe(&target)), first)
             .needs(&[Requirement(Read, ResourceType::Group, GROUP_WITH_MEMBERS), read]),
-        // A worker without credit gets no response, so this stream ends after its request.
         grpc!(RecordsClient.work, |target| stream::iter([work(&target)]), first)
             .needs(&[Requirement(Read, ResourceType::Group, QUEUE_WITH_WORKERS), read]),
     ]

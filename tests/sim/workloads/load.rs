@@ -16,8 +16,8 @@ use highwater_testkit::workloads::{BackgroundTask, leavers, retention, shape, ta
 
 use super::mix::Workload;
 use super::{
-    ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, HASTY, HASTY_DELIVERY, HELD, LEDGER, PARTITIONS, RETAINED, TABLE, THIN,
-    TOPIC, TRIMS, Workloads, numbers, patient_producer, pipelines,
+    ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, HASTY, HASTY_DELIVERY, HELD, LAGGARDS, LEDGER, PARTITIONS, RETAINED,
+    TABLE, THIN, TOPIC, TRIMS, Workloads, numbers, patient_producer, pipelines,
 };
 use crate::cluster::{self, PORT};
 
@@ -145,12 +145,19 @@ impl Workloads {
                     .map(str::to_owned)
                     .collect(),
                 starts_at_latest: self.subscribers_start_at_latest(),
+                is_slow: false,
                 rng: self.rng(&format!("subscriber {first_reader}")),
                 is_load_over: self.stop.subscribe(),
                 first_reader,
             };
             for first_reader in numbers::SUBSCRIBERS {
                 load.subscribers.push(BackgroundTask::start(|stopping| subscriber(first_reader).subscribe(stopping)));
+            }
+            for first_reader in numbers::LAGGARDS {
+                let (group, topics) = (LAGGARDS.into(), vec![TOPIC.to_owned()]);
+                let slow =
+                    Subscriber { group, topics, starts_at_latest: false, is_slow: true, ..subscriber(first_reader) };
+                load.subscribers.push(BackgroundTask::start(|stopping| slow.subscribe(stopping)));
             }
             load.others.push(BackgroundTask::start(|stopping| {
                 subscriber(numbers::RUST_SUBSCRIBER).run_rust_members(stopping)

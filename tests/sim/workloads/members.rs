@@ -81,7 +81,13 @@ impl Members {
     /// Waits until the group has read every acknowledged record, and stops its members.
     pub async fn stop_after_all_is_read(&self, patience: Duration) -> Fallible<()> {
         let readers = FIRST_MEMBER_READER..u32::MAX;
-        let subscription = Subscription { group: GROUP.into(), topic: TOPIC.into(), readers, starts_at_latest: false };
+        let subscription = Subscription {
+            group: GROUP.into(),
+            topic: TOPIC.into(),
+            readers,
+            starts_at_latest: false,
+            leaves_in_order: false,
+        };
         members::all_is_read(&self.history, subscription, patience).await?;
         self.stop.send_replace(true);
         Ok(())

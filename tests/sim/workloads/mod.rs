@@ -57,6 +57,8 @@ const RETAINED: &str = "retained";
 const THIN: &str = "thin";
 /// A group of thin clients.
 const AUDIENCE: &str = "audience";
+/// The group of the thin subscribers that are slower than the writers.
+const LAGGARDS: &str = "laggards";
 /// A topic to which a user may write at times.
 const VAULT: &str = "vault";
 /// A topic whose replicas do not fsync before they acknowledge.
@@ -126,6 +128,7 @@ mod numbers {
     /// Each topic has a reader of old records, from this number on.
     pub const REPLAYERS: u32 = 20;
     /// Each subscriber uses its number and as many after it as it needs.
+    pub const LAGGARDS: [u32; 2] = [2_000, 3_000];
     pub const SUBSCRIBERS: [u32; 2] = [4_000, 6_000];
     pub const RUST_SUBSCRIBER: u32 = 8_000;
     pub const REREADER: u32 = 101;
@@ -387,8 +390,17 @@ impl Workloads {
             topic: TOPIC.into(),
             readers: numbers::SUBSCRIBERS[0]..FIRST_MEMBER_READER,
             starts_at_latest: self.subscribers_start_at_latest(),
+            leaves_in_order: false,
         };
-        all_is_read(&self.history, subscription, PATIENCE).await
+        let laggards = Subscription {
+            group: LAGGARDS.into(),
+            topic: TOPIC.into(),
+            readers: numbers::LAGGARDS[0]..numbers::SUBSCRIBERS[0],
+            starts_at_latest: false,
+            leaves_in_order: true,
+        };
+        all_is_read(&self.history, subscription, PATIENCE).await?;
+        all_is_read(&self.history, laggards, PATIENCE).await
     }
 
     async fn read_everything(&self, client: &Client, targets: &ProbeTargets) -> Fallible<()> {

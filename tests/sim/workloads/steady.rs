@@ -178,12 +178,13 @@ impl Workloads {
             group: format!("{STEADY}-{home}").into(),
             topics: vec![STEADY.to_owned()],
             starts_at_latest: false,
+            is_slow: false,
             rng: self.rng(&format!("subscriber {reader}")),
             // After the load, a subscriber reads as fast as it can and keeps its stream.
             is_load_over: watch::channel(true).1,
             first_reader: reader + 1,
         };
-        let reader = ThinReader { net, brokers, history, reader, topic: STEADY.into(), partitions: PARTITIONS };
+        let reader = ThinReader { net, brokers, history, reader, topic: STEADY.into() };
         [
             BackgroundTask::start(|stopping| publisher.publish(PACE, stopping)),
             BackgroundTask::start(|stopping| subscriber.subscribe(stopping)),

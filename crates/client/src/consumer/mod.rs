@@ -22,7 +22,7 @@ pub use group::{
     Assignor, CommittedOffset, GroupCommitter, GroupConfig, GroupConsumer, GroupMetadata, NoListener, OffsetToCommit,
     RebalanceListener, Subscription,
 };
-pub use record::{ConsumerRecord, Position, StartAt};
+pub use record::{ConsumerRecord, PartitionProgress, PollLimit, Position, StartAt};
 pub use stall::{StallTimeout, StalledPartition};
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use highwater_record::{BatchError, Records};
+use highwater_record::{BatchError, Record, Records};
 use highwater_types::{LeaderEpoch, PartitionId, TopicId, TopicName, TopicPartition};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
@@ -70,6 +70,8 @@ struct CurrentBatch {
     next: Position,
     end: Position,
     records: Records,
+    /// The next record, if it did not fit into the last poll.
+    held_back: Option<ConsumerRecord>,
 }
 
 impl Drop for Consumer {
@@ -140,11 +142,38 @@ impl Consumer {
             let topic = start::find_topic(&self.shared.client, name.as_ref()).await?;
             topics.insert(topic.id, topic);
         }
-        let all = topics.values().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition.id)));
-        let starts = all.map(|(topic, partition)| StartPoint { topic: Arc::clone(topic), partition, at }).collect();
+        self.follow_topics(topics.into_values().collect(), |_| at).await
+    }
+
+    /// Reads all partitions of a topic, like [`assign_topic`](Self::assign_topic). Those that are not in `starts` are
+    /// read from their beginning. Fails if the topic does not have all partitions in `starts`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the previous assignment stays.
+    pub async fn resume_topic(
+        &mut self,
+        topic: &str,
+        starts: &BTreeMap<PartitionId, StartAt>,
+    ) -> Result<(), ConsumeError> {
+        let last = starts.keys().next_back().copied().unwrap_or(PartitionId::new(0));
+        let topic = start::find_topic_with(&self.shared.client, topic, last).await?;
+        self.follow_topics(vec![topic], |partition| starts.get(&partition).copied().unwrap_or(StartAt::Beginning)).await
+    }
+
+    async fn follow_topics(
+        &mut self,
+        topics: Vec<Arc<TopicMetadata>>,
+        start_of: impl Fn(PartitionId) -> StartAt,
+    ) -> Result<(), ConsumeError> {
+        let mut starts = Vec::new();
+        for topic in &topics {
+            let start = |partition| StartPoint { topic: Arc::clone(topic), partition, at: start_of(partition) };
+            starts.extend(topic.partitions.iter().map(|partition| start(partition.id)));
+        }
         self.replace_assignment(starts).await?;
         let mut assignment = self.shared.lock();
-        topics.values().for_each(|topic| assignment.follow_topic(topic));
+        topics.iter().for_each(|topic| assignment.follow_topic(topic));
         drop(assignment);
         self.shared.attention.notify_one();
         Ok(())
@@ -240,10 +269,23 @@ impl Consumer {
     pub fn position(&self, topic: &str, partition: impl Into<PartitionNumber>) -> Option<Position> {
         let assignment = self.shared.lock();
         let found = assignment.find(topic, partition.into().0).filter(|found| found.unresolved_start.is_none())?;
-        match &self.current {
-            Some(current) if current.id == found.id => Some(current.next),
-            _ => Some(found.position()),
-        }
+        Some(self.position_in(found))
+    }
+
+    /// Returns the progress in each assigned partition whose start is known, in the order of the ids.
+    pub fn progress(&self) -> Vec<PartitionProgress> {
+        let describe = |partition: &PartitionFetch| {
+            let position = self.position_in(partition);
+            let before_poll = self.before_last_poll.get(&partition.id).copied().unwrap_or(position);
+            let topic = partition.topic.clone();
+            PartitionProgress { topic, id: partition.id, before_poll, position, last_commit: None }
+        };
+        self.shared.lock().iter().filter(|partition| partition.unresolved_start.is_none()).map(describe).collect()
+    }
+
+    fn position_in(&self, partition: &PartitionFetch) -> Position {
+        let current = self.current.as_ref().filter(|current| current.id == partition.id);
+        current.map_or_else(|| partition.position(), |current| current.next)
     }
 
     /// Returns the partitions whose fetches are retried without progress, except paused ones that have a leader. Short
@@ -261,17 +303,30 @@ impl Consumer {
     ///
     /// This method is cancel safe. If the future is dropped, no record and no error is lost.
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumerRecord>, ConsumeError> {
-        // An application that polls in a loop must not keep the fetchers from running in a single-threaded runtime.
-        consume_budget().await;
-        self.poll_until(from_now(wait), self.shared.config.poll_records_max).await
+        self.poll_at_most(wait, PollLimit::records(self.shared.config.poll_records_max)).await
     }
 
-    /// Waits for at most `max` records. Each turn of the loop returns or waits, so it can't spin.
-    async fn poll_until(&mut self, deadline: Instant, max: usize) -> Result<Vec<ConsumerRecord>, ConsumeError> {
+    /// Does the same as [`poll`](Self::poll), with this limit instead of `poll_records_max`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, no record and no error is lost.
+    pub async fn poll_at_most(
+        &mut self,
+        wait: Duration,
+        limit: PollLimit,
+    ) -> Result<Vec<ConsumerRecord>, ConsumeError> {
+        // An application that polls in a loop must not keep the fetchers from running in a single-threaded runtime.
+        consume_budget().await;
+        self.poll_until(from_now(wait), limit).await
+    }
+
+    /// Waits for records. Each turn of the loop returns or waits, so it can't spin.
+    async fn poll_until(&mut self, deadline: Instant, limit: PollLimit) -> Result<Vec<ConsumerRecord>, ConsumeError> {
         self.before_last_poll.clear();
         loop {
             self.check_errors()?;
-            let records = self.take_records(max.max(1));
+            let records = self.take_records(limit);
             if !records.is_empty() {
                 return Ok(records);
             }
@@ -309,18 +364,14 @@ impl Consumer {
 
     /// Returns all assigned partitions with their positions.
     fn positions(&self) -> Vec<(TopicPartition, TopicName, Position)> {
-        let current = self.current.as_ref().map(|current| (current.id, current.next));
-        let at = |partition: &PartitionFetch| match current {
-            Some((id, next)) if id == partition.id => next,
-            _ => partition.position(),
-        };
-        self.shared.lock().iter().map(|partition| (partition.id, partition.topic.clone(), at(partition))).collect()
+        let describe = |found: &PartitionFetch| (found.id, found.topic.clone(), self.position_in(found));
+        self.shared.lock().iter().map(describe).collect()
     }
 
-    /// Takes at most `max` of the records that were fetched.
-    fn take_records(&mut self, max: usize) -> Vec<ConsumerRecord> {
+    /// Takes records that were fetched, until the limit is reached.
+    fn take_records(&mut self, mut limit: PollLimit) -> Vec<ConsumerRecord> {
         let mut out = Vec::new();
-        while out.len() < max {
+        while !limit.is_reached() {
             if self.current.is_none() {
                 let Some(batch) = self.shared.lock().take_batch(&self.shared.config) else { break };
                 match CurrentBatch::new(&batch, self.shared.config.decompressed_bytes_max) {
@@ -330,7 +381,7 @@ impl Consumer {
             }
             let Some(current) = &mut self.current else { continue };
             self.before_last_poll.entry(current.id).or_insert(current.next);
-            match current.take_records_into(max, &mut out) {
+            match current.take_records_into(&mut limit, &mut out) {
                 Ok(true) => {}
                 Ok(false) => self.current = None,
                 Err(error) => {
@@ -365,33 +416,45 @@ impl CurrentBatch {
             next: batch.fetched.from,
             end: Position { offset: header.next_offset(), leader_epoch: header.leader_epoch },
             records,
+            held_back: None,
         }))
     }
 
-    /// Takes records until `out` has `max`. Returns false if the batch has no more.
-    fn take_records_into(&mut self, max: usize, out: &mut Vec<ConsumerRecord>) -> Result<bool, BatchError> {
-        while out.len() < max {
-            let Some(record) = self.records.next() else {
+    /// Takes records until the limit is reached. Returns false if the batch has no more.
+    fn take_records_into(&mut self, limit: &mut PollLimit, out: &mut Vec<ConsumerRecord>) -> Result<bool, BatchError> {
+        // The batch ends with its last record, so that the position passes the markers behind it.
+        while !limit.is_reached() || self.next.offset == self.end.offset {
+            let Some(record) = self.next_record()? else {
                 self.next = self.end;
                 return Ok(false);
             };
-            let record = record?;
-            if record.offset < self.next.offset {
-                continue;
+            if !limit.admit(&record, out.is_empty()) {
+                self.held_back = Some(record);
+                break;
             }
             self.next = Position { offset: record.offset.next(), leader_epoch: self.leader_epoch };
-            out.push(ConsumerRecord {
-                topic: self.topic.clone(),
-                topic_id: self.id.topic,
-                partition: self.id.partition,
-                offset: record.offset,
-                leader_epoch: self.leader_epoch,
-                timestamp: record.timestamp,
-                key: record.key,
-                value: record.value,
-                headers: record.headers,
-            });
+            out.push(record);
         }
         Ok(true)
+    }
+
+    /// Returns the next record from the position on.
+    fn next_record(&mut self) -> Result<Option<ConsumerRecord>, BatchError> {
+        if self.held_back.is_some() {
+            return Ok(self.held_back.take());
+        }
+        let is_due =
+            |record: &Result<Record, _>| record.as_ref().map_or(true, |found| found.offset >= self.next.offset);
+        Ok(self.records.find(is_due).transpose()?.map(|record| ConsumerRecord {
+            topic: self.topic.clone(),
+            topic_id: self.id.topic,
+            partition: self.id.partition,
+            offset: record.offset,
+            leader_epoch: self.leader_epoch,
+            timestamp: record.timestamp,
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+        }))
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use highwater_record::Header;
-use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicName};
+use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicName, TopicPartition};
 
 /// A record that was read.
 ///
@@ -30,6 +30,58 @@ pub struct ConsumerRecord {
     pub value: Option<Bytes>,
     /// The headers, in the producer's order.
     pub headers: Vec<Header>,
+}
+
+impl ConsumerRecord {
+    /// Returns about how many bytes the record takes in a message: its content, and a constant for each other field.
+    pub(crate) fn size(&self) -> usize {
+        let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
+        let headers: usize = self.headers.iter().map(|header| header.name.len() + length(&header.value) + 8).sum();
+        length(&self.key) + length(&self.value) + headers + self.topic.as_str().len() + 60
+    }
+}
+
+/// Limits the records that one poll returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PollLimit {
+    /// The most records. With 0, a poll only reports errors, and keeps a member in its group.
+    pub records: usize,
+    /// About the most bytes, after decompression. A larger record is returned alone.
+    pub bytes: usize,
+}
+
+impl PollLimit {
+    /// Limits only the number of records, to at least one.
+    pub(crate) fn records(max: usize) -> Self {
+        Self { records: max.max(1), bytes: usize::MAX }
+    }
+
+    pub(crate) fn is_reached(self) -> bool {
+        self.records == 0 || self.bytes == 0
+    }
+
+    /// Returns whether the record fits, and deducts it. After one that does not fit, the limit is reached.
+    pub(crate) fn admit(&mut self, record: &ConsumerRecord, is_first: bool) -> bool {
+        let left = self.bytes.checked_sub(record.size());
+        *self = Self { records: self.records.saturating_sub(1), bytes: left.unwrap_or(0) };
+        left.is_some() || is_first
+    }
+}
+
+/// How far a consumer has come in one of its partitions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionProgress {
+    /// The topic.
+    pub topic: TopicName,
+    /// The topic's id, and the partition.
+    pub id: TopicPartition,
+    /// The position before the records that the last poll has returned. Equals `position` if it has returned none.
+    pub before_poll: Position,
+    /// The position after all records that were returned. It also passes transaction markers and aborted records.
+    pub position: Position,
+    /// The offset at which a member of a group has begun, or which it has last tried to commit. `None` if the group has
+    /// no offset, or if there is no group.
+    pub last_commit: Option<Offset>,
 }
 
 /// A position in a partition: where reading goes on.

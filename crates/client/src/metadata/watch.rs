@@ -13,7 +13,7 @@ use highwater_env::{Env, RejectionWatch, TlsRejection};
 use highwater_proto::{MESSAGE_SIZE_MAX, error_from_status, v1};
 use highwater_types::{ErrorCode, innermost_cause};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Status, Streaming};
 use v1::metadata_client::MetadataClient;
 
@@ -23,7 +23,7 @@ use crate::metadata::ClusterMetadata;
 
 /// A stream is kept for at least this long, even if its metadata seems to be stale.
 const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
-/// The time that a broker has for each message of its first update.
+/// The time for which a broker may be silent until its first update is complete.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const RETRY_WAIT: Duration = Duration::from_millis(50);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -195,25 +195,34 @@ async fn open_stream(
     let net = RejectionWatch::new(Arc::clone(&connector.env.net));
     let env = Env { net: Arc::new(net.clone()), ..connector.env.clone() };
     let connector = Connector { env, ..connector.clone() };
-    let silent = |_| Status::deadline_exceeded(format!("no response within {SILENCE_MAX:?}"));
+    // The stream has a connection of its own. A connection that is stuck with data must not hold up the news of a new
+    // leader.
+    let channel = connector.channel(address).tracking();
     let opening = async {
-        // The stream has a connection of its own. A connection that is stuck with data must not hold up the news of a
-        // new leader.
-        let mut client = MetadataClient::new(connector.channel(address)).max_decoding_message_size(MESSAGE_SIZE_MAX);
-        let mut deadline = Instant::now() + SILENCE_MAX;
-        let call = client.watch_metadata(v1::WatchMetadataRequest::default());
-        let messages = timeout_at(deadline, call).await.map_err(silent)??.into_inner();
+        let mut client = MetadataClient::new(channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX);
+        let messages = client.watch_metadata(v1::WatchMetadataRequest::default()).await?.into_inner();
         let mut stream = UpdateStream { messages, partial: None };
         loop {
-            let message = timeout_at(deadline, stream.messages.message()).await.map_err(silent)??;
+            let message = stream.messages.message().await?;
             let message = message.ok_or_else(|| Status::unavailable("the broker has no metadata yet"))?;
             if let Some(first) = stream.assemble(message) {
                 return Ok((first, stream));
             }
-            deadline = Instant::now() + SILENCE_MAX;
         }
     };
-    opening.await.map_err(|status| (status, net.rejection().cloned()))
+    let deadline = || channel.last_arrival() + SILENCE_MAX;
+    let silence = async {
+        while Instant::now() < deadline() {
+            sleep_until(deadline()).await;
+        }
+        Status::deadline_exceeded(format!("no response within {SILENCE_MAX:?}"))
+    };
+    let opened = tokio::select! {
+        biased;
+        opened = opening => opened,
+        status = silence => Err(status),
+    };
+    opened.map_err(|status| (status, net.rejection().cloned()))
 }
 
 fn apply_update(image: &watch::Sender<Arc<ClusterMetadata>>, update: &v1::MetadataUpdate) {

@@ -92,6 +92,11 @@ impl QueueDelivery {
         self.finish(AcknowledgeType::ReleaseAfter(delay.min(RELEASE_DELAY_MAX)))
     }
 
+    /// Gives back a record on which no work has begun. It is available immediately, and this delivery does not count.
+    pub fn refund(self) -> Confirmation {
+        self.finish(AcknowledgeType::Refund)
+    }
+
     /// Says that the record can't be processed. It becomes a dead letter if the group has a topic for them.
     pub fn reject(self) -> Confirmation {
         self.finish(AcknowledgeType::Reject)

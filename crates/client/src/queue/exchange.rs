@@ -16,7 +16,7 @@ use crate::{AcknowledgeError, ConsumeError, StalledPartition};
 pub(super) struct Decision {
     pub lock: Lock,
     pub kind: AcknowledgeType,
-    /// `None` for a delivery that was dropped or is refunded.
+    /// `None` if nobody waits for the result.
     pub reply: Option<oneshot::Sender<Result<(), AcknowledgeError>>>,
 }
 

@@ -18,8 +18,8 @@ use crate::channels::StreamChannel;
 use crate::queue::partition::Ack;
 use crate::queue::turns::Turn;
 
-/// The session ends if a response takes so much longer than its request may wait for records. A leader itself waits
-/// for the coordinator for up to 5 s.
+/// The session ends if its stream is silent for so much longer than a request may wait for records. A leader itself
+/// waits for the coordinator for up to 5 s.
 const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) struct Session {
@@ -33,7 +33,7 @@ pub(super) struct Session {
     // Unbounded, but the stream ends after `RESPONSE_GRACE` if the broker takes no requests.
     requests: mpsc::UnboundedSender<v1::ShareRequest>,
     responses: BoxStream<'static, Result<v1::ShareResponse, Status>>,
-    _channel: StreamChannel,
+    connection: StreamChannel,
 }
 
 pub(super) struct SentFetch {
@@ -61,7 +61,7 @@ impl Session {
         let responses = futures::stream::once(opening).try_flatten().boxed();
         let number = open.number;
         let open = Some(open);
-        Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, _channel: channel }
+        Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, connection: channel }
     }
 
     pub fn send(&mut self, request: v1::ShareRequest) {
@@ -81,7 +81,7 @@ impl Session {
     pub fn deadline(&self) -> Option<Instant> {
         let fetch = self.fetch.as_ref().map(|fetch| fetch.sent_at + fetch.turn.wait);
         let acks = self.acks.values().next().map(|acks| acks.sent_at);
-        fetch.into_iter().chain(acks).min().map(|due| due + RESPONSE_GRACE)
+        fetch.into_iter().chain(acks).min().map(|due| due.max(self.connection.channel.last_arrival()) + RESPONSE_GRACE)
     }
 
     /// Releases the session's records, and waits until the stream ends.

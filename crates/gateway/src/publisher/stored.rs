@@ -6,23 +6,29 @@
 //! |---|---|
 //! | `0:17:1790 2:5:1790` | partition, offset and timestamp of each record of the last request |
 //! | `partitions=6` | that list is too long; the records' keys were hashed to 6 partitions |
-//! | `first=4 `, before either | the first request had the number 4; without this, it had the number 1 |
+//! | `digests=1a2b3c4d5e6f7a8b `, before either | the digests of the last requests, oldest first, in 8 digits each |
 
 use std::num::NonZeroU32;
 
+use crc32c::crc32c_append;
 use highwater_proto::v1;
 use highwater_record::partition_for_key;
+use highwater_types::TraceParent;
 
-/// The coordinator accepts 4096 bytes of metadata with a committed offset. This leaves room for `first=`.
-const POSITIONS_BYTES_MAX: usize = 4000;
+/// The number of requests whose repetition is recognized.
+const DIGESTS_MAX: usize = 64;
+const DIGEST_DIGITS: usize = 8;
+/// The coordinator accepts 4096 bytes of metadata with a committed offset. This leaves room for the digests.
+const POSITIONS_BYTES_MAX: usize = 4080 - DIGESTS_MAX * DIGEST_DIGITS;
 
-/// The requests that are stored: all from `first` to `last`.
+/// The last requests that are stored.
 #[derive(Debug, PartialEq)]
 pub(super) struct StoredRange {
-    pub first: u64,
     pub last: u64,
+    /// The digests of the requests up to `last`, oldest first.
+    digests: Vec<u32>,
     /// The positions of the last request's records.
-    pub positions: Positions,
+    positions: Positions,
 }
 
 /// The positions of a request's records, as far as they are known.
@@ -41,38 +47,70 @@ pub(super) enum SequenceCheck<'a> {
     Gap {
         expected: u64,
     },
-    /// The request is not known to be stored, and storing it now would break the order.
-    BelowFirst {
+    /// Other records are stored under this number.
+    Used {
+        expected: u64,
+    },
+    /// It is not known what is stored under this number.
+    TooOld {
         first: u64,
         expected: u64,
     },
+}
+
+/// Returns the CRC-32C of the records. It leaves out the context of a trace, which can change with each attempt.
+pub(super) fn digest(records: &[v1::PublishRecord]) -> u32 {
+    let add = |crc, part: Option<&[u8]>| {
+        let length = part.map_or(u64::MAX, |part| part.len() as u64);
+        crc32c_append(crc32c_append(crc, &length.to_le_bytes()), part.unwrap_or_default())
+    };
+    records.iter().fold(0, |mut crc, record| {
+        crc = add(add(crc, record.key.as_deref()), record.value.as_deref());
+        crc = add(crc, record.timestamp_ms.map(i64::to_le_bytes).as_ref().map(|bytes| &bytes[..]));
+        crc = add(crc, record.partition.map(u32::to_le_bytes).as_ref().map(|bytes| &bytes[..]));
+        let headers = record.headers.iter().filter(|header| header.name != TraceParent::HEADER);
+        headers.fold(crc, |crc, header| add(add(crc, Some(header.name.as_bytes())), header.value.as_deref()))
+    })
 }
 
 /// Decides what to do with a request. `failed_before` is a request that the publisher has sent earlier, in vain.
 pub(super) fn check_sequence(
     stored: Option<&StoredRange>,
     sequence: u64,
+    digest: u32,
     failed_before: Option<u64>,
 ) -> SequenceCheck<'_> {
     let expected = stored.map(|stored| stored.last + 1).or(failed_before).unwrap_or(sequence);
-    match stored {
-        _ if sequence > expected => SequenceCheck::Gap { expected },
-        Some(stored) if sequence < stored.first => SequenceCheck::BelowFirst { first: stored.first, expected },
-        Some(stored) if sequence < stored.last => SequenceCheck::StoredBefore(&Positions::Unknown),
-        Some(stored) if sequence == stored.last => SequenceCheck::StoredBefore(&stored.positions),
-        Some(_) | None => SequenceCheck::Store,
+    let Some(stored) = stored.filter(|stored| sequence <= stored.last) else {
+        return if sequence > expected { SequenceCheck::Gap { expected } } else { SequenceCheck::Store };
+    };
+    let first = expected.saturating_sub(stored.digests.len() as u64);
+    match sequence.checked_sub(first).map(|index| stored.digests[index as usize]) {
+        None => SequenceCheck::TooOld { first, expected },
+        Some(known) if known != digest => SequenceCheck::Used { expected },
+        Some(_) if sequence == stored.last => SequenceCheck::StoredBefore(&stored.positions),
+        Some(_) => SequenceCheck::StoredBefore(&Positions::Unknown),
     }
 }
 
 impl StoredRange {
+    /// Returns the state once the request `last` is stored after those of `before`.
+    pub fn after(before: Option<&Self>, last: u64, digest: u32, results: Vec<v1::PublishResult>) -> Self {
+        let earlier = before.map_or(&[][..], |before| &before.digests);
+        let kept = &earlier[earlier.len().saturating_sub(DIGESTS_MAX - 1)..];
+        Self { last, digests: [kept, &[digest]].concat(), positions: Positions::Listed(results) }
+    }
+
     pub fn parse(last: u64, metadata: &str) -> Self {
-        let (first, rest) =
-            metadata.strip_prefix("first=").and_then(|rest| rest.split_once(' ')).unwrap_or(("1", metadata));
+        let (digests, rest) =
+            metadata.strip_prefix("digests=").and_then(|rest| rest.split_once(' ')).unwrap_or_default();
+        let parse_digest = |digits| u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+        let digests: Option<_> = digests.as_bytes().chunks(DIGEST_DIGITS).map(parse_digest).collect();
         let positions = match rest.strip_prefix("partitions=") {
             Some(count) => count.parse().ok().map(Positions::Hashed),
             None => parse_positions(rest).map(Positions::Listed),
         };
-        Self { first: first.parse().unwrap_or(last), last, positions: positions.unwrap_or(Positions::Unknown) }
+        Self { last, digests: digests.unwrap_or_default(), positions: positions.unwrap_or(Positions::Unknown) }
     }
 
     /// Returns the metadata to commit. `records` are those of the last request, and `partitions` is the topic's current
@@ -89,7 +127,8 @@ impl StoredRange {
         };
         let hashed = || partitions.filter(explains_results).map(|count| format!("partitions={count}"));
         let positions = format_positions(&results).or_else(hashed).unwrap_or_default();
-        if self.first == 1 { positions } else { format!("first={} {positions}", self.first) }
+        let digests: String = self.digests.iter().map(|digest| format!("{digest:0DIGEST_DIGITS$x}")).collect();
+        format!("digests={digests} {positions}")
     }
 }
 
@@ -144,26 +183,58 @@ mod tests {
 
     #[test]
     fn each_sequence_number_is_stored_once_and_none_is_skipped() {
-        let stored = StoredRange::parse(7, "first=6 1:2:3");
-        let check = |sequence| check_sequence(Some(&stored), sequence, Some(2));
-        assert_eq!(check(5), SequenceCheck::BelowFirst { first: 6, expected: 8 });
+        let stored = StoredRange::parse(7, "digests=0000000600000007 1:2:3");
+        let check = |sequence| check_sequence(Some(&stored), sequence, sequence as u32, Some(2));
+        assert_eq!(check(5), SequenceCheck::TooOld { first: 6, expected: 8 });
         assert_eq!(check(6), SequenceCheck::StoredBefore(&Positions::Unknown));
         assert_eq!(check(7), SequenceCheck::StoredBefore(&stored.positions));
         assert_eq!(check(8), SequenceCheck::Store);
         assert_eq!(check(9), SequenceCheck::Gap { expected: 8 });
-        assert_eq!(check_sequence(None, 5, None), SequenceCheck::Store);
-        assert_eq!(check_sequence(None, 5, Some(5)), SequenceCheck::Store);
-        assert_eq!(check_sequence(None, 5, Some(4)), SequenceCheck::Gap { expected: 4 });
+        assert_eq!(check_sequence(Some(&stored), 6, 7, None), SequenceCheck::Used { expected: 8 });
+        assert_eq!(check_sequence(None, 5, 0, None), SequenceCheck::Store);
+        assert_eq!(check_sequence(None, 5, 0, Some(5)), SequenceCheck::Store);
+        assert_eq!(check_sequence(None, 5, 0, Some(4)), SequenceCheck::Gap { expected: 4 });
+    }
+
+    #[test]
+    fn only_the_last_requests_are_remembered() {
+        let add = |before: Option<_>, last| Some(StoredRange::after(before.as_ref(), last, last as u32, Vec::new()));
+        let stored = (1..=100).fold(None, add);
+        let check = |sequence| check_sequence(stored.as_ref(), sequence, sequence as u32, None);
+        assert_eq!(check(36), SequenceCheck::TooOld { first: 37, expected: 101 });
+        assert_eq!(check(37), SequenceCheck::StoredBefore(&Positions::Unknown));
+    }
+
+    #[test]
+    fn a_digest_depends_on_every_field_but_the_trace() {
+        let with = |change: &dyn Fn(&mut v1::PublishRecord)| {
+            let mut record = v1::PublishRecord::default();
+            change(&mut record);
+            digest(&[record])
+        };
+        let header = |name: &str| v1::RecordHeader { name: name.to_owned(), value: None };
+        let digests = [
+            with(&|_| {}),
+            with(&|record| record.key = Some("".into())),
+            with(&|record| record.value = Some("".into())),
+            with(&|record| record.timestamp_ms = Some(0)),
+            with(&|record| record.partition = Some(0)),
+            with(&|record| record.headers.push(header("h"))),
+        ];
+        assert_eq!(std::collections::BTreeSet::from(digests).len(), digests.len());
+        assert_eq!(with(&|record| record.headers.push(header(TraceParent::HEADER))), digests[0]);
     }
 
     #[test]
     fn metadata_is_written_as_it_is_parsed() {
         let records = vec![v1::PublishRecord::default(); 2];
-        for text in ["0:0:1 4294967295:9223372036854775807:2", "first=4 0:0:1 1:5:2", "first=4 partitions=3"] {
+        for text in ["digests=0000000affffffff 0:0:1 4294967295:9223372036854775807:2", "digests=00000000 partitions=3"]
+        {
             assert_eq!(StoredRange::parse(7, text).to_metadata(&records, NonZeroU32::new(3)), text);
         }
         for text in ["", "1", "1:2", "1:2:x", "1:2:3 ", "partitions=0"] {
-            assert_eq!(StoredRange::parse(7, text), StoredRange { first: 1, last: 7, positions: Positions::Unknown });
+            let unknown = StoredRange { last: 7, digests: Vec::new(), positions: Positions::Unknown };
+            assert_eq!(StoredRange::parse(7, &format!("digests=x {text}")), unknown);
         }
     }
 
@@ -171,8 +242,8 @@ mod tests {
     fn a_partition_count_that_does_not_explain_the_partitions_is_not_committed() {
         let keyed = |key: u32| v1::PublishRecord { key: Some(key.to_string().into()), ..Default::default() };
         let records: Vec<_> = (0..1000).map(keyed).collect();
-        let stored = StoredRange::parse(1, &vec!["0:1:2"; 1000].join(" "));
-        assert_eq!(stored.to_metadata(&records, NonZeroU32::new(1)), "partitions=1");
-        assert_eq!(stored.to_metadata(&records, NonZeroU32::new(2)), "");
+        let stored = StoredRange::parse(1, &format!("digests= {}", vec!["0:1:2"; 1000].join(" ")));
+        assert_eq!(stored.to_metadata(&records, NonZeroU32::new(1)), "digests= partitions=1");
+        assert_eq!(stored.to_metadata(&records, NonZeroU32::new(2)), "digests= ");
     }
 }

@@ -1,25 +1,22 @@
 //! The task that owns the group's consumer, and sends its records to the client.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_client::{ConsumeError, ErrorCode, GroupConsumer, StalledPartition, TopicName};
+use highwater_client::{ConsumeError, GroupConsumer, PollLimit};
 use highwater_proto::v1;
 use highwater_security::QuotaKey;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use v1::subscribe_response::Response;
 
 use crate::error::{IntoError as _, ending};
-use crate::responses::ClientGone;
+use crate::responses::HEARTBEAT_INTERVAL;
 use crate::stalls::StallReporter;
 use crate::state::GatewayState;
 use crate::subscribe::SubscribedStream;
 
-const POLL_WAIT: Duration = Duration::from_millis(500);
-/// The longest time between two polls of the group while the client grants no credit, reads no responses or has used
-/// up its quota.
-const ATTEND_WAIT: Duration = Duration::from_millis(200);
+/// The longest time between two polls of the group, and between two checks of the client.
+pub(super) const ATTEND_WAIT: Duration = Duration::from_millis(200);
 /// The pause after a failure that does not end the stream. One that comes again immediately must not keep a CPU
 /// busy.
 const FAILURE_PAUSE: Duration = Duration::from_millis(1);
@@ -36,6 +33,7 @@ pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStr
         () = state.ending.cancelled() => Err(ending()),
         () = stream.closing.cancelled() => stream.failure().map_or(Ok(()), Err),
         () = stream.responses.client_gone() => Ok(()),
+        error = watch_client(&stream) => Err(error),
         error = poll_until_failure(&state, &stream, &mut consumer) => Err(error),
     };
     stream.responses.end(ended);
@@ -50,75 +48,89 @@ pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStr
     }
 }
 
+/// Sends heartbeats until the client hangs or loses a permission. Returns the error that ends the stream.
+async fn watch_client(stream: &SubscribedStream) -> v1::Error {
+    let mut heartbeat_at = Instant::now();
+    loop {
+        let now = Instant::now();
+        if let Err(error) = stream.check_assigned_topics() {
+            return error;
+        }
+        if count_wait(stream) > stream.processing_timeout + ATTEND_WAIT {
+            return stream.timed_out("has sent no commit or credit");
+        }
+        if heartbeat_at <= now
+            && let Some(room) = stream.responses.try_reserve()
+        {
+            heartbeat_at = now + HEARTBEAT_INTERVAL;
+            room.send(stream.message(None));
+        }
+        sleep(ATTEND_WAIT).await;
+    }
+}
+
+/// Returns for how long the stream has waited for the client, with the next [`ATTEND_WAIT`]. A pause of this broker does
+/// not count. Neither does a slow commit, because the client's next commits wait behind it.
+fn count_wait(stream: &SubscribedStream) -> Duration {
+    let mut waited = stream.waited.lock();
+    if !stream.lock().waits_for_client() {
+        *waited = Duration::ZERO;
+    } else if stream.committing.try_lock().is_ok() {
+        *waited += ATTEND_WAIT;
+    }
+    *waited
+}
+
+/// Returns how many records can be sent now. If there are none, waits for a moment.
+async fn wait_for_room(stream: &SubscribedStream) -> u64 {
+    let room = async {
+        while stream.lock().credit() == 0 {
+            stream.client_progress.notified().await;
+        }
+        while let wait = stream.thin_client.quota_wait(QuotaKey::ConsumerByteRate)
+            && !wait.is_zero()
+        {
+            sleep(wait).await;
+        }
+        // The permit is not kept, because a poll may have to send changes of the assignment first.
+        stream.responses.reserve().await.is_ok()
+    };
+    if timeout(ATTEND_WAIT, room).await == Ok(true) { stream.lock().credit() } else { 0 }
+}
+
 /// Polls the group and sends its records. Returns the error that ends the stream.
+///
+/// **Invariant**: each delivery comes from a poll of its own. So a member that delivers stays in its group, and gives up
+/// its partitions in time.
 async fn poll_until_failure(
     state: &GatewayState,
     stream: &SubscribedStream,
     consumer: &mut GroupConsumer,
 ) -> v1::Error {
-    let mut was_waiting = false;
     let mut reporter = StallReporter::default();
-    let mut stalls = Vec::<StalledPartition>::new();
-    let mut report = None;
     loop {
-        if let Err(error) = check_permissions(stream, consumer) {
-            return error;
-        }
-        // Set if the client has granted credit, but does not read its responses or has used up its quota.
-        let mut is_stuck = false;
-        while !is_stuck && stream.lock().can_deliver() {
-            let quota_wait = stream.thin_client.quota_wait(QuotaKey::ConsumerByteRate);
-            if !quota_wait.is_zero() {
-                sleep(quota_wait.min(ATTEND_WAIT)).await;
-                is_stuck = true;
-                break;
-            }
-            match timeout(ATTEND_WAIT, stream.responses.reserve()).await {
-                Ok(Ok(room)) => {
-                    if let Some(delivery) = stream.lock().deliver(state.limits.response_bytes) {
-                        stream.thin_client.charge(QuotaKey::ConsumerByteRate, &delivery);
-                        room.send(v1::SubscribeResponse { response: Some(Response::Delivery(delivery)) });
-                    }
-                }
-                Ok(Err(ClientGone)) => return ending(),
-                Err(_) => is_stuck = true,
-            }
-        }
-        // While records wait for the client, no more are read. The group is still polled, because it may want
-        // partitions back.
-        let is_waiting = stream.lock().is_waiting();
-        if std::mem::replace(&mut was_waiting, is_waiting) || is_waiting {
-            set_paused(consumer, is_waiting);
-        }
-        if stream.reports_stalls {
-            // A paused partition is not fetched, so its last error stands. Only the lack of a leader is always known.
-            let current = consumer.stalled();
-            if !is_waiting {
-                stalls = current.iter().filter(|stall| stall.code != ErrorCode::LeaderNotAvailable).cloned().collect();
-            }
-            report = reporter.next_report([current, stalls.clone()].concat(), consumer.assignment_error()).or(report);
-            if report.is_some()
-                && let Ok(Ok(room)) = timeout(ATTEND_WAIT, stream.responses.reserve()).await
-            {
-                room.send(v1::SubscribeResponse { response: report.take().map(Response::Stalls) });
-            }
-        }
-        // A poll is never dropped halfway, because it may be telling the client about partitions that come and go.
-        let wait = if is_waiting {
-            if !is_stuck {
-                // This may time out. The check below finds out whether there is credit.
-                let _ = timeout(ATTEND_WAIT, stream.credit_granted.notified()).await;
-            }
-            Duration::ZERO
-        } else {
-            POLL_WAIT
-        };
-        if !is_stuck && stream.lock().can_deliver() {
+        let records = usize::try_from(wait_for_room(stream).await).unwrap_or(usize::MAX);
+        if stream.reports_stalls
+            && let Some(room) = stream.responses.try_reserve()
+            && let Some(report) = reporter.next_report(consumer.stalled(), consumer.assignment_error())
+        {
+            room.send(stream.message(Some(Response::Stalls(report))));
             continue;
         }
-        let polled = consumer.poll(wait).await;
-        match polled {
-            Ok(records) => stream.lock().add_records(records),
+        let wait = if records == 0 { Duration::ZERO } else { ATTEND_WAIT };
+        match consumer.poll_at_most(wait, PollLimit { records, bytes: state.limits.response_bytes }).await {
+            Ok(records) => {
+                if let Err(error) = stream.lock().check_membership() {
+                    return error;
+                }
+                let delivery = stream.lock().on_poll(records, consumer.progress());
+                let Some(delivery) = delivery else { continue };
+                if let Err(error) = stream.check_assigned_topics() {
+                    return error;
+                }
+                stream.thin_client.charge(QuotaKey::ConsumerByteRate, &delivery);
+                stream.send(Response::Delivery(delivery)).await;
+            }
             Err(error) if concerns_gone_topic(&error) => {
                 tracing::debug!(%error, "a topic of a subscribed stream is gone; its other topics go on");
                 sleep(FAILURE_PAUSE).await;
@@ -128,28 +140,9 @@ async fn poll_until_failure(
     }
 }
 
-/// Fails if the client has lost a permission since it joined, or if its pattern matches a topic that it may see and not
-/// read. This is checked before the records of a poll are sent.
-fn check_permissions(stream: &SubscribedStream, consumer: &GroupConsumer) -> Result<(), v1::Error> {
-    let topics: BTreeSet<TopicName> = consumer.assignment().into_iter().map(|(topic, _)| topic).collect();
-    stream.check_permissions(topics.iter().map(TopicName::as_str))
-}
-
 /// Returns whether the error says that a topic was deleted, or deleted and created again. The group revokes the
 /// topic's partitions by itself and assigns those of the new topic, so the stream goes on.
 fn concerns_gone_topic(error: &ConsumeError) -> bool {
     use ConsumeError::{NotAssigned, TopicRecreated, UnknownPartition, UnknownTopic};
     matches!(error, UnknownTopic { .. } | TopicRecreated { .. } | UnknownPartition { .. } | NotAssigned { .. })
-}
-
-/// Pauses or resumes all partitions that the member has now.
-fn set_paused(consumer: &mut GroupConsumer, is_paused: bool) {
-    for (topic, partition) in consumer.assignment() {
-        let changed = if is_paused {
-            consumer.pause(topic.as_str(), partition)
-        } else {
-            consumer.resume(topic.as_str(), partition)
-        };
-        debug_assert!(changed.is_ok(), "the assignment changes only within a poll");
-    }
 }

@@ -1,11 +1,12 @@
 //! The call `Subscribe`: each stream is a member of a consumer group.
 //!
-//! A stream has three tasks. One polls the group's consumer and sends records to the client (`hand_out`). One reads
-//! the client's requests. One carries out commits and releases, in the client's order. Partitions are
-//! assigned and revoked within a poll. The tasks share the [`session`].
+//! One task polls the group's consumer and sends records to the client (`hand_out`). One checks that the client is
+//! alive and authorized. One reads the client's requests. One carries out commits and releases, in the client's order.
+//! Partitions are assigned and revoked within a poll. The tasks share the [`session`].
 
 mod delivered;
 mod hand_out;
+mod owned;
 mod requests;
 mod session;
 #[cfg(test)]
@@ -17,7 +18,10 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_client::{Client, ErrorCode, GroupCommitter, PartitionId, RebalanceListener, TopicName, async_trait};
+use bytes::Bytes;
+use highwater_client::{
+    Client, ErrorCode, GroupCommitter, OffsetToCommit, PartitionId, RebalanceListener, TopicName, async_trait,
+};
 use highwater_proto::v1;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -25,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use v1::AssignmentChangeKind as Kind;
 use v1::subscribe_response::Response;
 
+use crate::error::IntoError as _;
 use crate::responses::Responses;
 use crate::subscribe::session::SubscriberSession;
 use crate::thin_client::ThinClient;
@@ -36,10 +41,13 @@ pub(crate) struct SubscribedStream {
     /// The id of the group.
     group: String,
     session: Mutex<SubscriberSession>,
-    /// Notified when the client grants credit.
-    credit_granted: Notify,
-    /// Notified when the client releases revoked partitions.
-    released: Notify,
+    committer: GroupCommitter,
+    /// Held from the choice of a commit's offsets until its result.
+    committing: tokio::sync::Mutex<()>,
+    /// Notified when the client's credit grows, and when it commits or releases. Only the polling task waits for it.
+    client_progress: Notify,
+    /// The time for which the stream has waited for the client's next request.
+    waited: Mutex<Duration>,
     /// Cancelled when the stream is over. The member then leaves its group, and waits for nobody.
     closing: CancellationToken,
     /// Cancelled when the stream takes no more commits, and those that it has taken are done.
@@ -47,7 +55,8 @@ pub(crate) struct SubscribedStream {
     /// The error that ended the stream; `None` if the client has ended it.
     failure: Mutex<Option<v1::Error>>,
     responses: Responses<v1::SubscribeResponse>,
-    release_wait: Duration,
+    resume_token: Bytes,
+    processing_timeout: Duration,
     reports_stalls: bool,
 }
 
@@ -55,6 +64,12 @@ impl SubscribedStream {
     /// Fails if the client may no longer be a member of its group, or may not read one of the topics.
     fn check_permissions<'a>(&self, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
         self.thin_client.check_member(&self.group, topics)
+    }
+
+    /// Fails if the client has lost a permission, or if its pattern matches a topic that it may see and not read.
+    fn check_assigned_topics(&self) -> Result<(), v1::Error> {
+        let topics = self.lock().topics();
+        self.check_permissions(topics.iter().map(TopicName::as_str))
     }
 
     fn lock(&self) -> MutexGuard<'_, SubscriberSession> {
@@ -70,14 +85,42 @@ impl SubscribedStream {
         self.failure.lock().take()
     }
 
-    /// Sends a response. A client that reads no response for `release_wait` holds up its group, so its stream is
-    /// closed.
+    fn message(&self, response: Option<Response>) -> v1::SubscribeResponse {
+        v1::SubscribeResponse { response, resume_token: self.resume_token.clone() }
+    }
+
+    /// Sends a response. A client that reads none for the processing timeout holds up its group, so its stream fails.
     async fn send(&self, response: Response) {
-        let response = v1::SubscribeResponse { response: Some(response) };
-        let sent = timeout(self.release_wait, self.responses.send(response)).await;
-        if !matches!(sent, Ok(Ok(()))) {
-            let message = format!("the client took no response for {:?}, and held its group up", self.release_wait);
-            self.fail(v1::Error::new(ErrorCode::RequestTimedOut, message));
+        let sent = timeout(self.processing_timeout, self.responses.send(self.message(Some(response)))).await;
+        if sent.is_err() {
+            self.fail(self.timed_out("has read no response"));
+        }
+    }
+
+    fn timed_out(&self, what: &str) -> v1::Error {
+        let message = format!(
+            "the client {what} for {:?}, so its partitions go to other members; commit more often, or raise \
+             processing_timeout_ms",
+            self.processing_timeout
+        );
+        v1::Error::new(ErrorCode::RequestTimedOut, message)
+    }
+
+    /// Commits offsets that the session has returned. The caller holds `committing`.
+    async fn commit(&self, offsets: &[OffsetToCommit]) -> Result<(), v1::Error> {
+        self.committer.commit(offsets).await.map_err(|error| error.into_error())?;
+        self.lock().on_committed(offsets);
+        Ok(())
+    }
+
+    /// Repeats a commit that has failed, and commits positions that have passed only markers and aborted records.
+    async fn commit_due_offsets(&self) {
+        let _committing = self.committing.lock().await;
+        let offsets = self.lock().take_due();
+        if !offsets.is_empty()
+            && let Err(error) = self.commit(&offsets).await
+        {
+            tracing::debug!(group = self.group, error = error.message, "a commit for a thin client has failed");
         }
     }
 }
@@ -100,40 +143,34 @@ struct AssignmentListener(Arc<SubscribedStream>);
 
 #[async_trait]
 impl RebalanceListener for AssignmentListener {
-    async fn assigned(&mut self, partitions: &[(TopicName, PartitionId)], member: &GroupCommitter) {
+    async fn assigned(&mut self, partitions: &[(TopicName, PartitionId)], _: &GroupCommitter) {
         let change = change(self.0.lock().next_change(), Kind::Assigned, partitions);
-        self.0.send(Response::Change(v1::AssignmentChange { member_id: member.metadata().member_id, ..change })).await;
+        self.0.send(Response::Change(change)).await;
     }
 
     async fn revoked(&mut self, partitions: &[(TopicName, PartitionId)], _: &GroupCommitter) {
         let stream = &*self.0;
-        // A client that is gone is not told, and not waited for. Its positions stay, so that a commit which still
-        // waits is not confirmed without them.
-        if !stream.closing.is_cancelled() {
-            let (change_id, awaits_release) = stream.lock().begin_revocation(partitions);
+        let hand_over = async {
+            let change_id = stream.lock().next_change();
+            let awaits_release = stream.lock().has_uncommitted(partitions);
             let change = change(change_id, Kind::Revoked, partitions);
-            stream.send(Response::Change(v1::AssignmentChange { awaits_release, ..change })).await;
             let released = async {
-                while !stream.lock().is_released() {
-                    stream.released.notified().await;
+                while !stream.lock().is_released(change_id, partitions) {
+                    stream.client_progress.notified().await;
                 }
             };
-            tokio::select! {
-                biased;
-                () = stream.closing.cancelled() => return,
-                _ = timeout(stream.release_wait, released) => {}
-            }
+            let told = stream.send(Response::Change(v1::AssignmentChange { awaits_release, ..change }));
+            let _ = tokio::join!(biased; told, timeout(stream.processing_timeout, released));
+            stream.commit_due_offsets().await;
             stream.lock().remove(partitions);
-        }
+        };
+        // A client that is gone is not told, and not waited for. Its partitions stay in the session, so that a commit
+        // which still waits covers them.
+        stream.closing.run_until_cancelled(hand_over).await;
     }
 
     async fn lost(&mut self, partitions: &[(TopicName, PartitionId)]) {
-        let change_id = {
-            let mut session = self.0.lock();
-            let change_id = session.next_change();
-            session.remove(partitions);
-            change_id
-        };
-        self.0.send(Response::Change(change(change_id, Kind::Lost, partitions))).await;
+        // The stream ends only after the poll, whose error may say more.
+        self.0.lock().lose(partitions);
     }
 }

@@ -4,25 +4,27 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_client::{GroupCommitter, GroupConfig, OffsetReset, Subscription};
+use highwater_client::{GroupConfig, OffsetReset, Subscription};
 use highwater_proto::{error_from_status, v1};
 use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use v1::subscribe_request::Request;
 use v1::subscribe_response::Response;
 
-use crate::error::{IntoError as _, invalid, status};
+use crate::error::{invalid, status};
 use crate::responses::Responses;
 use crate::service::first_request;
 use crate::state::GatewayState;
+use crate::subscribe::hand_out::ATTEND_WAIT;
 use crate::subscribe::session::SubscriberSession;
 use crate::subscribe::{AssignmentListener, SubscribedStream, hand_out};
 use crate::thin_client::ThinClient;
-use crate::{read, wire};
+use crate::{delivery_ids, read, wire};
 
-const RELEASE_WAIT_DEFAULT: Duration = Duration::from_secs(10);
-const RELEASE_WAIT_MAX: Duration = Duration::from_secs(300);
+/// The default of Kafka's `max.poll.interval.ms`.
+const PROCESSING_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 /// The group's coordinator waits this much longer for a poll than a client may take to release partitions. Then it
 /// removes the member.
 const POLL_SLACK: Duration = Duration::from_secs(30);
@@ -47,8 +49,7 @@ pub(crate) async fn subscribe(
         Ok(joined) => joined,
         Err(status) => return responses.end_with(Err(status)),
     };
-    let committer = consumer.committer();
-    tokio::join!(hand_out::hand_out(state, Arc::clone(&stream), consumer), read_requests(stream, requests, committer),);
+    tokio::join!(hand_out::hand_out(state, Arc::clone(&stream), consumer), read_requests(stream, requests));
 }
 
 async fn join(
@@ -64,33 +65,31 @@ async fn join(
     responses.hold(state.admit_stream(&thin_client).map_err(status)?);
     let client = state.client().await.map_err(status)?;
     let (config, subscription) = member_config(&join, &thin_client, state).map_err(status)?;
-    let mut session = SubscriberSession::default();
-    session.grant(join.credit);
+    let mut consumer = client.group_consumer(config).map_err(|error| status(invalid(error.to_string())))?;
+    let member_id = consumer.group_metadata().member_id;
     let stream = Arc::new(SubscribedStream {
         client: client.clone(),
         thin_client,
         group: join.group_id,
-        session: Mutex::new(session),
-        credit_granted: Notify::new(),
-        released: Notify::new(),
+        session: Mutex::new(SubscriberSession::new(join.credit, delivery_ids::base_of(&member_id))),
+        committer: consumer.committer(),
+        committing: Default::default(),
+        client_progress: Notify::new(),
+        waited: Mutex::default(),
         closing: CancellationToken::new(),
         commits_done: Default::default(),
         failure: Mutex::new(None),
         responses: responses.clone(),
-        release_wait: release_wait(join.release_wait_ms),
+        resume_token: member_id.into(),
+        processing_timeout: processing_timeout(join.processing_timeout_ms),
         reports_stalls: join.report_stalls,
     });
-    let consumer = client.group_consumer(config);
-    let mut consumer = consumer.map_err(|error| status(invalid(error.to_string())))?;
     consumer.subscribe_with(subscription, AssignmentListener(Arc::clone(&stream)));
     Ok((stream, consumer))
 }
 
-fn release_wait(ms: u32) -> Duration {
-    match ms {
-        0 => RELEASE_WAIT_DEFAULT,
-        ms => Duration::from_millis(ms.into()).min(RELEASE_WAIT_MAX),
-    }
+fn processing_timeout(ms: u32) -> Duration {
+    if ms == 0 { PROCESSING_TIMEOUT_DEFAULT } else { Duration::from_millis(ms.into()) }
 }
 
 fn member_config(
@@ -109,13 +108,15 @@ fn member_config(
     };
     let mut consumer = read::consumer_config(&state.limits);
     consumer.isolation = wire::parse_isolation(join.isolation_level)?;
+    let former_member = str::from_utf8(&join.resume_token);
+    let former_member = former_member.map_err(|_| invalid("resume_token is not one that Subscribe has returned"))?;
     let config = GroupConfig::new(&join.group_id)
         .instance_id(Some(join.instance_id.clone()).filter(|id| !id.is_empty()))
-        .replaces_member(Some(join.replaces_member.clone()).filter(|id| !id.is_empty()))
+        .replaces_member(Some(former_member.to_owned()).filter(|id| !id.is_empty()))
         // The client says when to commit.
         .auto_commit(false)
         .offset_reset(offset_reset)
-        .max_poll_interval(release_wait(join.release_wait_ms) + POLL_SLACK)
+        .max_poll_interval(processing_timeout(join.processing_timeout_ms) + POLL_SLACK)
         .client_id(join.client_id.clone())
         // The broker then matches patterns only against topics that the client may see.
         .on_behalf_of(Some(thin_client.identity().clone()))
@@ -136,22 +137,18 @@ enum OrderedRequest {
 
 /// Reads requests until the client sends no more. Then waits for the commits that it has asked for, and lets the
 /// member leave.
-async fn read_requests(
-    stream: Arc<SubscribedStream>,
-    mut requests: Streaming<v1::SubscribeRequest>,
-    committer: GroupCommitter,
-) {
+async fn read_requests(stream: Arc<SubscribedStream>, mut requests: Streaming<v1::SubscribeRequest>) {
     let (commits, to_commit) = mpsc::channel(COMMITS_MAX);
     let (results, mut to_send) = mpsc::channel(RESULTS_MAX);
     let committing = async {
-        commit_in_order(&stream, to_commit, committer, results).await;
+        commit_in_order(&stream, to_commit, results).await;
         stream.commits_done.cancel();
         stream.closing.cancel();
     };
     let responding = async {
         while let Some(result) = to_send.recv().await {
             // The commits of a client that is gone are still carried out.
-            let _ = stream.responses.send(v1::SubscribeResponse { response: Some(Response::Commit(result)) }).await;
+            let _ = stream.responses.send(stream.message(Some(Response::Commit(result)))).await;
         }
     };
     let taking = async {
@@ -184,10 +181,11 @@ async fn handle(
     request: v1::SubscribeRequest,
     commits: &mpsc::Sender<OrderedRequest>,
 ) -> Result<(), v1::Error> {
+    *stream.waited.lock() = Duration::ZERO;
     match request.request {
         Some(Request::Credit(credit)) => {
-            stream.lock().grant(credit.records);
-            stream.credit_granted.notify_one();
+            stream.lock().grant(credit.records)?;
+            stream.client_progress.notify_one();
         }
         // Sending can't fail, because the receiver lives as long as this task.
         Some(Request::Commit(commit)) => _ = commits.send(OrderedRequest::Commit(commit)).await,
@@ -201,34 +199,37 @@ async fn handle(
 async fn commit_in_order(
     stream: &SubscribedStream,
     mut commits: mpsc::Receiver<OrderedRequest>,
-    committer: GroupCommitter,
     results: mpsc::Sender<v1::SubscribeCommitResult>,
 ) {
-    while let Some(request) = commits.recv().await {
+    loop {
+        let Ok(request) = timeout(ATTEND_WAIT, commits.recv()).await else {
+            if stream.lock().has_due_offsets() {
+                stream.closing.run_until_cancelled(stream.commit_due_offsets()).await;
+            }
+            continue;
+        };
+        let Some(request) = request else { return };
         match request {
             OrderedRequest::Commit(request) => {
-                let error = commit(stream, &request, &committer).await.err();
+                let error = commit(stream, &request).await.err();
                 // The receiver lives as long as this sender.
                 let _ = results.send(v1::SubscribeCommitResult { commit_id: request.commit_id, error }).await;
             }
             OrderedRequest::Release(release) => match stream.lock().release(release.change_id) {
-                Ok(()) => stream.released.notify_one(),
+                Ok(()) => stream.client_progress.notify_one(),
                 Err(error) => stream.fail(error),
             },
         }
     }
 }
 
-/// Carries out a commit. Its offsets are determined only now, so that they cover those of a failed commit before it.
-async fn commit(
-    stream: &SubscribedStream,
-    request: &v1::SubscribeCommit,
-    committer: &GroupCommitter,
-) -> Result<(), v1::Error> {
+/// Carries out a commit. It also covers the offsets of a failed commit before it.
+async fn commit(stream: &SubscribedStream, request: &v1::SubscribeCommit) -> Result<(), v1::Error> {
+    let _committing = stream.committing.lock().await;
     stream.check_permissions(request.offsets.iter().map(|offset| offset.topic.as_str()))?;
     let image = stream.client.metadata();
-    let offsets = stream.lock().offsets_for(request, |name| image.topic(name).map(|topic| topic.id))?;
-    committer.commit(&offsets).await.map_err(|error| error.into_error())?;
-    stream.lock().on_committed(request, &offsets);
-    Ok(())
+    let commit = stream.lock().begin_commit(request, |name| image.topic(name).map(|topic| topic.id))?;
+    stream.client_progress.notify_one();
+    stream.commit(&commit.offsets).await?;
+    commit.shortfall.map_or(Ok(()), Err)
 }

@@ -1,22 +1,22 @@
-//! The state of a subscribed stream: records that wait for credit, records that were sent, and offsets to commit. It
-//! has no clock and no network.
+//! The state of a subscribed stream: its credit, its deliveries, and the offsets to commit. It has no clock and no
+//! network. It holds no records either: the consumer is polled only for those that can be sent.
 //!
 //! Invariants:
-//! - No record is sent without credit.
-//! - No record of a partition is sent after its revocation has begun.
-//! - A commit up to a delivery never covers records that were sent after that delivery.
-//! - A position is forgotten only when it is committed, or when its partition is gone.
+//! - No offset is committed past a delivered record that the client has not committed.
+//! - A commit is confirmed only if all its records are committed.
 //! - An offset is committed only to the topic in which it was read.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{
-    ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, TopicId, TopicName,
+    ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, PartitionProgress, Position, TopicId,
+    TopicName,
 };
 use highwater_proto::v1;
 
-use crate::error::invalid;
+use crate::error::{invalid, unexpected_credit};
 use crate::subscribe::delivered::DeliveredPartition;
+use crate::subscribe::owned::{OwnedPartition, Run};
 use crate::wire;
 
 /// A partition as the client names it. A member gives up a deleted topic before it gets the successor, so it never has
@@ -27,96 +27,149 @@ pub(crate) type PartitionKey = (TopicName, PartitionId);
 type TopicPosition = (TopicId, Position);
 
 /// The number of deliveries that are remembered one by one. Older ones are remembered as one.
-const DELIVERIES_MAX: usize = 10_000;
+const DELIVERIES_MAX: u64 = 10_000;
+/// The most records that are delivered and not committed, if the client states no credit.
+const UNCOMMITTED_MAX: u64 = 100;
 
 #[derive(Default)]
 pub(crate) struct SubscriberSession {
-    credit: u64,
-    /// Records that were read, and not sent yet.
-    pending: VecDeque<ConsumerRecord>,
+    /// `None` if the client states no credit.
+    credit: Option<u64>,
+    /// The number before that of the first delivery.
+    base: u64,
     last_delivery: u64,
-    /// Deliveries that were sent and not committed, oldest first. Each has the position after its last record of each
-    /// partition.
-    sent: VecDeque<(u64, Vec<(PartitionKey, TopicPosition)>)>,
-    /// Positions of deliveries up to `older_delivery`.
-    older: BTreeMap<PartitionKey, TopicPosition>,
-    older_delivery: u64,
+    owned: BTreeMap<PartitionKey, OwnedPartition>,
+    /// Commits for partitions that are not in `owned`. The running poll may have assigned them already.
+    named_since_poll: BTreeMap<(TopicId, PartitionId), Position>,
+    /// Deliveries with records that can't be committed any more, until the client is told.
+    abandoned: BTreeSet<u64>,
     /// The deliveries of each partition. Partitions that are gone stay here, because a commit may still name them.
     delivered: BTreeMap<PartitionKey, DeliveredPartition>,
     last_change: u64,
-    /// The last revocation, if it needs a release. Otherwise 0.
-    awaited_change: u64,
     /// The last change that the client has released.
     released_change: u64,
+    has_lost_partitions: bool,
+}
+
+/// A client's commit that the session has taken.
+pub(crate) struct Commit {
+    pub offsets: Vec<OffsetToCommit>,
+    /// Why the commit does not cover all its records, even if `offsets` are committed.
+    pub shortfall: Option<v1::Error>,
 }
 
 impl SubscriberSession {
-    pub fn grant(&mut self, records: u64) {
-        self.credit = self.credit.saturating_add(records);
+    pub fn new(credit: Option<u64>, base: u64) -> Self {
+        Self { credit, base, last_delivery: base, ..Self::default() }
     }
 
-    /// Adds records that were read. They wait for credit.
-    pub fn add_records(&mut self, records: Vec<ConsumerRecord>) {
-        self.pending.extend(records);
+    pub fn grant(&mut self, records: u64) -> Result<(), v1::Error> {
+        self.credit = Some(self.credit.ok_or_else(unexpected_credit)?.saturating_add(records));
+        Ok(())
     }
 
-    /// Returns whether there are records that were not sent yet.
-    pub fn is_waiting(&self) -> bool {
-        !self.pending.is_empty()
+    /// Returns how many records may be sent now.
+    pub fn credit(&self) -> u64 {
+        let uncommitted = || self.owned.values().flat_map(|owned| &owned.runs).map(|run| run.records).sum();
+        self.credit.unwrap_or_else(|| UNCOMMITTED_MAX.saturating_sub(uncommitted()))
     }
 
-    pub fn can_deliver(&self) -> bool {
-        self.credit > 0 && self.is_waiting()
+    /// Returns whether the client has to commit or to give credit.
+    pub fn waits_for_client(&self) -> bool {
+        self.credit == Some(0) || self.owned.values().any(|owned| !owned.runs.is_empty())
     }
 
-    /// Creates a delivery of about `bytes_max` bytes, as far as the credit goes. `None` if there is nothing to send.
-    pub fn deliver(&mut self, bytes_max: usize) -> Option<v1::SubscribeDelivery> {
-        let mut records = Vec::new();
-        let mut positions: BTreeMap<PartitionKey, TopicPosition> = BTreeMap::new();
-        let mut bytes = 0;
-        while self.credit > 0 && bytes < bytes_max {
-            let Some(record) = self.pending.pop_front() else { break };
-            let position = Position { offset: record.offset.next(), leader_epoch: record.leader_epoch };
-            let key = (record.topic.clone(), record.partition);
-            self.delivered.entry(key.clone()).or_insert_with(|| DeliveredPartition::new(record.topic_id)).add(&record);
-            positions.insert(key, (record.topic_id, position));
-            let record = wire::to_read_record(record);
-            bytes += wire::size_of_record(&record);
-            records.push(record);
-            self.credit -= 1;
+    pub fn topics(&self) -> BTreeSet<TopicName> {
+        self.owned.keys().map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// Takes the result of a poll, and the consumer's progress after it. Returns the delivery of the records, if any.
+    pub fn on_poll(
+        &mut self,
+        records: Vec<ConsumerRecord>,
+        progress: Vec<PartitionProgress>,
+    ) -> Option<v1::SubscribeDelivery> {
+        let mut runs = BTreeMap::new();
+        for run in records.chunk_by(|one, next| (one.topic_id, one.partition) == (next.topic_id, next.partition)) {
+            let last = &run[run.len() - 1];
+            let key = (last.topic.clone(), last.partition);
+            let delivered = self.delivered.entry(key.clone()).or_insert_with(|| DeliveredPartition::new(last.topic_id));
+            run.iter().for_each(|record| delivered.add(record));
+            let before = runs.get(&key).map_or(0, |(count, _)| *count);
+            runs.insert(key, (before + run.len() as u64, last.offset.next()));
         }
-        if records.is_empty() {
-            return None;
+        self.last_delivery += u64::from(!records.is_empty());
+        let (delivery, horizon) = (self.last_delivery, self.horizon());
+        for progress in progress {
+            let key = (progress.topic.clone(), progress.id.partition);
+            let run = runs.remove(&key);
+            let named = self.named_since_poll.get(&(progress.id.topic, progress.id.partition)).copied();
+            let owned = self.owned.entry(key).or_insert_with(|| OwnedPartition::new(&progress, named));
+            owned.position = progress.position;
+            if let Some((records, end)) = run {
+                owned.add_run(Run { delivery, records, start: progress.before_poll, end }, horizon);
+            }
         }
-        self.last_delivery += 1;
-        self.sent.push_back((self.last_delivery, positions.into_iter().collect()));
-        if self.sent.len() > DELIVERIES_MAX
-            && let Some((id, positions)) = self.sent.pop_front()
-        {
-            self.older_delivery = id;
-            self.older.extend(positions);
-        }
-        Some(v1::SubscribeDelivery { delivery_id: self.last_delivery, records })
+        self.named_since_poll.clear();
+        debug_assert!(runs.is_empty(), "a consumer returns only records of its partitions");
+        self.credit = self.credit.map(|credit| credit.saturating_sub(records.len() as u64));
+        let records: Vec<_> = records.into_iter().map(wire::to_read_record).collect();
+        (!records.is_empty()).then_some(v1::SubscribeDelivery { delivery_id: delivery, records })
     }
 
-    /// Returns the offsets to commit for this request. An empty list is a success. `current_id` returns the id of the
-    /// topic that has a name now.
-    pub fn offsets_for(
-        &self,
+    /// Returns the oldest delivery that a commit can name.
+    fn horizon(&self) -> u64 {
+        self.last_delivery.saturating_sub(DELIVERIES_MAX)
+    }
+
+    /// Notes that the client has processed what the request covers. Fails, and changes nothing, if the request is
+    /// invalid. `current_id` returns the id of the topic that has a name now.
+    pub fn begin_commit(
+        &mut self,
         request: &v1::SubscribeCommit,
         current_id: impl Fn(&str) -> Option<TopicId>,
-    ) -> Result<Vec<OffsetToCommit>, v1::Error> {
-        let mut out = BTreeMap::new();
-        for (key, position) in self.positions_up_to(request.up_to_delivery)? {
-            out.insert(key.clone(), to_commit(key, position, String::new()));
+    ) -> Result<Commit, v1::Error> {
+        let delivery = request.up_to_delivery;
+        if delivery != 0 || request.offsets.is_empty() {
+            self.check_delivery(delivery)?;
         }
-        for named in &request.offsets {
-            let topic = TopicName::new(&named.topic).map_err(|error| invalid(error.to_string()))?;
-            let key = (topic, PartitionId::new(named.partition));
-            let position = self.resolve(&key, named, current_id(&named.topic))?;
-            out.insert(key.clone(), to_commit(key, position, named.metadata.clone()));
+        let mut named = BTreeMap::new();
+        for offset in &request.offsets {
+            let topic = TopicName::new(&offset.topic).map_err(|error| invalid(error.to_string()))?;
+            let key = (topic, PartitionId::new(offset.partition));
+            let position = self.resolve(&key, offset, current_id(&offset.topic))?;
+            named.insert(key, (position, offset.metadata.clone()));
         }
-        Ok(out.into_values().collect())
+        self.owned.values_mut().for_each(|owned| owned.process_up_to_delivery(delivery));
+        let mut offsets = Vec::new();
+        let is_abandoned = self.abandoned.first().is_some_and(|first| *first <= delivery);
+        self.abandoned = self.abandoned.split_off(&(delivery + 1));
+        for (key, ((topic_id, position), metadata)) in named {
+            match self.owned.get_mut(&key).filter(|owned| owned.topic_id == topic_id) {
+                Some(owned) => owned.process_up_to(position, metadata),
+                None => {
+                    offsets.push(to_commit(&key, (topic_id, position), metadata));
+                    self.named_since_poll.insert((topic_id, key.1), position);
+                }
+            }
+        }
+        offsets.extend(self.take_due());
+        let message = "this member has lost the partitions of some of these records; the next owner gets them again";
+        Ok(Commit { offsets, shortfall: is_abandoned.then(|| v1::Error::new(ErrorCode::UnknownMemberId, message)) })
+    }
+
+    pub fn has_due_offsets(&self) -> bool {
+        self.owned.values().any(|owned| owned.due().is_some())
+    }
+
+    /// Returns the offsets that are not committed yet. They stay due until [`Self::on_committed`].
+    pub fn take_due(&mut self) -> Vec<OffsetToCommit> {
+        let take = |(key, owned): (&PartitionKey, &mut OwnedPartition)| {
+            let position = owned.due()?;
+            owned.committed = None;
+            Some(to_commit(key, (owned.topic_id, position), owned.metadata.clone()))
+        };
+        self.owned.iter_mut().filter_map(take).collect()
     }
 
     /// Finds the topic id and the leader epoch of an offset that the client names.
@@ -152,67 +205,37 @@ impl SubscriberSession {
         ))
     }
 
-    /// Forgets the positions that a successful commit has covered. `offsets` are the result of [`Self::offsets_for`].
-    pub fn on_committed(&mut self, request: &v1::SubscribeCommit, offsets: &[OffsetToCommit]) {
-        if request.up_to_delivery >= self.older_delivery {
-            self.older.clear();
-        }
-        while self.sent.pop_front_if(|(id, _)| *id <= request.up_to_delivery).is_some() {}
-        if !request.offsets.is_empty() {
-            let committed: BTreeMap<_, _> =
-                offsets.iter().map(|offset| ((offset.topic_id, offset.partition), offset.position.offset)).collect();
-            self.forget(|(_, partition), (topic, at)| {
-                committed.get(&(*topic, *partition)).is_some_and(|end| at.offset <= *end)
-            });
+    pub fn on_committed(&mut self, offsets: &[OffsetToCommit]) {
+        for offset in offsets {
+            let key = (TopicName::new(&offset.topic).expect("the name was a topic's"), offset.partition);
+            if let Some(owned) = self.owned.get_mut(&key).filter(|owned| owned.topic_id == offset.topic_id) {
+                owned.committed = Some(offset.position.offset);
+            }
         }
     }
 
-    fn positions_up_to(&self, delivery: u64) -> Result<BTreeMap<PartitionKey, TopicPosition>, v1::Error> {
-        let last = self.last_delivery;
-        if delivery == 0 {
-            return Ok(BTreeMap::new());
+    fn check_delivery(&self, delivery: u64) -> Result<(), v1::Error> {
+        if delivery <= self.base || delivery > self.last_delivery {
+            return Err(invalid(format!(
+                "up_to_delivery is {delivery}, and this stream has sent no delivery with that id"
+            )));
         }
-        if delivery > last {
-            return Err(invalid(format!("delivery {delivery} was not sent yet; the last one is {last}")));
-        }
-        if delivery < self.older_delivery {
+        if delivery < self.horizon() {
             let message = format!("delivery {delivery} is too long ago, before the last {DELIVERIES_MAX}");
             return Err(invalid(message + "; commit a later one, or by offsets"));
         }
-        let mut positions = self.older.clone();
-        positions.extend(self.sent.iter().take_while(|(id, _)| *id <= delivery).flat_map(|(_, sent)| sent).cloned());
-        Ok(positions)
+        Ok(())
     }
 
-    /// Returns those of these partitions that have delivered records which are not committed.
-    fn uncommitted_among(&self, partitions: &BTreeSet<PartitionKey>) -> BTreeSet<PartitionKey> {
-        let sent = self.sent.iter().flat_map(|(_, sent)| sent).map(|(key, _)| key);
-        sent.chain(self.older.keys()).filter(|key| partitions.contains(*key)).cloned().collect()
-    }
-
-    fn forget(&mut self, is_done: impl Fn(&PartitionKey, &TopicPosition) -> bool) {
-        self.older.retain(|of, at| !is_done(of, at));
-        for (_, sent) in &mut self.sent {
-            sent.retain(|(of, at)| !is_done(of, at));
-        }
-        // Deliveries without positions stay, because clients refer to them by number.
-    }
-
-    /// The number of the next change of the assignment, if the client does not have to release anything.
+    /// Returns the number of the next change of the assignment.
     pub fn next_change(&mut self) -> u64 {
         self.last_change += 1;
         self.last_change
     }
 
-    /// Begins to revoke partitions: no more of their records are sent. Returns the number of the change, and whether
-    /// the client has records of these partitions that it may want to commit.
-    pub fn begin_revocation(&mut self, partitions: &[PartitionKey]) -> (u64, bool) {
-        let partitions: BTreeSet<PartitionKey> = partitions.iter().cloned().collect();
-        self.drop_pending(&partitions);
-        let awaits = !self.uncommitted_among(&partitions).is_empty();
-        let change_id = self.next_change();
-        self.awaited_change = if awaits { change_id } else { 0 };
-        (change_id, awaits)
+    /// Returns whether these partitions have delivered records that the client has not committed.
+    pub fn has_uncommitted(&self, partitions: &[PartitionKey]) -> bool {
+        partitions.iter().filter_map(|key| self.owned.get(key)).any(|owned| !owned.runs.is_empty())
     }
 
     /// Notes that the client releases the partitions of a revocation. A revocation that is over is not an error,
@@ -225,29 +248,43 @@ impl SubscriberSession {
         Ok(())
     }
 
-    pub fn is_released(&self) -> bool {
-        self.released_change >= self.awaited_change
+    /// Returns whether the client is done with the partitions that this change revokes.
+    pub fn is_released(&self, change_id: u64, partitions: &[PartitionKey]) -> bool {
+        self.released_change >= change_id || !self.has_uncommitted(partitions)
     }
 
-    /// Forgets the partitions that the last change has taken away. Commits by delivery do not cover them any more.
+    /// Forgets partitions that other members may have already.
+    pub fn lose(&mut self, partitions: &[PartitionKey]) {
+        self.has_lost_partitions = true;
+        self.remove(partitions);
+    }
+
+    /// Fails once the member has lost partitions. It must not join again by itself: its client may have replaced it,
+    /// and it would take partitions that nobody reads.
+    pub fn check_membership(&self) -> Result<(), v1::Error> {
+        let message = "this member has lost its partitions, because its session has timed out or it was replaced";
+        let lost = || v1::Error::new(ErrorCode::Unavailable, format!("{message}; subscribe again"));
+        if self.has_lost_partitions { Err(v1::Error { outcome_unknown: false, ..lost() }) } else { Ok(()) }
+    }
+
+    /// Forgets the partitions that the last change has taken away.
     pub fn remove(&mut self, partitions: &[PartitionKey]) {
-        let partitions: BTreeSet<PartitionKey> = partitions.iter().cloned().collect();
-        self.drop_pending(&partitions);
-        for key in self.uncommitted_among(&partitions) {
-            self.delivered.entry(key).and_modify(|delivered| delivered.interrupted_by = self.last_change);
+        for key in partitions {
+            let Some(owned) = self.owned.remove(key).filter(|owned| !owned.runs.is_empty()) else { continue };
+            self.abandoned.extend(owned.runs.iter().map(|run| run.delivery));
+            self.delivered.entry(key.clone()).and_modify(|delivered| delivered.interrupted_by = self.last_change);
         }
-        self.forget(|key, _| partitions.contains(key));
-    }
-
-    fn drop_pending(&mut self, partitions: &BTreeSet<PartitionKey>) {
-        self.pending.retain(|record| !partitions.contains(&(record.topic.clone(), record.partition)));
+        let horizon = self.horizon();
+        while self.abandoned.iter().nth(1).is_some_and(|second| *second <= horizon) {
+            self.abandoned.pop_first();
+        }
     }
 }
 
 fn to_commit(
-    (topic, partition): PartitionKey,
+    (topic, partition): &PartitionKey,
     (topic_id, position): TopicPosition,
     metadata: String,
 ) -> OffsetToCommit {
-    OffsetToCommit { topic: topic.to_string(), topic_id, partition, position, metadata }
+    OffsetToCommit { topic: topic.to_string(), topic_id, partition: *partition, position, metadata }
 }

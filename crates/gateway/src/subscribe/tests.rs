@@ -1,6 +1,9 @@
-use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use highwater_client::{
-    ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, TimestampMs, TopicId, TopicName,
+    ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, PartitionProgress, Position,
+    TimestampMs, TopicId, TopicName, TopicPartition,
 };
 use highwater_proto::{topic_id_bytes, v1};
 
@@ -13,7 +16,11 @@ fn partition_key(partition: u32) -> PartitionKey {
     (TopicName::new("t").unwrap(), PartitionId::new(partition))
 }
 
-fn records(partition: u32, offsets: std::ops::Range<i64>) -> Vec<ConsumerRecord> {
+fn at(offset: i64) -> Position {
+    Position { offset: Offset::new(offset), leader_epoch: LeaderEpoch::FIRST }
+}
+
+fn records(partition: u32, offsets: Range<i64>) -> Vec<ConsumerRecord> {
     let (topic, partition) = partition_key(partition);
     let record = |offset| ConsumerRecord {
         topic: topic.clone(),
@@ -23,26 +30,50 @@ fn records(partition: u32, offsets: std::ops::Range<i64>) -> Vec<ConsumerRecord>
         leader_epoch: LeaderEpoch::FIRST,
         timestamp: TimestampMs::new(0),
         key: None,
-        value: Some(Bytes::from_static(b"0123456789")),
+        value: None,
         headers: Vec::new(),
     };
     offsets.map(record).collect()
 }
 
-fn deliver(session: &mut SubscriberSession) -> Option<(u64, Vec<(u32, i64)>)> {
-    let delivery = session.deliver(1 << 20)?;
-    Some((delivery.delivery_id, delivery.records.iter().map(|record| (record.partition, record.offset)).collect()))
+fn progress(topic: TopicId, partition: PartitionId, passed: Range<i64>) -> PartitionProgress {
+    let id = TopicPartition::new(topic, partition);
+    let (before_poll, position) = (at(passed.start), at(passed.end));
+    PartitionProgress { topic: partition_key(0).0, id, before_poll, position, last_commit: None }
+}
+
+/// Passes a poll to the session, in which the consumer has moved from the first to the last record of each partition.
+fn deliver(session: &mut SubscriberSession, records: Vec<ConsumerRecord>) {
+    let mut passed = BTreeMap::new();
+    for record in &records {
+        let offset = record.offset.get();
+        passed.entry((record.topic_id, record.partition)).or_insert(offset..offset).end = offset + 1;
+    }
+    session.on_poll(records, passed.into_iter().map(|((topic, id), passed)| progress(topic, id, passed)).collect());
+}
+
+/// Passes a poll to the session, in which the consumer has only passed markers in partition 0.
+fn skip_to(session: &mut SubscriberSession, offset: i64) {
+    assert_eq!(session.on_poll(Vec::new(), vec![progress(TOPIC, PartitionId::new(0), offset..offset)]), None);
+}
+
+fn numbers(offsets: &[OffsetToCommit]) -> Vec<(u32, i64)> {
+    offsets.iter().map(|offset| (offset.partition.get(), offset.position.offset.get())).collect()
 }
 
 /// Commits with success, while the topic's name belongs to its successor already.
 fn carry_out(session: &mut SubscriberSession, request: &v1::SubscribeCommit) -> Result<Vec<OffsetToCommit>, v1::Error> {
-    session.offsets_for(request, |_| Some(SUCCESSOR)).inspect(|offsets| session.on_committed(request, offsets))
+    let commit = session.begin_commit(request, |_| Some(SUCCESSOR))?;
+    session.on_committed(&commit.offsets);
+    commit.shortfall.map_or(Ok(commit.offsets), Err)
 }
 
-fn commit(session: &mut SubscriberSession, up_to_delivery: u64) -> Vec<(u32, i64)> {
-    let request = v1::SubscribeCommit { up_to_delivery, ..Default::default() };
-    let offsets = carry_out(session, &request).unwrap();
-    offsets.iter().map(|offset| (offset.partition.get(), offset.position.offset.get())).collect()
+fn up_to(up_to_delivery: u64) -> v1::SubscribeCommit {
+    v1::SubscribeCommit { up_to_delivery, ..Default::default() }
+}
+
+fn commit(session: &mut SubscriberSession, delivery: u64) -> Vec<(u32, i64)> {
+    numbers(&carry_out(session, &up_to(delivery)).unwrap())
 }
 
 fn by_offset(partition: u32, offset: i64) -> v1::SubscribeCommit {
@@ -57,111 +88,128 @@ fn by_offset(partition: u32, offset: i64) -> v1::SubscribeCommit {
 }
 
 #[test]
-fn no_record_goes_out_without_credit() {
-    let mut session = SubscriberSession::default();
-    session.add_records(records(0, 0..5));
-    assert_eq!(deliver(&mut session), None);
-    session.grant(2);
-    assert_eq!(deliver(&mut session), Some((1, vec![(0, 0), (0, 1)])));
-    assert_eq!(deliver(&mut session), None);
-    assert!(session.is_waiting());
-    session.grant(u64::MAX);
-    session.grant(u64::MAX);
-    assert_eq!(deliver(&mut session), Some((2, vec![(0, 2), (0, 3), (0, 4)])));
-    assert!(!session.is_waiting());
-}
-
-#[test]
-fn a_delivery_is_bounded_in_bytes_but_holds_one_record_at_least() {
-    let mut session = SubscriberSession::default();
-    session.grant(10);
-    session.add_records(records(0, 0..3));
-    assert_eq!(session.deliver(1).unwrap().records.len(), 1);
-    assert_eq!(session.deliver(1 << 20).unwrap().records.len(), 2);
+fn credit_returns_with_commits_unless_the_client_manages_it() {
+    let (mut automatic, mut stated) = (SubscriberSession::new(None, 0), SubscriberSession::new(Some(100), 0));
+    for (session, after_commit) in [(&mut automatic, 90), (&mut stated, 60)] {
+        assert!(!session.waits_for_client());
+        deliver(session, records(0, 0..30));
+        deliver(session, records(0, 30..40));
+        assert_eq!((session.credit(), session.waits_for_client()), (60, true));
+        commit(session, 1);
+        assert_eq!(session.credit(), after_commit);
+    }
+    assert!(automatic.grant(1).is_err());
+    stated.grant(u64::MAX).unwrap();
+    assert_eq!(stated.credit(), u64::MAX);
+    assert!(SubscriberSession::new(Some(0), 0).waits_for_client());
 }
 
 #[test]
 fn a_commit_by_delivery_covers_all_that_went_out_up_to_it_and_nothing_after() {
     let mut session = SubscriberSession::default();
-    session.grant(100);
     for batch in [records(0, 0..2), records(1, 7..9), records(0, 2..5)] {
-        session.add_records(batch);
-        deliver(&mut session);
+        deliver(&mut session, batch);
     }
+    assert!(!session.has_due_offsets());
     assert_eq!(commit(&mut session, 2), [(0, 2), (1, 9)]);
     assert_eq!(commit(&mut session, 2), [], "it is committed");
     assert_eq!(commit(&mut session, 3), [(0, 5)]);
-    let beyond = v1::SubscribeCommit { up_to_delivery: 4, ..Default::default() };
-    assert!(carry_out(&mut session, &beyond).is_err());
+    assert!(carry_out(&mut session, &up_to(4)).is_err());
 }
 
 #[test]
-fn a_commit_that_failed_is_taken_along_by_the_next_one() {
+fn a_commit_of_nothing_or_of_another_streams_delivery_is_rejected() {
+    let mut session = SubscriberSession::new(None, 1 << 20);
+    deliver(&mut session, records(0, 0..100));
+    for delivery in [0, 1, 1 << 20, 2 << 20] {
+        assert!(carry_out(&mut session, &up_to(delivery)).is_err(), "{delivery}");
+    }
+    carry_out(&mut session, &by_offset(0, 99)).unwrap();
+    assert_eq!(session.credit(), 99);
+    assert_eq!(commit(&mut session, (1 << 20) + 1), [(0, 100)]);
+}
+
+#[test]
+fn a_commit_passes_the_markers_behind_its_records() {
+    for requests in [[up_to(1), up_to(2)], [by_offset(0, 10), by_offset(0, 20)]] {
+        let mut session = SubscriberSession::default();
+        deliver(&mut session, records(0, 0..10));
+        deliver(&mut session, records(0, 11..20));
+        skip_to(&mut session, 21);
+        assert!(!session.has_due_offsets());
+        let committed = requests.map(|request| numbers(&carry_out(&mut session, &request).unwrap()));
+        assert_eq!(committed, [[(0, 11)], [(0, 21)]]);
+        skip_to(&mut session, 25);
+        assert_eq!(numbers(&session.take_due()), [(0, 25)]);
+    }
+}
+
+#[test]
+fn a_failed_commit_stays_due() {
     let mut session = SubscriberSession::default();
-    session.grant(100);
-    session.add_records(records(0, 0..2));
-    deliver(&mut session);
-    session.add_records(records(1, 0..1));
-    deliver(&mut session);
-    session.offsets_for(&v1::SubscribeCommit { up_to_delivery: 1, ..Default::default() }, |_| None).unwrap();
+    deliver(&mut session, records(0, 0..2));
+    deliver(&mut session, records(1, 0..1));
+    session.begin_commit(&up_to(1), |_| None).unwrap();
+    assert_eq!(numbers(&session.take_due()), [(0, 2)]);
     assert_eq!(commit(&mut session, 2), [(0, 2), (1, 1)]);
+    assert!(!session.has_due_offsets());
 }
 
 #[test]
-fn offsets_that_the_client_names_are_committed_as_given() {
+fn an_offset_that_the_client_names_stays_until_its_next_commit() {
     let mut session = SubscriberSession::default();
-    session.grant(100);
-    session.add_records(records(0, 0..4));
-    deliver(&mut session);
-    let offsets = carry_out(&mut session, &by_offset(0, 4)).unwrap();
-    assert_eq!((offsets[0].position.offset, offsets[0].metadata.as_str()), (Offset::new(4), "m"));
-    assert_eq!(session.begin_revocation(&[partition_key(0)]), (1, false), "nothing is left to be committed");
-    assert!(session.is_released());
+    // The poll that has assigned the partition has not returned yet.
+    session.begin_commit(&by_offset(0, 7), |_| Some(TOPIC)).unwrap();
+    let begun = PartitionProgress { last_commit: Some(Offset::new(7)), ..progress(TOPIC, PartitionId::new(0), 0..0) };
+    session.on_poll(Vec::new(), vec![begun]);
+    assert!(!session.has_due_offsets());
+    deliver(&mut session, records(0, 0..4));
+    let offsets = carry_out(&mut session, &by_offset(0, 2)).unwrap();
+    assert_eq!((offsets[0].position.offset, offsets[0].metadata.as_str()), (Offset::new(2), "m"));
+    assert!(!session.has_due_offsets() && session.has_uncommitted(&[partition_key(0)]));
+    assert_eq!(commit(&mut session, 1), [(0, 4)]);
     assert!(carry_out(&mut session, &by_offset(0, -1)).is_err());
 }
 
 #[test]
-fn after_a_revocation_began_nothing_more_goes_out_and_commits_go_on_until_its_release() {
-    let mut session = SubscriberSession::default();
-    session.grant(1);
-    session.add_records(records(0, 0..3));
-    deliver(&mut session);
-    session.add_records(records(1, 0..1));
-    assert_eq!(session.begin_revocation(&[partition_key(0)]), (1, true));
-    session.grant(10);
-    assert_eq!(deliver(&mut session), Some((2, vec![(1, 0)])));
-    assert!(!session.is_released());
-    assert_eq!(commit(&mut session, 1), [(0, 1)]);
-    assert!(session.release(7).is_err());
-    session.release(1).unwrap();
-    assert!(session.is_released());
-    session.remove(&[partition_key(0)]);
-    assert_eq!(commit(&mut session, 2), [(1, 1)]);
+fn a_revocation_ends_with_a_commit_or_a_release() {
+    for is_committed in [true, false] {
+        let mut session = SubscriberSession::default();
+        deliver(&mut session, records(0, 0..3));
+        deliver(&mut session, records(1, 0..1));
+        let change = session.next_change();
+        assert!(!session.is_released(change, &[partition_key(0)]) && session.release(7).is_err());
+        if is_committed {
+            commit(&mut session, 1);
+        } else {
+            session.release(change).unwrap();
+        }
+        assert!(session.is_released(change, &[partition_key(0)]));
+    }
 }
 
 #[test]
-fn offsets_of_lost_partitions_are_not_committed() {
+fn a_commit_of_records_whose_partition_is_gone_commits_the_rest_and_fails() {
     let mut session = SubscriberSession::default();
-    session.grant(10);
-    session.add_records(records(0, 0..1));
-    session.add_records(records(1, 0..1));
-    deliver(&mut session);
-    session.add_records(records(1, 1..2));
+    deliver(&mut session, records(0, 0..1));
+    deliver(&mut session, [records(0, 1..2), records(1, 0..1)].concat());
+    deliver(&mut session, records(0, 2..3));
     session.remove(&[partition_key(1)]);
-    assert!(!session.is_waiting());
     assert_eq!(commit(&mut session, 1), [(0, 1)]);
+    let partial = session.begin_commit(&up_to(2), |_| None).unwrap();
+    assert_eq!(numbers(&partial.offsets), [(0, 2)]);
+    assert_eq!(partial.shortfall.unwrap().error_code(), ErrorCode::UnknownMemberId);
+    assert_eq!(commit(&mut session, 3), [(0, 3)]);
 }
 
 #[test]
 fn a_client_that_never_commits_takes_a_bounded_amount_of_memory() {
-    let mut session = SubscriberSession::default();
-    session.grant(u64::MAX);
+    let mut session = SubscriberSession::new(Some(u64::MAX), 0);
     for offset in 0..10_100 {
-        session.add_records(records(0, offset..offset + 1));
-        deliver(&mut session);
+        deliver(&mut session, records(0, offset..offset + 1));
     }
-    let old = v1::SubscribeCommit { up_to_delivery: 50, ..Default::default() };
-    assert!(carry_out(&mut session, &old).is_err_and(|error| error.message.contains("too long ago")));
+    assert!(!session.has_due_offsets());
+    assert!(carry_out(&mut session, &up_to(50)).is_err_and(|error| error.message.contains("too long ago")));
     assert_eq!(commit(&mut session, 200), [(0, 200)]);
     assert_eq!(commit(&mut session, 10_100), [(0, 10_100)]);
 }
@@ -169,38 +217,31 @@ fn a_client_that_never_commits_takes_a_bounded_amount_of_memory() {
 #[test]
 fn a_named_offset_gets_the_leader_epoch_of_the_record_before_it() {
     let mut session = SubscriberSession::default();
-    session.grant(100);
-    for (epoch, offsets) in [(3, 0..4), (7, 6..9)] {
-        let in_epoch = |record| ConsumerRecord { leader_epoch: LeaderEpoch::new(epoch), ..record };
-        session.add_records(records(0, offsets).into_iter().map(in_epoch).collect());
-    }
-    deliver(&mut session);
+    let in_epoch = |epoch| move |record| ConsumerRecord { leader_epoch: LeaderEpoch::new(epoch), ..record };
+    let old = records(0, 0..4).into_iter().map(in_epoch(3));
+    deliver(&mut session, old.chain(records(0, 6..9).into_iter().map(in_epoch(7))).collect());
     let epoch = |offset| carry_out(&mut session, &by_offset(0, offset)).unwrap()[0].position.leader_epoch.get();
-    assert_eq!([0, 1, 4, 6, 7, 9, 10].map(epoch), [-1, 3, 3, -1, 7, 7, -1]);
+    assert_eq!([0, 1, 4, 6, 7, 10].map(epoch), [-1, 3, 3, -1, 7, -1]);
 }
 
 #[test]
 fn a_named_offset_goes_to_a_recreated_topic_only_if_it_was_read_there() {
-    let topic_of = |session: &SubscriberSession, offset, stated: Option<TopicId>| {
+    let topic_of = |session: &mut SubscriberSession, offset, stated: Option<TopicId>| {
         let mut request = by_offset(0, offset);
         request.offsets[0].topic_id = stated.map(topic_id_bytes).unwrap_or_default();
-        let offsets = session.offsets_for(&request, |_| Some(SUCCESSOR));
-        offsets.map(|offsets| offsets[0].topic_id).map_err(|error| error.error_code())
+        carry_out(session, &request).map(|offsets| offsets[0].topic_id).map_err(|error| error.error_code())
     };
-    let mut session = SubscriberSession::default();
-    session.grant(100);
-    session.add_records(records(0, 0..10));
-    deliver(&mut session);
-    let (change, _) = session.begin_revocation(&[partition_key(0)]);
+    let session = &mut SubscriberSession::default();
+    deliver(session, records(0, 0..10));
+    let change = session.next_change();
     session.remove(&[partition_key(0)]);
-    assert_eq!(topic_of(&session, 10, None), Ok(TOPIC));
+    assert_eq!(topic_of(session, 10, None), Ok(TOPIC));
     let in_successor = |record| ConsumerRecord { topic_id: SUCCESSOR, ..record };
-    session.add_records(records(0, 0..20).into_iter().map(in_successor).collect());
-    deliver(&mut session);
-    assert_eq!(topic_of(&session, 10, None), Err(ErrorCode::UnknownTopic));
-    assert_eq!(topic_of(&session, 10, Some(TOPIC)), Err(ErrorCode::UnknownTopic));
-    assert_eq!(topic_of(&session, 10, Some(SUCCESSOR)), Ok(SUCCESSOR));
-    assert_eq!(topic_of(&session, 11, None), Ok(SUCCESSOR));
+    deliver(session, records(0, 0..20).into_iter().map(in_successor).collect());
+    assert_eq!(topic_of(session, 10, None), Err(ErrorCode::UnknownTopic));
+    assert_eq!(topic_of(session, 10, Some(TOPIC)), Err(ErrorCode::UnknownTopic));
+    assert_eq!(topic_of(session, 10, Some(SUCCESSOR)), Ok(SUCCESSOR));
+    assert_eq!(topic_of(session, 11, None), Ok(SUCCESSOR));
     session.release(change).unwrap();
-    assert_eq!(topic_of(&session, 10, None), Ok(SUCCESSOR));
+    assert_eq!(topic_of(session, 10, None), Ok(SUCCESSOR));
 }

@@ -22,7 +22,11 @@ const KEPT_FOR_LOCKS: u32 = 2;
 pub(super) struct Deliveries {
     /// The deliveries without a decision, by id, each with the time at which it is dropped. They have no payload.
     held: BTreeMap<u64, (QueueDelivery, Instant)>,
+    /// The number before that of the first delivery.
+    base: u64,
     last_id: u64,
+    /// Whether the client has yet to decide on the last delivery, even if its lock has expired.
+    awaits_decision: bool,
     /// The results that are not known yet.
     pending: FuturesUnordered<BoxFuture<'static, v1::WorkResult>>,
     /// The results that were not sent yet.
@@ -31,10 +35,12 @@ pub(super) struct Deliveries {
 }
 
 impl Deliveries {
-    pub fn new(records_max: usize) -> Self {
+    pub fn new(records_max: usize, base: u64) -> Self {
         Self {
             held: BTreeMap::new(),
-            last_id: 0,
+            base,
+            last_id: base,
+            awaits_decision: false,
             pending: FuturesUnordered::new(),
             results: VecDeque::new(),
             records_max,
@@ -45,6 +51,7 @@ impl Deliveries {
     pub fn add(&mut self, mut delivery: QueueDelivery) -> v1::WorkDelivery {
         let now = Instant::now();
         self.last_id += 1;
+        self.awaits_decision = true;
         let message = v1::WorkDelivery {
             delivery_id: self.last_id,
             record: Some(wire::to_read_record(delivery.take_record())),
@@ -63,6 +70,15 @@ impl Deliveries {
         self.held.retain(|_, (_, drop_at)| *drop_at > now);
     }
 
+    pub fn awaits_decision(&self) -> bool {
+        self.awaits_decision
+    }
+
+    /// Gives back the deliveries without a decision. If that fails, they count like those of a lost connection.
+    pub fn refund_all(&mut self) {
+        std::mem::take(&mut self.held).into_values().for_each(|(delivery, _)| drop(delivery.refund()));
+    }
+
     /// Carries out a decision. Fails, and changes nothing, if the request is invalid.
     pub fn acknowledge(&mut self, request: &v1::WorkAcknowledge) -> Result<(), v1::Error> {
         self.check(request)?;
@@ -77,6 +93,7 @@ impl Deliveries {
             let confirmation = if request.decision() == Decision::Renew {
                 self.renew(delivery_id)
             } else {
+                self.awaits_decision &= delivery_id != self.last_id;
                 self.held.remove(&delivery_id).map(finish)
             };
             let result = v1::WorkResult { delivery_id, decision: request.decision, error: None };
@@ -105,7 +122,7 @@ impl Deliveries {
         if count > max {
             return Err(invalid(format!("an acknowledgement has at most {max} deliveries, not {count}: send several")));
         }
-        if let Some(id) = request.delivery_ids.iter().find(|id| !(1..=last).contains(*id)) {
+        if let Some(id) = request.delivery_ids.iter().find(|id| !(self.base + 1..=last).contains(*id)) {
             return Err(invalid(format!("delivery {id} was not sent on this stream; the last one is {last}")));
         }
         if request.decision() == Decision::Unspecified {

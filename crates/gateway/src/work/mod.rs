@@ -1,8 +1,9 @@
 //! The call `Work`: each stream is a worker of a queue, with one task.
 //!
 //! Invariants:
-//! - No record is locked without credit, and no lock is renewed unless the client asks for it.
-//! - Only a `WorkLeave` releases the client's records. After any other end the client may still work on them, so an
+//! - No record is locked without credit, and no lock is renewed unless the client asks for it. A client that states no
+//!   credit gets one after each decision.
+//! - Only a `WorkLeave` gives the client's records back. After any other end the client may still work on them, so an
 //!   ordered queue must keep their locks (Q3). A half-close does not count, because the gRPC library reports a cancelled
 //!   call in the same way.
 
@@ -19,14 +20,14 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, Streaming};
 use v1::work_request::Request;
 
-use crate::error::{IntoError as _, ending, invalid, status};
-use crate::read;
-use crate::responses::Responses;
+use crate::error::{IntoError as _, ending, invalid, status, unexpected_credit};
+use crate::responses::{HEARTBEAT_INTERVAL, Responses};
 use crate::service::first_request;
 use crate::stalls::StallReporter;
 use crate::state::GatewayState;
 use crate::thin_client::ThinClient;
 use crate::work::deliveries::Deliveries;
+use crate::{delivery_ids, read};
 
 /// The longest time between two checks of a silent client's permissions and quota.
 const ATTEND_WAIT: Duration = Duration::from_millis(200);
@@ -70,8 +71,8 @@ pub(crate) async fn work(
         Ok(joined) => joined,
         Err(status) => return responses.end_with(Err(status)),
     };
-    let deliveries = Deliveries::new(state.limits.work_records_max);
-    let credit = join.credit;
+    let deliveries = Deliveries::new(state.limits.work_records_max, delivery_ids::base_of(worker.member_id()));
+    let credit = join.credit.unwrap_or(0);
     // The stream outlives the worker. Its deliveries would release their records if they were dropped first.
     let mut stream =
         WorkStream { state: &state, thin_client, join, responses: &responses, deliveries, credit, unsent: 0 };
@@ -86,7 +87,10 @@ pub(crate) async fn work(
     };
     let finish = async {
         match last {
-            LastRequest::Leave => worker.close().await,
+            LastRequest::Leave => {
+                stream.deliveries.refund_all();
+                worker.close().await;
+            }
             LastRequest::HalfClose => worker.disconnect().await,
         }
         stream.send_last_results().await;
@@ -126,11 +130,12 @@ impl WorkStream<'_> {
         let state = self.state;
         let responses = self.responses;
         let mut attend_at = Instant::now() + ATTEND_WAIT;
+        let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         let mut reporter = StallReporter::default();
         let mut stalls = None;
         loop {
             self.pass_on_credit(worker);
-            let has_results = self.deliveries.has_results();
+            let has_output = self.deliveries.has_results() || stalls.is_some() || heartbeat_at <= Instant::now();
             let may_read = self.deliveries.has_room_for_results();
             tokio::select! {
                 biased;
@@ -154,8 +159,9 @@ impl WorkStream<'_> {
                     }
                 }
                 () = responses.client_gone() => return Err(ending()),
-                output = wait_for_output(responses, worker, has_results || stalls.is_some()) => {
+                output = wait_for_output(responses, worker, has_output) => {
                     let (room, first) = output?;
+                    heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
                     room.send(v1::WorkResponse { stalls: stalls.take(), ..self.next_response(worker, first)? });
                 }
             }
@@ -169,6 +175,9 @@ impl WorkStream<'_> {
 
     /// Lets the worker lock more records, unless the client has used up its quota.
     fn pass_on_credit(&mut self, worker: &QueueWorker) {
+        if self.join.credit.is_none() {
+            self.credit = u64::from(self.unsent == 0 && !self.deliveries.awaits_decision());
+        }
         let records = self.credit.min(UNSENT_MAX - self.unsent);
         if records > 0 && self.thin_client.quota_wait(QuotaKey::ConsumerByteRate).is_zero() {
             self.credit -= records;
@@ -179,6 +188,7 @@ impl WorkStream<'_> {
 
     fn handle(&mut self, request: v1::WorkRequest) -> Result<Option<LastRequest>, v1::Error> {
         match request.request {
+            Some(Request::Credit(_)) if self.join.credit.is_none() => return Err(unexpected_credit()),
             Some(Request::Credit(credit)) => self.credit = self.credit.saturating_add(credit.records),
             Some(Request::Acknowledge(acknowledge)) => {
                 self.check_permissions()?;
@@ -227,7 +237,7 @@ impl WorkStream<'_> {
     }
 }
 
-/// Waits until a response can be sent. Unless there are results or stalls to send, also waits for a record. Dropping
+/// Waits until a response can be sent. Unless `has_output`, also waits for a record. Dropping
 /// the future loses no record.
 async fn wait_for_output<'a>(
     responses: &'a Responses<v1::WorkResponse>,

@@ -155,7 +155,7 @@ async fn a_pattern_shows_no_records_of_a_topic_that_the_client_may_not_read() {
     let join = v1::SubscribeJoin {
         group_id: "g".to_owned(),
         topic_pattern: "t.*".to_owned(),
-        credit: 1000,
+        credit: Some(1000),
         ..Default::default()
     };
     let mut member = Member::open(&test, Request::Join(join)).await;

@@ -60,6 +60,26 @@ async fn a_request_below_the_first_stored_one_is_not_a_duplicate() {
 }
 
 #[tokio::test]
+async fn other_records_under_a_used_number_are_rejected_and_the_last_number_can_be_asked_for() {
+    let test = gateway(1).await;
+    let last_sequence = async || {
+        let request = v1::GetPublisherRequest { topic: "orders".to_owned(), publisher_id: "shop".to_owned() };
+        soon(test.connect().await.get_publisher(request)).await.unwrap().into_inner().last_sequence
+    };
+    assert_eq!(last_sequence().await, 0);
+    for sequence in [1, 2] {
+        assert_eq!(is_duplicate(&test, sequence).await, Ok(false));
+    }
+    for sequence in [1, 2] {
+        let other = v1::PublishRequest { sequence, ..numbered(7) };
+        assert_eq!(call(&test, other).await, Err(ErrorCode::OutOfOrderSequence));
+    }
+    assert_eq!(last_sequence().await, 2);
+    assert_eq!(is_duplicate(&test, 3).await, Ok(false));
+    assert_eq!(test.fake.values("orders", 0), ["1", "2", "3"]);
+}
+
+#[tokio::test]
 async fn requests_to_a_deleted_topic_are_not_duplicates_in_its_successor() {
     let test = gateway(1).await;
     assert_eq!(is_duplicate(&test, 1).await, Ok(false));
@@ -82,7 +102,8 @@ async fn a_request_that_another_broker_has_stored_is_a_duplicate_for_a_fenced_se
         let committed = coordination.groups.values_mut().flat_map(|group| group.committed.values_mut());
         committed.for_each(|committed| committed.offset = 2);
     }
-    assert_eq!(is_duplicate(&test, 2).await, Ok(true));
+    // The stored digest is that of the first request's records.
+    assert!(call(&test, v1::PublishRequest { sequence: 2, ..numbered(1) }).await.unwrap().is_duplicate);
 }
 
 #[tokio::test]
@@ -123,6 +144,22 @@ async fn a_request_waits_only_once_for_missing_partitions() {
     let records = (1..2_000).map(|partition| v1::PublishRecord { partition: Some(partition), ..Default::default() });
     let request = v1::PublishRequest { records: records.collect(), ..publish("orders", "") };
     assert_eq!(call(&gateway(1).await, request).await, Err(ErrorCode::UnknownPartition));
+}
+
+#[tokio::test]
+async fn a_client_gets_only_its_share_of_the_memory_for_decompressed_requests() {
+    let limits = GatewayLimits { message_bytes_max: 1 << 20, ..GatewayLimits::default() };
+    let test = TestGateway::with_limits(1, limits).await;
+    test.fake.change_leader("t", 0, None);
+    let record = v1::PublishRecord { value: Some(vec![0; 900_000].into()), ..Default::default() };
+    let request = v1::PublishRequest { records: vec![record], ..publish("t", "") };
+    let client = test.connect().await.send_compressed(tonic::codec::CompressionEncoding::Gzip);
+    let call = |_| {
+        let (mut client, request) = (client.clone(), request.clone());
+        Box::pin(async move { client.publish(request).await })
+    };
+    let (first, ..) = soon(futures::future::select_all((0..8).map(call))).await;
+    assert_eq!(error_from_status(&first.unwrap_err()).error_code(), ErrorCode::Throttled);
 }
 
 #[tokio::test]

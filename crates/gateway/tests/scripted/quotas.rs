@@ -82,10 +82,16 @@ async fn a_reader_without_quota_gets_its_records_later_unless_it_loses_its_permi
         test.quotas.set_used_up(Some(KEY));
         let request = v1::ReadRequest { topic: "t".to_owned(), ..Default::default() };
         let mut responses = test.connect().await.read(request).await.unwrap().into_inner();
-        test.quotas.wait_for_pauses().await;
+        let heartbeat = soon(responses.message()).await.unwrap().unwrap();
+        assert!(heartbeat.records.is_empty() && !heartbeat.resume_token.is_empty());
         if loses_permission {
             test.permissions.forbid(Operation::Read, "t");
-            let ended = soon(responses.message()).await.unwrap_err();
+            let ended = loop {
+                match soon(responses.message()).await {
+                    Ok(response) => assert_eq!(response.as_ref(), Some(&heartbeat)),
+                    Err(status) => break status,
+                }
+            };
             assert_eq!(error_from_status(&ended).error_code(), ErrorCode::TopicNotAuthorized);
             continue;
         }
@@ -94,7 +100,7 @@ async fn a_reader_without_quota_gets_its_records_later_unless_it_loses_its_permi
         let mut bytes = 0;
         while let Some(response) = soon(responses.message()).await.unwrap() {
             records += response.records.len();
-            bytes += response.encoded_len();
+            bytes += if response.records.is_empty() { 0 } else { response.encoded_len() };
         }
         assert_eq!((records, test.quotas.charged(KEY)), (100, bytes));
     }

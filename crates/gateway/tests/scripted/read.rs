@@ -69,14 +69,60 @@ async fn a_read_returns_the_healthy_partitions_and_reports_the_one_without_a_lea
     assert_eq!(count, 200);
 }
 
+/// Reads to the end, and puts the last token into the request. Returns partitions and offsets, sorted.
+async fn resume(test: &TestGateway, request: &mut v1::ReadRequest) -> Result<Vec<(u32, i64)>, ErrorCode> {
+    let code = |status| error_from_status(&status).error_code();
+    let mut responses = soon(test.connect().await.read(request.clone())).await.map_err(code)?.into_inner();
+    let mut records = Vec::new();
+    while let Some(response) = soon(responses.message()).await.map_err(code)? {
+        records.extend(response.records.iter().map(|record| (record.partition, record.offset)));
+        request.resume_token = response.resume_token;
+    }
+    records.sort_unstable();
+    Ok(records)
+}
+
 #[tokio::test]
-async fn a_read_from_the_end_can_be_resumed_before_its_first_record() {
+async fn a_read_from_the_end_is_resumed_with_added_partitions_and_not_in_another_topic() {
     let test = TestGateway::new(1).await;
     let start = Some(v1::ReadStart { at: Some(v1::read_start::At::Latest(true)) });
-    let from_end = v1::ReadRequest { start, report_starts: true, ..request(Vec::new()) };
-    let mut responses = soon(test.connect().await.read(from_end)).await.unwrap().into_inner();
-    let start = soon(responses.message()).await.unwrap().unwrap().starts.remove(0);
-    assert_eq!(start.leader_epoch, Some(5));
-    test.fake.with_log("t", 0, |log| log.append_values(&["meanwhile"]));
-    assert_eq!(read(&test, start).await.unwrap()[0].offset, 100);
+    let mut request = v1::ReadRequest { start, ..request(Vec::new()) };
+    assert_eq!(resume(&test, &mut request).await, Ok(vec![]));
+    {
+        let mut state = test.fake.lock();
+        let partitions = &mut state.topics.get_mut("t").unwrap().partitions;
+        partitions.push(v1::PartitionInfo { partition: 1, ..partitions[0].clone() });
+    }
+    test.fake.publish();
+    for partition in 0..2 {
+        test.fake.with_log("t", partition, |log| log.append_values(&["meanwhile"]));
+    }
+    // The read waits until the gateway knows the new partition.
+    read(&test, v1::PartitionStart { partition: 1, ..Default::default() }).await.unwrap();
+    assert_eq!(resume(&test, &mut request).await, Ok(vec![(0, 100), (1, 0)]));
+    assert_eq!(resume(&test, &mut request).await, Ok(vec![]));
+    test.fake.create_topic("other", &[1, 1]);
+    request.topic = "other".to_owned();
+    assert_eq!(resume(&test, &mut request).await, Err(ErrorCode::UnknownTopicId));
+}
+
+#[tokio::test]
+async fn pages_have_each_record_once_also_if_the_log_grows_during_a_read() {
+    let test = TestGateway::new(2).await;
+    let mut request = v1::ReadRequest { records_max: 33, ..request(Vec::new()) };
+    let mut records = Vec::new();
+    let grow = async {
+        for _ in 0..100 {
+            test.fake.with_log("t", 0, |log| log.append_values(&["new"]));
+            tokio::task::yield_now().await;
+        }
+    };
+    let read = async {
+        while records.len() < 300 {
+            records.extend(resume(&test, &mut request).await.unwrap());
+        }
+    };
+    soon(futures::future::join(grow, read)).await;
+    records.sort_unstable();
+    assert!(records.into_iter().eq((0..200).map(|offset| (0, offset)).chain((0..100).map(|offset| (1, offset)))));
 }

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_client::ErrorCode;
 use highwater_env::{Env, ListenerRole, Net as _, TcpNet, incoming};
 use highwater_gateway::{ClientControl, Gateway, GatewayLimits};
 use highwater_proto::{error_from_status, v1};
+use highwater_record::{EndTransactionMarker, TransactionResult, control_batch};
+use highwater_types::{ProducerEpoch, ProducerId, TimestampMs};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -78,11 +81,11 @@ impl TestGateway {
     }
 
     pub async fn join(&self, credit: u64) -> Member {
-        self.join_with(credit, 20_000).await
+        self.join_with(credit, 0).await
     }
 
-    async fn join_with(&self, credit: u64, release_wait_ms: u32) -> Member {
-        Member::open(self, Request::Join(join(&["t"], credit, release_wait_ms))).await
+    async fn join_with(&self, credit: u64, processing_timeout_ms: u32) -> Member {
+        Member::open(self, Request::Join(join(&["t"], credit, processing_timeout_ms))).await
     }
 
     pub fn members(&self) -> usize {
@@ -96,9 +99,10 @@ impl TestGateway {
     }
 }
 
-fn join(topics: &[&str], credit: u64, release_wait_ms: u32) -> v1::SubscribeJoin {
+fn join(topics: &[&str], credit: u64, processing_timeout_ms: u32) -> v1::SubscribeJoin {
     let topics = topics.iter().map(|&topic| topic.to_owned()).collect();
-    v1::SubscribeJoin { group_id: "g".to_owned(), topics, credit, release_wait_ms, ..Default::default() }
+    let credit = Some(credit);
+    v1::SubscribeJoin { group_id: "g".to_owned(), topics, credit, processing_timeout_ms, ..Default::default() }
 }
 
 pub(super) struct Member {
@@ -125,9 +129,22 @@ impl Member {
         self.requests.send(v1::SubscribeRequest { request: Some(request) }).await.unwrap();
     }
 
+    /// Returns the next response that is not a heartbeat, or `None` at the end.
+    async fn next_or_end(&mut self) -> Result<Option<Response>, Status> {
+        let next = async {
+            while let Some(response) = self.responses.message().await? {
+                assert!(!response.resume_token.is_empty());
+                if response.response.is_some() {
+                    return Ok(response.response);
+                }
+            }
+            Ok(None)
+        };
+        soon(next).await
+    }
+
     pub async fn next(&mut self) -> Result<Response, Status> {
-        let response = soon(self.responses.message()).await?.expect("the stream goes on");
-        Ok(response.response.unwrap())
+        Ok(self.next_or_end().await?.expect("the stream goes on"))
     }
 
     async fn change(&mut self) -> v1::AssignmentChange {
@@ -152,6 +169,7 @@ impl Member {
                     records.extend(delivery.records);
                 }
                 Response::Change(change) => assert_eq!(change.kind(), Kind::Assigned),
+                Response::Commit(result) => assert_eq!(result.error, None),
                 other => panic!("{other:?}"),
             }
         }
@@ -209,9 +227,9 @@ async fn a_member_is_sent_records_as_far_as_its_credit_goes_and_leaves_after_its
     assert_eq!(records.last().unwrap().offset, 99);
     let last = v1::SubscribeCommit { commit_id: 1, up_to_delivery: last, ..Default::default() };
     member.ask(Request::Commit(last)).await;
-    drop(member.requests);
-    while let Some(response) = soon(member.responses.message()).await.unwrap() {
-        let Some(Response::Commit(result)) = response.response else { panic!("{response:?}") };
+    member.requests = mpsc::channel(1).0;
+    while let Some(response) = member.next_or_end().await.unwrap() {
+        let Response::Commit(result) = response else { panic!("{response:?}") };
         assert_eq!((result.commit_id, result.error), (1, None));
     }
     assert_eq!((test.committed(), test.members()), (BTreeMap::from([(0, 100)]), 0));
@@ -227,9 +245,8 @@ async fn a_revoked_partition_is_waited_for_and_its_next_owner_begins_at_the_comm
     assert_eq!((revoked.kind(), revoked.awaits_release), (Kind::Revoked, true));
     let moved = partitions(&revoked);
     assert_eq!(moved.len(), 1);
-    assert_eq!(one.commit(last).await, None);
     test.fake.with_log("t", *moved.first().unwrap(), |log| log.append_values(&["new"]));
-    one.ask(Request::Release(v1::SubscribeRelease { change_id: revoked.change_id })).await;
+    assert_eq!(one.commit(last).await, None);
     let assigned = two.change().await;
     assert_eq!((assigned.kind(), partitions(&assigned)), (Kind::Assigned, moved));
     let (_, records) = two.records(1).await;
@@ -239,32 +256,71 @@ async fn a_revoked_partition_is_waited_for_and_its_next_owner_begins_at_the_comm
 #[tokio::test]
 async fn a_client_that_does_not_release_a_partition_is_not_waited_for_forever() {
     let test = TestGateway::new(2).await;
-    let mut one = test.join_with(1000, 50).await;
-    one.records(200).await;
+    let mut one = test.join_with(1000, 2_000).await;
+    let (last, _) = one.records(200).await;
     let mut two = test.join(1000).await;
-    assert_eq!(one.change().await.kind(), Kind::Revoked);
-    assert_eq!(two.change().await.kind(), Kind::Assigned);
-    let (_, records) = two.records(1).await;
-    assert_eq!(records[0].offset, 0, "nothing was committed");
+    let show_life = async {
+        loop {
+            one.ask(Request::Credit(v1::SubscribeCredit { records: 0 })).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        (_, records) = two.records(1) => assert_eq!(records[0].offset, 0, "nothing was committed"),
+        () = show_life => {}
+    }
+    assert_eq!(one.commit(last).await.unwrap().error_code(), ErrorCode::UnknownMemberId);
 }
 
 #[tokio::test]
-async fn a_client_that_stops_reading_is_removed_from_its_group_and_told_why() {
+async fn a_client_that_hangs_is_removed_from_its_group_and_told_why() {
+    for credit in [0, 1000] {
+        let test = TestGateway::new(1).await;
+        assert_eq!(test.join_with(credit, 50).await.failure().await, ErrorCode::RequestTimedOut);
+        until("it has left", || test.members() == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_with_a_backlog_gives_up_partitions_and_fetches_each_record_once() {
     let test = TestGateway::new(2).await;
-    let first = Request::Join(join(&["t"], 1000, 50));
-    let mut one = Member::open_by(RecordsClient::new(test.routes.clone()), first).await;
-    let owned =
-        || test.fake.lock().coordination.groups["g"].members.values().map(|member| member.owned.len()).sum::<usize>();
-    until("it has both partitions", || test.members() == 1 && owned() == 2).await;
-    let mut two = test.join(1000).await;
-    assert_eq!(two.change().await.kind(), Kind::Assigned);
-    until("it was removed", || test.members() == 1).await;
-    let error = loop {
-        if let Err(status) = one.next().await {
-            break error_from_status(&status);
-        }
-    };
-    assert_eq!(error.error_code(), ErrorCode::RequestTimedOut, "{}", error.message);
+    let mut one = test.join(1).await;
+    one.records(1).await;
+    let _two = test.join(0).await;
+    for _ in 0..40 {
+        one.ask(Request::Credit(v1::SubscribeCredit { records: 1 })).await;
+    }
+    assert_eq!(one.change().await.kind(), Kind::Revoked);
+    let state = test.fake.lock();
+    let fetched = state.fetched.iter().flat_map(|(_, request)| &request.partitions);
+    assert!(fetched.map(|partition| partition.fetch_offset).all(|offset| offset == 0 || offset == 100));
+}
+
+#[tokio::test]
+async fn a_client_that_only_commits_gets_all_records_and_its_group_passes_the_last_marker() {
+    let test = TestGateway::new(2).await;
+    let mut member = Member::open(&test, Request::Join(v1::SubscribeJoin { credit: None, ..join(&["t"], 0, 0) })).await;
+    for _ in 0..2 {
+        let (up_to_delivery, records) = member.records(100).await;
+        assert_eq!(records.len(), 100);
+        member.ask(Request::Commit(v1::SubscribeCommit { up_to_delivery, ..Default::default() })).await;
+    }
+    let marker = EndTransactionMarker { result: TransactionResult::Commit, coordinator_epoch: 0 };
+    let marker = control_batch(marker, ProducerId::new(7), ProducerEpoch::FIRST, TimestampMs::new(1)).unwrap();
+    test.fake.with_log("t", 1, |log| log.append(&marker));
+    until("the marker is passed", || test.committed() == BTreeMap::from([(0, 100), (1, 101)])).await;
+}
+
+#[tokio::test]
+async fn an_idle_stream_has_heartbeats_whose_token_lets_another_stream_replace_it() {
+    let test = TestGateway::new(1).await;
+    let mut old = test.join(0).await;
+    old.change().await;
+    let heartbeat = soon(old.responses.message()).await.unwrap().unwrap();
+    assert_eq!(heartbeat.response, None);
+    let resume_token = heartbeat.resume_token;
+    let _new = Member::open(&test, Request::Join(v1::SubscribeJoin { resume_token, ..join(&["t"], 0, 0) })).await;
+    assert_eq!(old.failure().await, ErrorCode::Unavailable);
 }
 
 #[tokio::test]
@@ -272,14 +328,20 @@ async fn a_topic_that_is_deleted_does_not_end_the_subscription_to_others() {
     let test = TestGateway::new(1).await;
     test.fake.create_topic("u", &[1]);
     test.fake.with_log("u", 0, |log| log.append_values(&["of u"]));
-    let mut member = Member::open(&test, Request::Join(join(&["t", "u"], 1000, 50))).await;
-    member.records(101).await;
+    let mut member = Member::open(&test, Request::Join(join(&["t", "u"], 1000, 0))).await;
+    let (last, _) = member.records(101).await;
+    assert_eq!(member.commit(last).await, None);
     let gone = test.fake.lock().topics["u"].topic_id.clone();
     test.fake.delete_topic("u");
     let asked = test.fake.lock().fetched.len();
     for round in 0..20 {
         test.fake.with_log("t", 0, |log| log.append_values(&["new"]));
-        assert_eq!(member.records(1).await.1[0].offset, 100 + round);
+        let delivery = loop {
+            if let Response::Delivery(delivery) = member.next().await.unwrap() {
+                break delivery;
+            }
+        };
+        assert_eq!(delivery.records[0].offset, 100 + round);
     }
     let state = test.fake.lock();
     let still_read = |request: &v1::FetchRequest| request.partitions.iter().any(|partition| partition.topic_id == gone);
@@ -383,21 +445,20 @@ async fn a_stream_with_a_backlog_continues_at_the_beginning_of_a_recreated_topic
     let (last, _) = member.records(10).await;
     test.fake.recreate_topic("t");
     test.fake.with_log("t", 0, |log| log.append_values(&["new"; 20]));
-    let change_id = member.change().await.change_id;
+    assert_eq!(member.change().await.kind(), Kind::Revoked);
     assert_eq!(member.commit(last).await.map(|error| error.error_code()), Some(ErrorCode::UnknownTopic));
-    member.ask(Request::Release(v1::SubscribeRelease { change_id })).await;
     member.ask(Request::Credit(v1::SubscribeCredit { records: 1 })).await;
     assert_eq!(member.records(1).await.1[0].offset, 0);
 }
 
 #[tokio::test]
-async fn records_of_lost_partitions_are_delivered_again() {
+async fn a_stream_ends_when_its_partitions_are_lost_and_the_next_one_gets_their_records() {
     let test = TestGateway::new(1).await;
     let mut member = test.join(101).await;
     member.records(100).await;
     test.fake.lock().coordination.groups.get_mut("g").unwrap().members.clear();
-    assert_eq!(member.change().await.kind(), Kind::Lost);
-    assert_eq!(member.records(1).await.1[0].offset, 0);
+    assert_eq!(member.failure().await, ErrorCode::Unavailable);
+    assert_eq!(test.join(1).await.records(1).await.1[0].offset, 0);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use highwater_proto::{error_from_status, v1};
 use highwater_security::QuotaKey;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 use v1::WorkDecision as Decision;
 use v1::work_request::Request;
 
@@ -16,13 +16,16 @@ use crate::subscribe::TestGateway;
 struct Worker {
     requests: mpsc::UnboundedSender<v1::WorkRequest>,
     responses: Streaming<v1::WorkResponse>,
+    /// The id before that of the first delivery. The tests count from there.
+    base: Option<u64>,
 }
 
 impl Worker {
-    async fn join(test: &TestGateway, credit: u64) -> Self {
+    async fn join(test: &TestGateway, credit: impl Into<Option<u64>>) -> Self {
+        let credit = credit.into();
         let (requests, sent) = mpsc::unbounded_channel();
         let responses = test.connect().await.work(UnboundedReceiverStream::new(sent)).await.unwrap().into_inner();
-        let worker = Self { requests, responses };
+        let worker = Self { requests, responses, base: None };
         let group_id = "g".to_owned();
         let topics = vec!["t".to_owned()];
         worker.ask(Request::Join(v1::WorkJoin { group_id, topics, credit, report_stalls: true, ..Default::default() }));
@@ -49,14 +52,32 @@ impl Worker {
 
     fn decide(&self, id: u64, decision: Decision, delay_ms: Option<u32>) {
         self.ask(Request::Acknowledge(v1::WorkAcknowledge {
-            delivery_ids: vec![id],
+            delivery_ids: vec![self.base.unwrap() + id],
             decision: decision.into(),
             delay_ms,
         }));
     }
 
+    /// Returns the next response that is not a heartbeat, or `None` at the end.
+    async fn next_or_end(&mut self) -> Result<Option<v1::WorkResponse>, Status> {
+        let next = async {
+            loop {
+                let response = self.responses.message().await?;
+                if response != Some(v1::WorkResponse::default()) {
+                    return Ok(response);
+                }
+            }
+        };
+        soon(next).await
+    }
+
     async fn next(&mut self) -> v1::WorkResponse {
-        soon(self.responses.message()).await.unwrap().expect("the stream goes on")
+        let mut response = self.next_or_end().await.unwrap().expect("the stream goes on");
+        let results = response.results.iter_mut().map(|result| &mut result.delivery_id);
+        for id in response.deliveries.iter_mut().map(|delivery| &mut delivery.delivery_id).chain(results) {
+            *id -= *self.base.get_or_insert(*id - 1);
+        }
+        response
     }
 
     async fn result(&mut self) -> (u64, Option<ErrorCode>) {
@@ -65,7 +86,7 @@ impl Worker {
     }
 
     async fn failure(&mut self) -> ErrorCode {
-        error_from_status(&soon(self.responses.message()).await.unwrap_err()).error_code()
+        error_from_status(&self.next_or_end().await.unwrap_err()).error_code()
     }
 }
 
@@ -91,17 +112,35 @@ async fn records_are_locked_only_with_credit_and_each_decision_gets_its_result()
 }
 
 #[tokio::test]
-async fn leaving_releases_the_records_after_the_results() {
+async fn a_worker_without_credit_gets_one_record_after_each_decision_and_heartbeats_meanwhile() {
+    let test = TestGateway::new(1).await;
+    let mut worker = Worker::join(&test, None).await;
+    let call = test.fake.share_call().await;
+    assert_eq!(call.fetch().max_records, 1);
+    call.deliver(&[0], 1);
+    worker.next().await;
+    assert_eq!(soon(worker.responses.message()).await.unwrap(), Some(v1::WorkResponse::default()));
+    assert!(test.fake.lock().queue.requests.is_empty());
+    worker.decide(1, Decision::Accept, None);
+    while test.fake.share_call().await.request.fetch.is_none() {}
+}
+
+#[tokio::test]
+async fn leaving_refunds_the_records_without_a_decision() {
     let test = TestGateway::new(1).await;
     let mut worker = Worker::with_two_records(&test, 2).await;
     worker.decide(1, Decision::Accept, None);
-    worker.ask(Request::Leave(v1::WorkLeave {}));
     test.fake.share_call().await.confirm([None]);
+    worker.ask(Request::Leave(v1::WorkLeave {}));
+    let call = test.fake.share_call().await;
+    assert_eq!(call.acks(), ["1-1 release 0"]);
+    assert!(call.request.acknowledgements[0].ranges[0].refund);
+    call.confirm([None]);
     let call = test.fake.share_call().await;
     assert!(call.request.close && call.acks().is_empty());
     call.end_stream();
     assert_eq!(worker.result().await, (1, None));
-    assert_eq!(soon(worker.responses.message()).await.unwrap(), None);
+    assert_eq!(worker.next_or_end().await.unwrap(), None);
     assert!(test.fake.has_left_queue());
 }
 
@@ -109,7 +148,7 @@ async fn leaving_releases_the_records_after_the_results() {
 async fn a_stream_that_ends_without_leaving_releases_nothing() {
     for is_half_close in [false, true] {
         let test = TestGateway::new(1).await;
-        let Worker { requests, responses } = Worker::with_two_records(&test, 2).await;
+        let Worker { requests, responses, .. } = Worker::with_two_records(&test, 2).await;
         let _responses = is_half_close.then_some(responses);
         drop(requests);
         until("the worker ends", || test.fake.has_left_queue() && test.fake.lock().queue.sessions.is_empty()).await;
@@ -120,6 +159,7 @@ async fn a_stream_that_ends_without_leaving_releases_nothing() {
 #[tokio::test]
 async fn an_invalid_acknowledgement_ends_the_stream() {
     for (id, decision, delay_ms) in [
+        (0, Decision::Accept, None),
         (3, Decision::Accept, None),
         (1, Decision::Unspecified, None),
         (1, Decision::Accept, Some(1)),
@@ -162,7 +202,7 @@ async fn no_record_is_locked_for_a_client_without_quota() {
     assert!(test.fake.lock().queue.requests.is_empty());
     test.quotas.set_used_up(None);
     test.fake.share_call().await.deliver(&[0], 1);
-    let bytes = prost::Message::encoded_len(&worker.next().await);
+    let bytes = prost::Message::encoded_len(&worker.next_or_end().await.unwrap().unwrap());
     assert_eq!(test.quotas.charged(KEY), bytes);
 }
 

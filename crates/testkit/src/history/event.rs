@@ -215,6 +215,8 @@ pub struct Subscription {
     pub readers: Range<u32>,
     /// True if the group continues at the log end offset where it has no valid committed offset.
     pub starts_at_latest: bool,
+    /// True if the members commit all that they have read before they leave. Only faults then repeat a record.
+    pub leaves_in_order: bool,
 }
 
 /// What a look at the brokers' disks can find. [`Anomaly`](crate::oracle::Anomaly) describes each.

@@ -24,6 +24,7 @@ mod p3_ordered_once;
 mod p4_atomic;
 mod p5_generations;
 mod p5_one_owner;
+mod p5_repeats;
 mod p5_unread;
 mod p6_honest;
 mod p7_authorized;
@@ -143,6 +144,7 @@ fn find_violations(facts: &Facts<'_>) -> Vec<Violation> {
         p4_atomic::check,
         p5_generations::check,
         p5_one_owner::check,
+        p5_repeats::check,
         p5_unread::check,
         p6_honest::check,
         p7_authorized::check,

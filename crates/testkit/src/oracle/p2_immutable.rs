@@ -365,7 +365,13 @@ mod tests {
             let stored = (0..4_u32)
                 .fold(HistoryBuilder::default(), |history, n| history.stored(id(1, (n + 1).into()), n.into()));
             let deletion = Event::DeleteRecords { partition: partition(), before: Offset::new(before) };
-            let group = Subscription { group: "g".into(), topic: "t".into(), readers: 7..8, starts_at_latest };
+            let group = Subscription {
+                group: "g".into(),
+                topic: "t".into(),
+                readers: 7..8,
+                starts_at_latest,
+                leaves_in_order: false,
+            };
             let read = stored.read_by(7, id(1, 1), 0).event(deletion).read_by(7, id(1, 4), 3);
             read.event(Event::GroupStops(group)).anomalies().contains(&Anomaly::Disappeared)
         };

@@ -46,7 +46,7 @@ fn find_unread<'a>(
     excuses: &Excuses<'_>,
     subscription: &Subscription,
 ) -> BTreeMap<RecordId, KeptRecord<'a>> {
-    let Subscription { group, topic, readers, starts_at_latest } = subscription;
+    let Subscription { group, topic, readers, starts_at_latest, .. } = subscription;
     let mut unread = acknowledged_and_kept(events, topic);
     let mut assigned = BTreeSet::new();
     for timed in events {

@@ -142,6 +142,8 @@ pub enum Anomaly {
 
     /// A partition was assigned to a member while another member had it.
     TwoOwners,
+    /// A group whose members commit what they read was given a record twice, without a fault.
+    ReadTwice,
     /// A member's commit was accepted although another member had the partition when the commit began.
     CommitByFormerOwner,
     /// The commit of a member was accepted that never had the partition.
@@ -264,6 +266,7 @@ impl Anomaly {
             | Self::OffsetsWithoutRecords
             | Self::RecordsWithoutOffsets => Promise::P4Atomic,
             Self::TwoOwners
+            | Self::ReadTwice
             | Self::CommitByFormerOwner
             | Self::CommitByNonOwner
             | Self::PositionSkipped

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{future, stream};
 use highwater_client::{Client, OffsetAt};
 use highwater_env::{Net, channel};
@@ -40,25 +41,39 @@ enum StreamEnd {
 
 /// The application's behaviour on one stream.
 struct Habits {
-    credit: u64,
-    /// The time for which the application works on a delivery before it commits.
+    /// `None`: the broker manages the credit.
+    credit: Option<u64>,
+    /// The time for which the application works on a delivery before it commits, and on each of its records.
     work: Duration,
+    record_work: Duration,
     /// True: commits name their offsets. False: they name a delivery.
     commits_offsets: bool,
-    /// The application drops the stream after this time, without a commit.
+    /// The application ends the stream after this time.
     lifetime: Option<Duration>,
 }
 
 impl Habits {
-    const EAGER: Self = Self { credit: CREDIT, work: Duration::ZERO, commits_offsets: false, lifetime: None };
+    const EAGER: Self = Self {
+        credit: Some(CREDIT),
+        work: Duration::ZERO,
+        record_work: Duration::ZERO,
+        commits_offsets: false,
+        lifetime: None,
+    };
 
     fn draw(rng: &Rng) -> Self {
         Self {
-            credit: rng.pick(&[1, 5, CREDIT]),
+            credit: rng.pick(&[Some(1), Some(5), Some(CREDIT), None]),
             work: rng.millis(0..rng.pick(&[0, 100, 2_000])),
             commits_offsets: rng.chance(50),
             lifetime: Some(rng.millis(0..rng.pick(&[1_000, 8_000]))),
+            ..Self::EAGER
         }
+    }
+
+    fn draw_slow(rng: &Rng) -> Self {
+        let lifetime = Some(rng.millis(0..rng.pick(&[5_000, 60_000])));
+        Self { work: Duration::ZERO, record_work: rng.millis(40..200), lifetime, ..Self::draw(rng) }
     }
 }
 
@@ -74,6 +89,8 @@ pub struct Subscriber {
     pub topics: Vec<String>,
     /// True if the group has `OFFSET_RESET_LATEST`.
     pub starts_at_latest: bool,
+    /// True: the application is slower than the writers, and ends each stream in order. False: it drops its streams.
+    pub is_slow: bool,
     /// Decides the habits of each stream, until `is_load_over`. Later streams read as fast as they can.
     pub rng: Rng,
     pub is_load_over: watch::Receiver<bool>,
@@ -85,10 +102,10 @@ impl Subscriber {
     /// Subscribes, and commits everything that it is given. When the stream ends, subscribes again through the next
     /// broker, until told to stop.
     pub async fn subscribe(self, mut stopping: watch::Receiver<bool>) {
-        let mut member = String::new();
+        let mut token = Bytes::new();
         for turn in 0_u32.. {
             let (host, port) = &self.brokers[turn as usize % self.brokers.len()];
-            let end = self.run_stream(host, *port, self.first_reader + turn, &mut member, stopping.clone()).await;
+            let end = self.run_stream(host, *port, self.first_reader + turn, &mut token, stopping.clone()).await;
             match end {
                 Some(StreamEnd::Stopped) => return,
                 Some(StreamEnd::LogTruncated) => self.rewind_group(&mut stopping).await,
@@ -113,17 +130,23 @@ impl Subscriber {
         }
     }
 
-    /// Runs one stream as `reader`. Returns `None` if it has failed, and the next one may succeed. `member` is
-    /// the id of the last stream that had partitions.
+    /// Runs one stream as `reader`. Returns `None` if it has failed, and the next one may succeed. `token` is
+    /// the last resume token.
     async fn run_stream(
         &self,
         host: &str,
         port: u16,
         reader: u32,
-        member: &mut String,
+        token: &mut Bytes,
         mut stopping: watch::Receiver<bool>,
     ) -> Option<StreamEnd> {
-        let habits = if *self.is_load_over.borrow() { Habits::EAGER } else { Habits::draw(&self.rng) };
+        let habits = if *self.is_load_over.borrow() {
+            Habits::EAGER
+        } else if self.is_slow {
+            Habits::draw_slow(&self.rng)
+        } else {
+            Habits::draw(&self.rng)
+        };
         let opened = Instant::now();
         let reset = if self.starts_at_latest { v1::OffsetReset::Latest } else { v1::OffsetReset::Earliest };
         // The offsets and the time of each commit that has no result yet.
@@ -135,7 +158,7 @@ impl Subscriber {
             topics: self.topics.clone(),
             offset_reset: reset.into(),
             credit: habits.credit,
-            replaces_member: member.clone(),
+            resume_token: token.clone(),
             ..v1::SubscribeJoin::default()
         }))
         .await?;
@@ -159,40 +182,37 @@ impl Subscriber {
                     return is_truncated.then_some(StreamEnd::LogTruncated);
                 }
             };
-            if let Some(Response::Change(change)) = &response.response
-                && change.kind() == AssignmentChangeKind::Assigned
-            {
-                member.clone_from(&change.member_id);
-            }
+            *token = response.resume_token;
             if habits.lifetime.is_some_and(|lifetime| opened.elapsed() > lifetime) {
+                drop(requests);
+                while self.is_slow && responses.message().await.ok()?.is_some() {}
                 return None;
             }
-            match response.response? {
+            let Some(response) = response.response else { continue };
+            match response {
                 Response::Delivery(delivery) => {
                     for record in &delivery.records {
                         self.history.record(thin_read_event(reader, &record.topic, record));
                     }
-                    tokio::time::sleep(habits.work).await;
+                    let work = habits.work + habits.record_work * delivery.records.len() as u32;
+                    sleep_unless_stopped(&mut self.is_load_over.clone(), work).await;
                     let mut commit = commit_of(&delivery);
                     unconfirmed.insert(commit.commit_id, (commit.offsets.clone(), self.history.now()));
                     if !habits.commits_offsets {
                         (commit.up_to_delivery, commit.offsets) = (delivery.delivery_id, Vec::new());
                     }
                     ask(Request::Commit(commit)).await?;
-                    ask(Request::Credit(v1::SubscribeCredit { records: delivery.records.len() as u64 })).await?;
-                }
-                Response::Change(change) => match change.kind() {
-                    AssignmentChangeKind::Assigned => change.partitions.iter().for_each(|partition| {
-                        let tp = PartitionName::new(&partition.topic, partition.partition);
-                        // The reader starts at the group's committed offset, which it does not know.
-                        self.history.record(Event::Sought { reader, partition: tp, to: None });
-                    }),
-                    AssignmentChangeKind::Revoked if change.awaits_release => {
-                        ask(Request::Release(v1::SubscribeRelease { change_id: change.change_id })).await?;
+                    if habits.credit.is_some() {
+                        ask(Request::Credit(v1::SubscribeCredit { records: delivery.records.len() as u64 })).await?;
                     }
-                    // A commit by delivery does not cover lost partitions.
-                    _ => unconfirmed.clear(),
-                },
+                }
+                Response::Change(change) if change.kind() == AssignmentChangeKind::Assigned => {
+                    for partition in &change.partitions {
+                        let partition = PartitionName::new(&partition.topic, partition.partition);
+                        // The reader starts at the group's committed offset, which it does not know.
+                        self.history.record(Event::Sought { reader, partition, to: None });
+                    }
+                }
                 // If a commit fails, the next member is given the records again.
                 Response::Commit(result) => {
                     if let Some((offsets, began)) =
@@ -208,7 +228,7 @@ impl Subscriber {
                         future::join_all(checks).await;
                     }
                 }
-                Response::Stalls(_) => {}
+                Response::Change(_) | Response::Stalls(_) => {}
             }
         }
     }

@@ -1,10 +1,10 @@
 //! A thin client that follows a topic with Read. It stays with its broker until the stream or the connection fails.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use highwater_env::{Net, channel};
-use highwater_proto::v1::{self, read_start::At, records_client::RecordsClient};
+use highwater_proto::v1::{self, records_client::RecordsClient};
 use highwater_types::Offset;
 use tokio::sync::watch;
 
@@ -19,16 +19,15 @@ pub struct ThinReader {
     pub history: History,
     pub reader: u32,
     pub topic: Arc<str>,
-    pub partitions: u32,
 }
 
 impl ThinReader {
     /// Reads from the beginning until told to stop. After an error, resumes at the next broker.
     pub async fn follow(self, mut stopping: watch::Receiver<bool>) {
-        let mut positions: BTreeMap<u32, i64> = (0..self.partitions).map(|partition| (partition, 0)).collect();
+        let mut token = Bytes::new();
         let read = async {
             for (host, port) in self.brokers.iter().cycle() {
-                self.read_stream(host, *port, &mut positions).await;
+                self.read_stream(host, *port, &mut token).await;
                 tokio::time::sleep(PAUSE).await;
             }
         };
@@ -39,11 +38,11 @@ impl ThinReader {
         }
     }
 
-    /// Reads until the stream ends, and advances `positions`.
-    async fn read_stream(&self, host: &str, port: u16, positions: &mut BTreeMap<u32, i64>) {
+    /// Reads until the stream ends, and keeps the last resume token.
+    async fn read_stream(&self, host: &str, port: u16, token: &mut Bytes) {
         let request = v1::ReadRequest {
             topic: self.topic.to_string(),
-            partitions: positions.iter().map(|(partition, offset)| start_at(*partition, *offset)).collect(),
+            resume_token: token.clone(),
             follow: true,
             ..v1::ReadRequest::default()
         };
@@ -51,16 +50,11 @@ impl ThinReader {
         let Ok(mut responses) = client.read(request).await else { return };
         while let Ok(Some(response)) = responses.get_mut().message().await {
             for record in &response.records {
-                positions.insert(record.partition, record.offset + 1);
                 self.history.record(thin_read_event(self.reader, &self.topic, record));
             }
+            *token = response.resume_token;
         }
     }
-}
-
-fn start_at(partition: u32, offset: i64) -> v1::PartitionStart {
-    let start = Some(v1::ReadStart { at: Some(At::Offset(offset)) });
-    v1::PartitionStart { partition, start, ..v1::PartitionStart::default() }
 }
 
 /// The event that says that a thin client was given `record`.

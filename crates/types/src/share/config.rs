@@ -71,7 +71,7 @@ impl Default for ShareConfig {
     fn default() -> Self {
         Self {
             start: ShareStart::Latest,
-            isolation: IsolationLevel::ReadUncommitted,
+            isolation: IsolationLevel::ReadCommitted,
             allows_renewal: true,
             lock_duration: Duration::from_secs(30),
             delivery_count_limit: 5,

@@ -64,7 +64,7 @@ group_config_keys! {
         "maximum delivery attempts per record";
     HEARTBEAT_INTERVAL, Int, "", "a whole number of milliseconds from 10 to 600000",
         "heartbeat interval of members; defaults to that of consumer groups";
-    ISOLATION, String, "read_uncommitted", "read_uncommitted or read_committed",
+    ISOLATION, String, "read_committed", "read_uncommitted or read_committed",
         "read_committed: records of open transactions wait, and those of aborted ones are never delivered";
     ORDERING, String, "none", "none or key",
         "key: a record is delivered only after all earlier records of its key in the partition are finished";
@@ -252,7 +252,7 @@ mod tests {
             (START, "by_duration:PT1H"),
             (DELIVERY_COUNT_LIMIT, "8"),
             (HEARTBEAT_INTERVAL, "200"),
-            (ISOLATION, "read_committed"),
+            (ISOLATION, "read_uncommitted"),
             (ORDERING, "key"),
             (PENDING_MAX, "70"),
             (LOCKS_MAX, "60"),
@@ -264,7 +264,7 @@ mod tests {
         ]);
         let expected = ShareConfig {
             start: ShareStart::ByDuration(Duration::from_secs(3600)),
-            isolation: IsolationLevel::ReadCommitted,
+            isolation: IsolationLevel::ReadUncommitted,
             allows_renewal: false,
             lock_duration: Duration::from_secs(5),
             delivery_count_limit: 8,

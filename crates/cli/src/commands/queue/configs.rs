@@ -250,7 +250,7 @@ impl ConfiguredQueue<'_> {
 Examples:
   highwater queue alter billing --attempts 10 --lock-duration 2m
   highwater queue alter billing --dead-letters dlq.billing
-  highwater queue alter billing --config share.isolation.level=read_committed
+  highwater queue alter billing --config share.isolation.level=read_uncommitted
   highwater queue alter billing --unset share.ordering")]
 pub struct Alter {
     /// Queue name.

@@ -60,6 +60,10 @@ impl CommitQueue {
         state.resets.remove(&id);
     }
 
+    pub fn last_offset(&self, id: TopicPartition) -> Option<Offset> {
+        self.state.lock().partitions.get(&id).map(|last| last.position.offset)
+    }
+
     pub fn last_number(&self) -> u64 {
         self.state.lock().last_number
     }

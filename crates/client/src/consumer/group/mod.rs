@@ -38,7 +38,10 @@ use crate::client::ClientInner;
 use crate::consumer::group::membership::Partitions;
 use crate::consumer::group::rebalance::RebalanceProgress;
 use crate::consumer::group::shared::GroupShared;
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, Position, StalledPartition, StartAt};
+use crate::consumer::{
+    Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, PartitionProgress, PollLimit, Position, StalledPartition,
+    StartAt,
+};
 use crate::deadline::from_now;
 use crate::producer::PartitionNumber;
 use crate::{CommitError, ConsumeError, InvalidSetting};
@@ -169,7 +172,20 @@ impl GroupConsumer {
     /// rebalance. It repeats an interrupted call of the [listener](RebalanceListener). The records of the previous poll
     /// count as processed all the same.
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumerRecord>, ConsumeError> {
-        self.wait_for_records(from_now(wait), self.group.config.consumer.poll_records_max).await
+        self.poll_at_most(wait, PollLimit::records(self.group.config.consumer.poll_records_max)).await
+    }
+
+    /// Does the same as [`poll`](Self::poll), with this limit instead of `poll_records_max`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, like [`poll`](Self::poll).
+    pub async fn poll_at_most(
+        &mut self,
+        wait: Duration,
+        limit: PollLimit,
+    ) -> Result<Vec<ConsumerRecord>, ConsumeError> {
+        self.wait_for_records(from_now(wait), limit).await
     }
 
     /// Returns the next record, and waits for it without a limit. All records that were returned before count as
@@ -180,7 +196,7 @@ impl GroupConsumer {
     /// This method is cancel safe, like [`poll`](Self::poll).
     pub async fn next(&mut self) -> Result<ConsumerRecord, ConsumeError> {
         loop {
-            if let Some(record) = self.wait_for_records(from_now(Duration::from_secs(60)), 1).await?.pop() {
+            if let Some(record) = self.poll_at_most(Duration::from_secs(60), PollLimit::records(1)).await?.pop() {
                 return Ok(record);
             }
         }
@@ -282,6 +298,15 @@ impl GroupConsumer {
         self.inner.position(topic, partition)
     }
 
+    /// Returns the progress in each of this member's partitions, in the order of the ids.
+    pub fn progress(&self) -> Vec<PartitionProgress> {
+        let mut progress = self.inner.progress();
+        for partition in &mut progress {
+            partition.last_commit = self.group.commits.last_offset(partition.id);
+        }
+        progress
+    }
+
     /// Changes the position in one of this member's partitions. A partition that stopped after an error is read again.
     ///
     /// # Cancel safety
@@ -341,8 +366,12 @@ impl GroupConsumer {
         result
     }
 
-    /// Waits for at most `max` records until `deadline`, and makes the due changes of the assignment meanwhile.
-    async fn wait_for_records(&mut self, deadline: Instant, max: usize) -> Result<Vec<ConsumerRecord>, ConsumeError> {
+    /// Waits for records until `deadline`, and makes the due changes of the assignment meanwhile.
+    async fn wait_for_records(
+        &mut self,
+        deadline: Instant,
+        limit: PollLimit,
+    ) -> Result<Vec<ConsumerRecord>, ConsumeError> {
         let group = Arc::clone(&self.group);
         let _polling = group.polling();
         self.inner.before_last_poll.clear();
@@ -361,7 +390,7 @@ impl GroupConsumer {
             let polled = tokio::select! {
                 biased;
                 () = changed => continue,
-                polled = self.inner.poll_until(until, max) => polled,
+                polled = self.inner.poll_until(until, limit) => polled,
             };
             match polled {
                 Ok(records) if records.is_empty() && Instant::now() < deadline => {}

@@ -26,7 +26,7 @@ use crate::deadline::deadline_after;
 use crate::error::is_access_denial;
 use crate::offsets;
 
-/// A broker may wait for records for `fetch_wait_max`. Its response may take so much longer.
+/// A broker may wait for records for `fetch_wait_max`. After that, its stream may be silent for this long.
 const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 /// The most requests in flight. Each asks for other partitions, so more would be of little use.
 const REQUESTS_MAX: usize = 8;
@@ -40,6 +40,8 @@ pub(crate) struct Fetcher {
     /// The requests in flight, by id.
     in_flight: BTreeMap<u64, InFlightRequest>,
     next_request: u64,
+    /// When the newest request that has got its response was sent.
+    responded_up_to: Option<Instant>,
     backoff: Backoff,
     reconnect_at: Option<Instant>,
 }
@@ -49,7 +51,7 @@ struct Stream {
     // Unbounded, but it never holds more than [`REQUESTS_MAX`] requests.
     requests: mpsc::UnboundedSender<v1::FetchRequest>,
     state: StreamState,
-    _channel: StreamChannel,
+    connection: StreamChannel,
 }
 
 type Responses = Streaming<v1::FetchResponse>;
@@ -61,7 +63,9 @@ enum StreamState {
 
 /// A request in flight.
 struct InFlightRequest {
-    deadline: Instant,
+    sent_at: Instant,
+    /// When the broker responds at the latest.
+    due_at: Instant,
     asked: Vec<RequestedPartition>,
 }
 
@@ -74,6 +78,7 @@ impl Fetcher {
             stream: None,
             in_flight: BTreeMap::new(),
             next_request: 1,
+            responded_up_to: None,
             backoff: Backoff::new(Duration::from_millis(20), Duration::from_secs(1)),
             reconnect_at: None,
         }
@@ -87,18 +92,20 @@ impl Fetcher {
             if self.shared.lock().has_lookups() {
                 self.shared.attention.notify_one();
             }
-            let deadline = self.in_flight.values().map(|request| request.deadline).min();
-            let timer = [next, deadline].into_iter().flatten().min();
+            let timer = [next, self.deadline()].into_iter().flatten().min();
             let timer = sleep_until(timer.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600)));
             tokio::select! {
-                            biased;
-                            response = next_response(&mut self.stream) => match response {
-            Ok(response) => self.on_response(response),
-                                Err(status) => self.on_stream_end(&status),
-                            },
-                            () = wake.notified() => {}
-                            () = timer => self.on_timer(),
-                        }
+                biased;
+                response = next_response(&mut self.stream) => match response {
+                    Ok(response) => self.on_response(response),
+                    Err(status) => self.on_stream_end(&status),
+                },
+                () = wake.notified() => {}
+                () = timer => {}
+            }
+            if self.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+                self.on_stream_end(&Status::deadline_exceeded("the broker did not respond to a fetch request in time"));
+            }
         }
     }
 
@@ -138,8 +145,8 @@ impl Fetcher {
             rack: config.rack.clone().unwrap_or_default(),
             to_log_end: false,
         };
-        let deadline = deadline_after(now, config.fetch_wait_max) + RESPONSE_GRACE;
-        self.in_flight.insert(self.next_request, InFlightRequest { deadline, asked });
+        let due_at = deadline_after(now, config.fetch_wait_max);
+        self.in_flight.insert(self.next_request, InFlightRequest { sent_at: now, due_at, asked });
         self.next_request += 1;
         if self.stream.is_none() {
             self.stream = self.open_stream();
@@ -161,13 +168,14 @@ impl Fetcher {
             let mut client = DataClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
             client.fetch(UnboundedReceiverStream::new(receiver)).await
         };
-        Some(Stream { requests, state: StreamState::Opening(Box::pin(opening)), _channel: stream })
+        Some(Stream { requests, state: StreamState::Opening(Box::pin(opening)), connection: stream })
     }
 
     /// Handles the response to a request.
     fn on_response(&mut self, response: v1::FetchResponse) {
         self.backoff.reset();
         let Some(request) = self.in_flight.remove(&response.request_id) else { return };
+        self.responded_up_to = self.responded_up_to.max(Some(request.sent_at));
         let now = Instant::now();
         let entropy = &*self.shared.client.env.entropy;
         if let Some(error) = &response.error {
@@ -266,11 +274,12 @@ impl Fetcher {
         }
     }
 
-    fn on_timer(&mut self) {
-        let now = Instant::now();
-        if self.in_flight.values().any(|request| request.deadline <= now) {
-            self.on_stream_end(&Status::deadline_exceeded("the broker did not respond to a fetch request in time"));
-        }
+    /// Returns when to give up the stream. An overdue response may be waiting behind others on a slow link, unless that
+    /// of a much later request has overtaken it.
+    fn deadline(&self) -> Option<Instant> {
+        let deadline = self.in_flight.values().map(|request| request.due_at).min()? + RESPONSE_GRACE;
+        let stream = self.stream.as_ref().filter(|_| self.responded_up_to < Some(deadline));
+        Some(stream.map_or(deadline, |stream| deadline.max(stream.connection.channel.last_arrival() + RESPONSE_GRACE)))
     }
 }
 

@@ -295,6 +295,7 @@ fn a_queue_may_forget_only_what_its_own_coordinator_knew_before_a_loss() {
 /// The group `g` of reader 7 stops.
 fn stop_group(history: HistoryBuilder, starts_at_latest: bool) -> HistoryBuilder {
     history.event(Event::GroupStops(Subscription {
+        leaves_in_order: false,
         group: "g".into(),
         topic: "t".into(),
         readers: 7..8,

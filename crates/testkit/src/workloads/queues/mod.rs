@@ -7,6 +7,7 @@
 
 mod application;
 mod plan;
+mod thin_worker;
 mod worker;
 mod writer;
 
@@ -42,6 +43,7 @@ const FIRST_FETCH_MAX: Duration = Duration::from_secs(5);
 /// The protocol that a worker speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkerProtocol {
+    /// The Rust client. During the load, half of the worker's lives use the call `Work` instead.
     Grpc,
     Kafka,
     /// Each life of the worker draws one of them.
@@ -190,6 +192,9 @@ impl Queue {
                 let context =
                     Context { env, bootstrap: bootstrap.clone(), sasl: None, history: self.history().clone() };
                 Box::pin(kafka::share::work(&context, &application)).await;
+            } else if *self.0.phase.borrow() == Phase::Load && self.chance(50) {
+                let broker = &bootstrap[self.below(bootstrap.len() as u64) as usize];
+                Box::pin(application.work_as_thin_client(&env, broker)).await;
             } else if let Ok(client) =
                 Client::builder().bootstrap(bootstrap.iter().map(ToString::to_string)).env(env).build().await
             {

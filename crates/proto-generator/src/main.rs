@@ -1,17 +1,20 @@
-//! Generates the gRPC code from the files in `/proto`. The compiler is a Rust library, so that no `protoc` has
-//! to be installed.
+//! Generates `crates/proto/src/generated` from the files in `/proto`: `just generate`. The result is committed, so that
+//! users of the client compile no Protobuf compiler.
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::Path;
 
 use prost::Message as _;
 
+const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/src/generated");
+
 fn main() -> Result<(), Box<dyn Error>> {
-    // A symbolic link to the root's `proto/`. `cargo package` follows it, so the package contains the files.
-    // Git for Windows checks the link out as a text file.
-    let package = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
-    let root = package.join(if package.join("proto").is_dir() { "proto" } else { "../../proto" });
+    generate(Path::new(GENERATED))
+}
+
+fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     let client = [
         "common",
         "data",
@@ -29,28 +32,30 @@ fn main() -> Result<(), Box<dyn Error>> {
     let internal =
         ["replication", "controller", "raft", "transaction", "share", "report", "group_backup", "upload", "mirror"]
             .map(|f| format!("highwater/internal/v1/{f}.proto"));
-    println!("cargo:rerun-if-changed={}", root.display());
-
-    let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    let public = protox::compile(&client, [&root])?;
+    let public = protox::compile(&client, [PROTO])?;
     std::fs::write(out.join("highwater_descriptors.bin"), public.encode_to_vec())?;
     let services = public.file.iter().flat_map(|file| &file.service);
     let methods: BTreeSet<&str> = services.flat_map(|service| &service.method).map(|method| method.name()).collect();
     std::fs::write(out.join("client_methods.rs"), format!("&{:?}", Vec::from_iter(methods)))?;
 
     let collector = "opentelemetry/traces.proto".to_owned();
-    let all = protox::compile(client.iter().chain(&internal).chain([&collector]), [&root])?;
+    let all = protox::compile(client.iter().chain(&internal).chain([&collector]), [PROTO])?;
     // The fields of type `bytes` become `Bytes`: slices of the receive buffer instead of copies.
-    // `src/access.rs` implements `Debug` for credentials, without their keys.
+    // `access.rs` of `crates/proto` implements `Debug` for credentials, without their keys.
     let secrets = [".highwater.v1.ScramCredential", ".highwater.v1.CredentialChange"];
-    tonic_prost_build::configure().bytes(".").skip_debug(secrets).compile_fds(all)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .skip_debug(secrets)
+        .out_dir(out)
+        .emit_rerun_if_changed(false)
+        .compile_fds(all)?;
     for file in ["highwater.v1.rs", "highwater.internal.v1.rs"].map(|name| out.join(name)) {
         std::fs::write(&file, share_unary_code(&std::fs::read_to_string(&file)?))?;
     }
     Ok(())
 }
 
-/// Makes unary calls use `src/unary.rs`. tonic has no option for that. If a new version generates other text, the calls
+/// Makes unary calls use `unary.rs` of `crates/proto`. tonic has no option for that. If a new version generates other text, the calls
 /// still work, and the compiler reports that module as unused.
 fn share_unary_code(generated: &str) -> String {
     // Each call creates its codec first.
@@ -65,4 +70,19 @@ fn share_unary_code(generated: &str) -> String {
         code += &shared;
     }
     code
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_committed_code_is_up_to_date() {
+        let fresh = tempfile::tempdir().unwrap();
+        generate(fresh.path()).unwrap();
+        for entry in std::fs::read_dir(fresh.path()).unwrap().map(Result::unwrap) {
+            let committed = std::fs::read(Path::new(GENERATED).join(entry.file_name())).ok();
+            assert!(committed == std::fs::read(entry.path()).ok(), "run `just generate`: {:?}", entry.file_name());
+        }
+    }
 }
