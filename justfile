@@ -10,7 +10,7 @@ simulator := target / "sim/highwater-sim"
 bug_description := "a batch that a producer sends again is appended again"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "95000"
+first_seed := "97000"
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
@@ -29,6 +29,11 @@ ci:
 # Everything that a release must pass, in a clone of HEAD; resumes where it stopped
 release-check:
     .ci/release-check
+
+# Generate the code in crates/proto again, after a change in proto/
+[group("source")]
+generate:
+    cargo run --locked -p highwater-proto-generator
 
 # Check the formatting
 [group("source")]
@@ -55,6 +60,11 @@ book:
 [group("source")]
 deny:
     cargo deny --locked check licenses bans sources
+
+# Lint the .proto files; skipped without buf
+[group("source")]
+proto:
+    if command -v buf >/dev/null; then buf lint proto; else echo "SKIPPED: buf is not installed"; fi
 
 # Lint the hosted workflows; skipped without actionlint
 [group("source")]
@@ -142,7 +152,7 @@ chart: release
 console: release
     timeout 600 tests/console/run.sh "{{ binary }}"
 
-# Test a Python client that is generated from the .proto files
+# Test gRPC with generated stubs, and the Python client, also under faults
 [group("release binary")]
 thin-client: release
     timeout 600 tests/thin/run.sh "{{ binary }}"
@@ -183,7 +193,7 @@ macos:
 # Package the client and the crates that it needs, and build each from its archive
 [group("before a release")]
 package:
-    cargo package --locked --package=highwater-{types,security,views,record,proto,env,client}
+    cargo package --locked --package=highwater-{types,security,views,record,proto,env,tls,client}
 
 # Run `docker compose up` from source, and again after changes; needs root, Docker, debootstrap and micromamba
 [group("before a release")]
@@ -275,6 +285,11 @@ chaos minutes="10": release
 [group("before a release")]
 progress *faults: release
     timeout 3600 tests/progress/run.sh "{{ binary }}" {{ faults }}
+
+# Test the guide's configurations for nginx and Envoy; needs micromamba, and skips Envoy unless it is installed
+[group("before a release")]
+proxies: release
+    PATH="$(tests/install.sh nginx nginx=1.31.1)/bin:$PATH" timeout 600 tests/python/run.sh tests/thin/proxies.py "{{ binary }}"
 
 # Check that nothing acknowledged is lost when all nodes lose power, on real file systems; skipped without root
 [group("before a release")]

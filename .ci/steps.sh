@@ -40,7 +40,7 @@ summary() { # name, file with its output
     quickstart) tail -n 25 "$2" ;;
     containers) grep -aE 'SKIPPED|image:|acknowledged|blocks run' "$2" ;;
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
-    workflows | dist | dist-test | from-source) grep -aE '^(Ran|SKIPPED)' "$2" ;;
+    proto | workflows | proxies | dist | dist-test | from-source) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     progress) grep -aE '^(SKIPPED|Longest|FAULT)| ok$' "$2" ;;
     power-loss) tail -n 1 "$2" ;;
     fuzz) grep -a executions "$2" ;;
@@ -78,9 +78,10 @@ install_for() { # step
     book) python_with_venv; tool mdbook 0.5.2 ;;
     deny | advisories) tool cargo-deny 0.19.0 ;;
     workflows) has actionlint || ! has micromamba || quietly "install actionlint" conda_install actionlint 1.7.12 ;;
+    proto) has buf || ! has micromamba || quietly "install buf" conda_install buf 1.66.0 ;;
     dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
-    deploy | thin-client | conformance) python_with_venv ;;
+    deploy | thin-client | proxies | conformance) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     kafka | upgrade) install_for code-blocks; has curl || debian curl; has javac || debian default-jdk-headless ;;
@@ -184,7 +185,7 @@ join_lane() { # name
 # Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
 # release binary is built. The caller joins that lane.
 check_change() { # step...
-  steps fmt deny book workflows
+  steps fmt deny book proto workflows
   start_lane build 19 release
   steps cargo-test
   join_lane build

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Packages the release binary for this machine into target/dist: an archive, a Python wheel, the image, and their checksums.
+# Packages the release binary for this machine into target/dist: an archive, a Python wheel and the image. Adds the
+# wheel of the Python client, and the checksums.
 # `just dist` builds the binary first. Needs Python with venv.
 # DIST_IMAGE replaces the image's tag, and DIST_COMPRESSION the compression level (1 to 9).
 # This script also runs on macOS, with bash 3.2 and BSD tools.
@@ -37,6 +38,7 @@ build_wheel() {
   fi
   # maturin calls cargo, which finds the release build up to date. With --strip or --target it would compile again.
   (cd deploy/python && CARGO_TARGET_DIR=$target "$venv/bin/maturin" build --release --locked --compression-level "$level" --out "$dist")
+  "$venv/bin/pip" wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$dist" clients/python
 }
 
 build_image() {
@@ -60,6 +62,6 @@ build_wheel
 build_archive
 build_image
 cd "$dist"
-sha256 highwater-* >SHA256SUMS
+sha256 highwater[-_]* >SHA256SUMS
 echo "$dist:"
-du -h highwater-* SHA256SUMS
+du -h highwater[-_]* SHA256SUMS

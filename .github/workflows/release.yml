@@ -42,8 +42,11 @@ jobs:
       contents: write
     steps:
       - uses: actions/download-artifact@v4
-      - run: cat ./*/SHA256SUMS >SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." SHA256SUMS ./*/highwater-*
+        # Each runner has built the same wheel of the Python client.
+        with:
+          merge-multiple: true
+      - run: sha256sum highwater[-_]* >SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." SHA256SUMS highwater[-_]*
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}

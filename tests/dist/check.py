@@ -32,7 +32,7 @@ class Packages(unittest.TestCase):
         return ran.stdout
 
     def test_every_file_has_its_checksum(self):
-        sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}" for file in DIST.glob("highwater-*")]
+        sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}" for file in DIST.glob("highwater[-_]*")]
         self.assertCountEqual((DIST / "SHA256SUMS").read_text().splitlines(), sums)
 
     def test_the_archive_has_the_binary_the_license_and_completions(self):
@@ -51,6 +51,10 @@ class Packages(unittest.TestCase):
         image = self.output_of("docker", "load", "--quiet", "--input", archive).split()[-1]
         version = self.output_of("docker", "run", "--rm", "--network=none", image, "--version")
         self.assertIn(version.split()[1], archive.name)
+
+    def test_the_client_has_the_version_of_the_server(self):
+        versions = [wheel.name.split("-")[:2] for wheel in sorted(DIST.glob("*.whl"))]
+        self.assertEqual(versions, [["highwater_client", versions[1][1]], ["highwater_server", versions[1][1]]])
 
     def test_the_wheel_works_as_its_page_says(self):
         blocks = BLOCK.findall((ROOT / "docs/getting-started/pytest.md").read_text())

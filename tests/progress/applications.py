@@ -8,26 +8,18 @@ ProgressClient.java does the same with the Java client.
 
 import itertools
 import os
-import queue
 import subprocess
 import sys
 import threading
 import time
 
-import grpc
 from confluent_kafka import Consumer, KafkaException, Producer
 
-from generated import records_pb2, records_pb2_grpc
+from generated import highwater_client
 
 CLIENT, BINARY, BOOTSTRAP, GROUP, TRANSACTIONAL_ID = sys.argv[1:]
 INTERVAL_S = 0.5
 TRANSACTION_PARTITIONS = range(3)
-KEEPALIVE = [
-    ("grpc.keepalive_time_ms", 5000),
-    ("grpc.keepalive_timeout_ms", 5000),
-    ("grpc.http2.ping_timeout_ms", 5000),
-    ("grpc.http2.max_pings_without_data", 0),
-]
 
 
 def report(role, value):
@@ -103,66 +95,22 @@ def rust_consume():
         report("consume", line.strip())
 
 
-def gateways():
-    """Yields a stub for each broker in turn. A thin client takes the next one only after a failure."""
-    for address in itertools.cycle(BOOTSTRAP.split(",")):
-        with grpc.insecure_channel(address, KEEPALIVE) as channel:
-            yield records_pb2_grpc.RecordsStub(channel)
-        time.sleep(0.1)
+def python_client(**options):
+    """Returns a client that has drawn the first address, which is that of the broker with the fault."""
+    clients = (highwater_client.Client(BOOTSTRAP, timeout=3600, **options) for _ in itertools.count())
+    return next(client for client in clients if client._brokers._addresses[0] == BOOTSTRAP.split(",")[0])
 
 
-def thin_publish(role, topic, partitions, publisher_id=""):
-    stubs = gateways()
-    stub = next(stubs)
-    for sequence, value in enumerate(paced_values(role), 1):
-        records = [{"value": value, "partition": partition} for partition in partitions]
-        request = records_pb2.PublishRequest(topic=topic, records=records)
-        if publisher_id:
-            request.publisher_id, request.sequence = publisher_id, sequence
-        while True:
-            try:
-                result = stub.Publish(request, timeout=30).results[0]
-                if not result.HasField("error"):
-                    break
-                log(f"{role}:", result.error.message)
-            except grpc.RpcError as error:
-                log(f"{role}:", error.code(), error.details())
-            stub = next(stubs)
+def thin_publish(role, topic, partitions, publisher_id=None):
+    client = python_client(publisher_id=publisher_id)
+    for value in paced_values(role):
+        client.publish_batch(topic, [highwater_client.Message(value, partition=partition) for partition in partitions])
         report(role, value)
 
 
-def thin_subscribe(stub, requests, join):
-    def ask(**request):
-        requests.put(records_pb2.SubscribeRequest(**request))
-
-    last_values = {}
-    ask(join=join)
-    for response in stub.Subscribe(iter(requests.get, None)):
-        kind = response.WhichOneof("response")
-        if kind == "delivery":
-            number, records = response.delivery.delivery_id, response.delivery.records
-            last_values[number] = records[-1].value
-            ask(commit={"commit_id": number, "up_to_delivery": number})
-            ask(credit={"records": len(records)})
-        elif kind == "change" and response.change.member_id:
-            join["replaces_member"] = response.change.member_id
-        elif kind == "change" and response.change.awaits_release:
-            ask(release={"change_id": response.change.change_id})
-        elif kind == "commit" and response.commit.HasField("error"):
-            log("consume:", response.commit.error.message)
-        elif kind == "commit":
-            report("consume", last_values.pop(response.commit.commit_id))
-
-
 def thin_consume():
-    join = {"group_id": GROUP, "topics": ["events"], "credit": 100}
-    for stub in gateways():
-        requests = queue.Queue()
-        try:
-            thin_subscribe(stub, requests, join)
-        except grpc.RpcError as error:
-            log("consume:", error.code(), error.details())
-        requests.put(None)
+    for record in python_client().subscribe(GROUP, "events"):
+        report("consume", record.value)
 
 
 APPLICATIONS = {

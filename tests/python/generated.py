@@ -1,4 +1,7 @@
-"""The modules that protoc generates from /proto. They are in a temporary directory while they are imported."""
+"""The modules that protoc generates from /proto. They are in a temporary directory while they are imported.
+
+Also provides the Python client, which uses them.
+"""
 
 import sys
 import tempfile
@@ -18,3 +21,6 @@ with tempfile.TemporaryDirectory() as directory:
     from highwater.v1 import queue_pb2, queue_pb2_grpc, records_pb2, records_pb2_grpc
 
     sys.path.remove(directory)
+
+sys.path.append(str(PROTO.parent / "clients/python"))
+import highwater_client

@@ -188,7 +188,7 @@ def new_thin_clients(clients):
         with clients.new_topic() as topic, clients.thin() as stub:
             stub.Publish(records_pb2.PublishRequest(topic=topic, records=records), timeout=SOON_S)
             stub.Publish(records_pb2.PublishRequest(topic=topic, records=records, publisher_id=new_name("publisher"), sequence=1), timeout=SOON_S)
-            next(stub.Read(records_pb2.ReadRequest(topic=topic, follow=True), timeout=SOON_S))
+            next(it for it in stub.Read(records_pb2.ReadRequest(topic=topic, follow=True), timeout=SOON_S) if it.records)
             subscribe_and_commit(stub)
         yield
 

@@ -72,6 +72,11 @@ def values_of(records):
     return [record.value for record in records]
 
 
+def next_records(call):
+    """Skips the heartbeats of a stream of Read."""
+    return next(response.records for response in call if response.records)
+
+
 class Client(records_pb2_grpc.RecordsStub):
     """The stub of the service, with short forms of frequent calls."""
 
@@ -99,8 +104,8 @@ class Client(records_pb2_grpc.RecordsStub):
 
     def follow(self, topic, **fields):
         """Returns a stream of Read once the broker has admitted it."""
-        call = self.Read(records_pb2.ReadRequest(topic=topic, follow=True, report_starts=True, **fields), timeout=STREAM_S)
-        assert next(call).starts
+        call = self.Read(records_pb2.ReadRequest(topic=topic, follow=True, **fields), timeout=STREAM_S)
+        assert next(call).resume_token
         return call
 
     def publish_stream(self, first):
@@ -153,13 +158,13 @@ def from_other_host(node):
 
 
 class Member:
-    """A stream, which is a member of a group. A thread receives its responses."""
+    """A stream, which is a member of a group. A thread receives its responses, and drops the heartbeats."""
 
     def __init__(self, stub, credit, group_id="readers", topics=("grouped",), **join):
         self.requests = queue.Queue()
         self.responses = queue.Queue()
-        self.owned = set()
-        self.ask(join=records_pb2.SubscribeJoin(group_id=group_id, topics=topics, credit=credit, release_wait_ms=5_000, **join))
+        self.owned, self.resume_token = set(), b""
+        self.ask(join=records_pb2.SubscribeJoin(group_id=group_id, topics=topics, credit=credit, **join))
         self.call = stub.Subscribe(iter(self.requests.get, None))
         threading.Thread(target=self.take, daemon=True).start()
 
@@ -169,7 +174,9 @@ class Member:
     def take(self):
         try:
             for response in self.call:
-                self.responses.put(response)
+                self.resume_token = response.resume_token
+                if response.WhichOneof("response"):
+                    self.responses.put(response)
             self.responses.put(None)
         except grpc.RpcError as failure:
             self.responses.put(failure)

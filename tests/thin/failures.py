@@ -24,7 +24,7 @@ def create_cluster(binary, directory):
         "broker.replica_lag_time_max_ms=60000",
         "broker.sync_time_max_ms=60000",
         "broker.shutdown_timeout_ms=60000",
-        "broker.group_session_timeout_ms=6000",
+        "broker.group_session_timeout_ms=120000",
         "broker.group_heartbeat_interval_ms=200",
         "broker.offsets_topic_partitions=3",
         "broker.transaction_topic_partitions=3",
@@ -94,7 +94,7 @@ def subscriber_moves_to_another_broker(victim, survivor, name, **join):
     assert uncommitted.value == b"uncommitted"
     yield
     assert_breaks(old.read_to_end)
-    new = Member(survivor, 1, name, [name], **join)
+    new = Member(survivor, 1, name, [name], resume_token=old.resume_token, **join)
     assert new.next_record() == uncommitted
     new.leave()
 
@@ -153,7 +153,7 @@ def only_acks_all_waits_for_the_commit(cluster, survivor, name):
 
 
 def check_killed_broker(cluster):
-    """Each scenario runs up to its `yield` before the broker gets SIGKILL, so that all share one session timeout."""
+    """Each scenario runs up to its `yield` before the broker gets SIGKILL. No session times out during the test."""
     victim, survivor = (connect(cluster.brokers[number].kafka) for number in (VICTIM, SURVIVOR))
     scenarios = [
         worker_follows_the_leader(survivor, "ordered", "key"),

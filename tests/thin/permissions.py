@@ -73,7 +73,7 @@ def check_users_have_separate_publishers_and_need_only_write(server):
     admin = create_topic(server, "shared")
     for user in users:
         retry(lambda: client_of(server, user).publish("shared", user.encode(), publisher_id="shop", sequence=1))
-    assert admin.first_values("shared", 2, isolation_level="ISOLATION_LEVEL_READ_COMMITTED") == [b"ann", b"cem"]
+    assert admin.first_values("shared", 2) == [b"ann", b"cem"]
     server.administer("transaction", "describe", "__publisher.User:ann/shop/shared")
     until("the publisher's group", lambda: "shared" in server.administer("group", "describe", "__publisher.User:ann/shop"))
 

@@ -14,14 +14,16 @@ from google.protobuf import descriptor_pool, message_factory
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
+import chaos
 import failures
 import groups
 import limits
 import logins
 import permissions
+import python_client
 import transactions
 import work
-from calls import Client, Member, connect, create_topic, fails_with, publish_request, retry, values_of
+from calls import Client, Member, connect, create_topic, fails_with, failure_of, next_records, publish_request, retry, values_of
 from cluster import SOON_S, SupervisedCluster
 from generated import admin_pb2, admin_pb2_grpc, common_pb2, data_pb2, records_pb2
 
@@ -121,6 +123,15 @@ def check_timestamp_out_of_range_fails_alone(client):
     assert values_of(client.read("timely")) == [b"before", b"after"]
 
 
+def check_gzip_is_accepted_and_counts_after_decompression(address):
+    client = Client(grpc.insecure_channel(address, compression=grpc.Compression.Gzip))
+    client.create_topic("zipped")
+    client.publish("zipped", bytes(10_000))
+    assert values_of(client.read("zipped")) == [bytes(10_000)]
+    failure = failure_of(lambda: client.publish("zipped", *[bytes(1_000_000)] * 17))
+    assert failure.code() == grpc.StatusCode.RESOURCE_EXHAUSTED, failure
+
+
 def check_publish_stream(stub):
     def requests():
         for number in range(200):
@@ -167,14 +178,14 @@ def check_publisher(stubs):
         grpc.StatusCode.INVALID_ARGUMENT,
         "ERROR_CODE_INVALID_REQUEST",
     )
+    other = records_pb2.PublishRequest(topic="numbered", records=[{}], publisher_id="checkout-7", sequence=4)
+    fails_with(lambda: stubs[0].Publish(other, timeout=30), grpc.StatusCode.FAILED_PRECONDITION, "ERROR_CODE_OUT_OF_ORDER_SEQUENCE")
+    asked = records_pb2.GetPublisherRequest(topic="numbered", publisher_id="checkout-7")
+    assert stubs[1].GetPublisher(asked, timeout=30).last_sequence == 5
     responses = list(stubs[2].PublishStream((request(sequence) for sequence in (5, 6, 7)), timeout=30))
     assert not any(response.HasField("error") for response in responses), responses
     assert [response.is_duplicate for response in responses] == [True, False, False], responses
-    committed = records_pb2.ReadRequest(topic="numbered", isolation_level=data_pb2.ISOLATION_LEVEL_READ_COMMITTED)
-    read, deadline = [], time.monotonic() + 20
-    # Readers of committed records see a transaction a moment after the publisher's response.
-    while len(read) < 21 and time.monotonic() < deadline:
-        read = [record for response in stubs[0].Read(committed, timeout=20) for record in response.records]
+    read = stubs[0].read("numbered")
     assert [int(record.value) for record in read] == [sequence for sequence in range(1, 8) for _ in range(3)], read
 
 
@@ -234,7 +245,7 @@ def check_read(stubs):
     following = stub.Read(request, timeout=20)
     following.initial_metadata()
     stubs[1].Publish(records_pb2.PublishRequest(topic="read", records=[records_pb2.PublishRecord(value=b"new")]), timeout=20)
-    assert next(following).records[0].value == b"new"
+    assert next_records(following)[0].value == b"new"
     following.cancel()
 
 
@@ -255,9 +266,9 @@ def check_added_partition_is_read_unless_partitions_are_named(client):
     whole, named = client.follow("growing"), client.follow("growing", partitions=[{"partition": 0}])
     admin_pb2_grpc.AdminStub(client.channel).AlterTopic(admin_pb2.AlterTopicRequest(name="growing", partitions=2), timeout=SOON_S)
     retry(lambda: client.publish("growing", b"added", partition=1), common_pb2.ERROR_CODE_UNKNOWN_PARTITION)
-    assert next(whole).records[0].value == b"added"
+    assert next_records(whole)[0].value == b"added"
     client.publish("growing", b"named")
-    assert values_of(next(named).records) == [b"named"]
+    assert values_of(next_records(named)) == [b"named"]
     whole.cancel()
     named.cancel()
 
@@ -336,6 +347,7 @@ def check_healthy_cluster(binary, directory):
         run(check_publish, clients)
         run(check_rejected_records, client)
         run(check_timestamp_out_of_range_fails_alone, client)
+        run(check_gzip_is_accepted_and_counts_after_decompression, addresses[0])
         run(check_publish_stream, clients[1])
         run(check_publisher, clients)
         run(check_read, clients)
@@ -348,6 +360,8 @@ def check_healthy_cluster(binary, directory):
             run(check, client)
         for check in transactions.CHECKS:
             run(check, client, addresses)
+        for check in python_client.CHECKS:
+            run(check, cluster)
         run(limits.check_call_waits_on_a_full_connection, client, addresses[0])
 
 
@@ -361,12 +375,12 @@ def check_faulty_cluster(binary, directory):
 
 def check_secured_server(binary, directory):
     with logins.Secured(binary, directory) as server:
-        for check in (logins.check_right_logins, logins.check_wrong_logins, *permissions.CHECKS):
+        for check in (logins.check_right_logins, logins.check_wrong_logins, python_client.check_logins, *permissions.CHECKS):
             run(check, server)
 
 
 def main():
-    for check in check_healthy_cluster, check_faulty_cluster, check_secured_server:
+    for check in check_healthy_cluster, check_faulty_cluster, check_secured_server, chaos.check_python_client_under_faults:
         with tempfile.TemporaryDirectory() as directory:
             run(check, sys.argv[1], Path(directory, "data"))
 

@@ -6,8 +6,6 @@ from grpc import StatusCode
 from calls import Member, fails_with, retry, values_of
 from cluster import SOON_S, until
 
-COMMITTED = {"isolation_level": "ISOLATION_LEVEL_READ_COMMITTED"}
-
 
 def check_read_committed_ends_at_an_open_transaction(client, addresses):
     client.create_topic("open")
@@ -23,17 +21,18 @@ def check_read_committed_ends_at_an_open_transaction(client, addresses):
 
     begin(b"aborted")
     behind = client.publish("open", b"behind").results[0].offset
-    assert values_of(client.read("open", **COMMITTED)) == [b"before"]
+    assert values_of(client.read("open")) == [b"before"]
     # The offsets are those of the transaction, of the record behind it, and of the end of the log.
     for offset in behind - 1, behind, behind + 1:
-        assert client.read("open", start={"offset": offset}, **COMMITTED) == [], offset
-    following = client.follow("open", start={"offset": behind}, records_max=2, **COMMITTED)
+        assert client.read("open", start={"offset": offset}) == [], offset
+    following = client.follow("open", start={"offset": behind}, records_max=2)
     producer.abort_transaction(SOON_S)
     begin(b"committed")
     producer.commit_transaction(SOON_S)
     assert [record.value for response in following for record in response.records] == [b"behind", b"committed"]
-    assert values_of(client.read("open", **COMMITTED)) == [b"before", b"behind", b"committed"]
-    assert values_of(client.read("open")) == [b"before", b"aborted", b"behind", b"committed"]
+    assert values_of(client.read("open")) == [b"before", b"behind", b"committed"]
+    everything = client.read("open", isolation_level="ISOLATION_LEVEL_READ_UNCOMMITTED")
+    assert values_of(everything) == [b"before", b"aborted", b"behind", b"committed"]
 
 
 def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
@@ -44,10 +43,10 @@ def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
 
     error = fails_with(lambda: publish(b"valid", bytes(5000)), StatusCode.INVALID_ARGUMENT, "ERROR_CODE_RECORD_TOO_LARGE")
     assert not error.outcome_unknown, error
-    values = [b"%d" % number for number in range(150)]
+    values = [b"%d" % number for number in range(140)]
     first, again = publish(*values), publish(*values)
     assert again.is_duplicate and again.results == first.results, again
-    assert client.first_values("atomic", len(values), **COMMITTED) == values
+    assert client.first_values("atomic", len(values)) == values
 
     group = "__publisher.atomic"
     until("the sequence as an offset", lambda: [(at.partition, at.offset) for at in client.committed_offsets(group)] == [(0, 41)])

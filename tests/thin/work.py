@@ -106,7 +106,7 @@ def check_work(channel, stubs):
     two.expect(b"later", 1)
     assert time.time() * 1000 >= due_ms
     two.ask(leave=records_pb2.WorkLeave())
-    assert list(two.call) == []
+    assert not any(response.ListFields() for response in two.call)
 
 
 def check_unordered_queue_releases_the_records_of_a_lost_worker(client):
@@ -123,6 +123,14 @@ def check_unordered_queue_releases_the_records_of_a_lost_worker(client):
     last.leave()
 
 
+def check_records_of_a_leaving_worker_lose_no_delivery(client):
+    create_queue(client, "refunded", [b"%d" % number for number in range(8)])
+    for number in range(8):
+        worker = join_queue(client, "refunded", credit=10)
+        worker.decide(worker.expect(b"%d" % number, 1), "ACCEPT")
+        worker.leave()
+
+
 def check_lock_expires_without_a_renewal(client):
     create_queue(client, "expiring", [b"one"], lock_ms=1000)
     slow = join_queue(client, "expiring")
@@ -132,6 +140,18 @@ def check_lock_expires_without_a_renewal(client):
     assert other.take(other.deliveries).record == expired.record
     assert slow.acknowledge(expired, "ACCEPT").error.code == common_pb2.ERROR_CODE_INVALID_RECORD_STATE
     slow.leave()
+    other.leave()
+
+
+def check_hanging_worker_without_credit_gets_no_further_record(client):
+    create_queue(client, "hung", [b"one"], lock_ms=1000)
+    hanging = join_queue(client, "hung", credit=None)
+    hanging.expect(b"one", 1)
+    # After two heartbeats, the lock has expired, and the broker has forgotten the delivery.
+    assert not any(next(hanging.call).deliveries for _ in range(2))
+    other = join_queue(client, "hung")
+    other.expect(b"one", 2)
+    hanging.leave()
     other.leave()
 
 
@@ -149,13 +169,15 @@ def check_worker_of_a_consumer_group_is_rejected(client):
     client.create_topic("consumed")
     member = Member(client, 1, "consumed", ["consumed"])
     member.next_of("change")
-    fails_with(lambda: next(join_queue(client, "consumed").call), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_GROUP_ID_NOT_FOUND")
+    fails_with(lambda: list(join_queue(client, "consumed").call), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_GROUP_ID_NOT_FOUND")
     member.leave()
 
 
 CHECKS = (
     check_unordered_queue_releases_the_records_of_a_lost_worker,
+    check_records_of_a_leaving_worker_lose_no_delivery,
     check_lock_expires_without_a_renewal,
+    check_hanging_worker_without_credit_gets_no_further_record,
     check_rejected_record_becomes_a_dead_letter,
     check_worker_of_a_consumer_group_is_rejected,
 )

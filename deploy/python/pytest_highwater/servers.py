@@ -21,7 +21,7 @@ class StartError(RuntimeError):
 
 def _find_binary():
     """Returns the binary of this wheel. It is not on the PATH unless the virtual environment is activated."""
-    return next(file.locate() for file in importlib.metadata.files("highwater") if file.name == "highwater")
+    return next(file.locate() for file in importlib.metadata.files("highwater-server") if file.name == "highwater")
 
 
 def _environment():
