@@ -102,7 +102,7 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
 #[test]
 #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn m1_to_m4_a_mirror_keeps_its_guarantees_under_faults_on_both_clusters() {
-    assert_passed(&simulate(&["--mirror", "--seed", "11", "--seeds", "4"]));
+    assert_passed(&simulate(&["--mirror", "--seed", "13", "--seeds", "5"]));
 }
 
 #[test]

@@ -51,7 +51,7 @@ class Mirror:
 
     def __exit__(self, *_):
         # The test may not have created the mirror, or may have deleted it.
-        attempt(self.cluster, "mirror", "delete", self.name, "--delete-topics", "--yes")
+        attempt(self.cluster, "mirror", "delete", self.name, "--delete-topics", "--accept-loss", "--yes")
 
     def named(self, suffix):
         return f"{self.name}.{suffix}"
@@ -69,7 +69,8 @@ class Mirror:
         written.replace(written.with_suffix(".toml"))
 
     def attempt(self, command, *arguments):
-        patterns = ["--topics", rf"(dlq\.)?{self.name}\..*", "--groups", rf"{self.name}\..*"] if command == "create" else []
+        patterns = ["--topics", rf"(dlq\.)?{self.name}\..*", "--groups", rf"{self.name}\..*"]
+        patterns = patterns if command == "create" and "--topics" not in arguments else []
         return attempt(self.cluster, "mirror", command, self.name, *patterns, *arguments)
 
     def run(self, command, *arguments):

@@ -19,6 +19,7 @@ APIS = {
     1: ("Fetch", 11),
     2: ("ListOffsets", 5),
     3: ("Metadata", 10),
+    9: ("OffsetFetch", 8),
     16: ("ListGroups", 2),
     23: ("OffsetForLeaderEpoch", 3),
     32: ("DescribeConfigs", 2),
@@ -72,6 +73,8 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", self.port), Handler)
         self.cluster_id, self.logs, self.connections = "scripted", {}, set()
+        # The ids of groups without offsets, and how many of them each OffsetFetch has asked for.
+        self.groups, self.offset_fetches = [], []
         # If this is set, each fetch gets a response without records that asks for this pause.
         self.throttle_ms = 0
         # A function that changes the frame of each response to Fetch, including its length.
@@ -127,7 +130,11 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
         return {"Results": [describe(resource) for resource in request["Resources"]]}
 
     def ListGroups(self, _):
-        return {}
+        return {"Groups": [{"GroupId": group, "ProtocolType": "consumer"} for group in self.groups]}
+
+    def OffsetFetch(self, request):
+        self.offset_fetches.append(len(request["Groups"]))
+        return {"Groups": [{"GroupId": group["GroupId"]} for group in request["Groups"]]}
 
     def for_each_log(self, request, name_field, respond):
         """Returns the topics of a response. `respond` gets a log and the partition in the request."""

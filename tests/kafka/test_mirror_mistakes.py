@@ -1,14 +1,16 @@
 """Operators do things in the wrong order, or on the wrong cluster. A mirror rejects or reports what would lose records."""
 
+import confluent_kafka
 import grpc
 import pytest
 
 import mirrors
 from backups import attempt, committed, delete_records
+from clients import Confluent, Record
 from cluster import SOON_S, until
 from generated import records_pb2, records_pb2_grpc
 from members import ConfluentMember
-from mirrors import NOWHERE, Mirror, copied_to, create_topic, member, numbered, until_seen, values, write
+from mirrors import NOWHERE, Mirror, copied_to, create_topic, member, numbered, offsets, until_seen, values, write
 
 CUT_OVER = ("cut-over", "--no-fence", "--force")
 
@@ -90,6 +92,7 @@ def test_adoption_does_not_rewind_a_group(source, cluster, mirror, back, topic):
     committed(cluster, witness, topic, 2)
     until_offset(source, witness, topic, 2)
     assert committed(source, group, topic) == 8
+    assert f"group {group} has offset 8" in back.rejection(*CUT_OVER)
 
 
 def test_a_cut_over_of_all_topics_leaves_none_behind(source, cluster, mirror, topic):
@@ -115,7 +118,7 @@ def test_deleting_a_mirror_copies_the_last_offsets_or_fails(source, cluster, mir
     mirror.point_at(NOWHERE)
     mirror.until_source_problem(NOWHERE)
     committed(source, group, topic, 7)
-    assert "may lack their last offsets" in mirror.rejection("delete", "--yes")
+    assert "can't use the source" in mirror.rejection("delete", "--yes")
     mirror.point_at(source.kafka)
     until("the mirror is deleted", lambda: mirror.attempt("delete", "--yes").returncode == 0)
     assert committed(cluster, group, topic) == 7
@@ -128,6 +131,8 @@ def test_a_throttled_partition_shows_what_it_lacks_and_goes_on_without_the_limit
     write(source, topic, range(100, 110))
     mirror.until_listed("topic", topic, "knows the source's end", lambda it: it["partitions"][0]["source_end"] == 110)
     assert copied_to(copied)[0] < 110
+    delete_records(source, topic, 5)
+    until("the paused partition follows the deletion", lambda: Confluent(mirror.cluster.kafka).ends(topic, 0)[0] == 5)
     mirror.run("throttle", "none")
     mirror.until_copied(topic, 110)
 
@@ -196,3 +201,74 @@ def test_a_producer_that_was_left_at_the_source_shows_in_findings_and_metrics(so
     until("the metric counts the records", lambda: broker.metric("highwater_mirror_offsets_after_promotion", mirror=mirror.name) == 3)
     until("explain reports them", lambda: "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout)
     cluster.command("cluster", "health")
+    assert "has 3 offsets of the promoted topic" in mirror.rejection("delete", "--yes")
+    assert "has 3 offsets of the promoted topic" in mirror.run("delete", "--accept-loss")
+
+
+def test_all_commands_name_the_state_of_a_streams_application_that_is_left_out(source, cluster, mirror):
+    orders, group = create_topic(source, mirror.named("orders")), mirror.named("app")
+    changelog, lookup = create_topic(source, f"{group}-counts-changelog"), create_topic(source, mirror.named("lookup"))
+    for name in (orders, changelog, lookup):
+        write(source, name, range(3))
+    committed(source, group, orders, 3)
+    committed(source, group, lookup, 1)
+    left_out = f"group {group} also uses topics {changelog} and {lookup}"
+    assert left_out in mirror.run("create", "--topics", orders, "--dry-run")
+    mirror.run("create", "--topics", orders, "--wait")
+    verified = mirror.attempt("verify")
+    assert verified.returncode == 4 and left_out in verified.stdout
+    assert left_out in mirror.run("status")
+    assert left_out in mirror.rejection(*CUT_OVER) and left_out in mirror.rejection(*CUT_OVER, orders)
+    failed_over = mirror.attempt("fail-over")
+    assert failed_over.returncode != 0 and left_out in failed_over.stderr
+    mirror.run("alter", "--topics", f"{orders}|{group}-.*", "--exclude", lookup)
+    mirror.until_copied(changelog, 3)
+    mirror.run("verify")
+    mirror.run(*CUT_OVER)
+    assert values(cluster, changelog) == numbered(range(3))
+
+
+def test_an_empty_cleanup_policy_keeps_expired_records_after_the_cut_over(source, cluster, mirror):
+    ledger = create_topic(source, mirror.named("ledger"), cleanup_policy="", retention_ms=1, segment_ms=1)
+    write(source, ledger, range(10))
+    mirror.run("create", "--wait")
+    mirror.run(*CUT_OVER)
+    witness = create_topic(cluster, f"own-{ledger}", retention_ms=1, segment_ms=1)
+    write(cluster, witness, range(10))
+    until("retention has run", lambda: Confluent(cluster.kafka).ends(witness, 0) == (10, 10))
+    assert values(cluster, ledger) == numbered(range(10))
+
+
+def test_a_stopped_topic_is_not_failed_over_or_deleted_without_a_confirmation(source, mirror, topic):
+    source.command("topic", "delete", topic, "--yes")
+    mirror.until_stopped(topic)
+    failed_over = mirror.attempt("fail-over")
+    assert failed_over.returncode != 0 and f"would be lost: topic {topic} is stopped" in failed_over.stderr
+    assert f"topic {topic} is stopped" in mirror.rejection("delete", "--delete-topics", "--yes")
+    assert mirror.topic(topic)["state"] == "stopped"
+
+
+def test_offsets_that_the_source_has_deleted_are_deleted_here_also_after_a_restart(source, cluster, mirror, topic):
+    groups = [mirror.named("first"), mirror.named("second")]
+    for group in groups:
+        committed(source, group, topic, 7)
+        until_offset(cluster, group, topic, 7)
+    source.command("group", "delete", groups[0], "--yes")
+    until_offset(cluster, groups[0], topic, confluent_kafka.OFFSET_INVALID)
+    cluster.brokers[1].kill()
+    source.command("group", "delete", groups[1], "--yes")
+    cluster.brokers[1].start()
+    until_offset(cluster, groups[1], topic, confluent_kafka.OFFSET_INVALID)
+
+
+def test_adoption_names_all_unrelated_topics_even_if_compaction_has_hidden_the_difference(source, cluster, mirror):
+    configs = {"cleanup_policy": "compact", "segment_bytes": 1024, "min_cleanable_dirty_ratio": 0}
+    names = [mirror.named("compacted"), mirror.named("plain")]
+    for side, count in ((cluster, 3), (source, 10)):
+        create_topic(side, names[0], **configs)
+        records = [Record(bytes(900), b"%d" % count)] * count
+        Confluent(side.kafka).produce(names[0], records, **{"batch.num.messages": 1, "max.in.flight": 1})
+        write(side, create_topic(side, names[1]), range(count, 2 * count))
+    until("the source is compacted", lambda: offsets(source, names[0])[0] > 3)
+    rejection = mirror.rejection("create", "--adopt")
+    assert f"{names[0]}-0: the source has none of" in rejection and f"{names[1]}-0: the source has another" in rejection

@@ -348,3 +348,28 @@ def test_absurd_offsets_harm_no_broker(source, cluster, mirror):
     # The table adds up the offsets.
     assert mirror.name in mirror.attempt("status").stdout
     assert_healthy(cluster, mirror)
+
+
+def test_unrelated_groups_cost_few_requests(source, mirror):
+    new_log(source, mirror)
+    source.groups = [mirror.named(n) for n in range(2000)]
+    mirror.run("create")
+    until("all groups are read several times", lambda: sum(source.offset_fetches) >= 8000)
+    assert len(source.offset_fetches) < sum(source.offset_fetches) / 50
+
+
+def test_verify_fails_while_records_are_not_copied(source, mirror):
+    topic, log = new_log(source, mirror)
+    log.add(0, 3)
+    log.add_bytes(9, b"")
+    mirror.run("create")
+    mirror.until_copied(topic, 3)
+    verified = mirror.attempt("verify")
+    assert verified.returncode == 4 and "offsets 3 to 8, which are not copied yet" in verified.stdout, verified
+
+
+def test_an_unsupported_config_stops_a_cut_over_until_it_is_accepted(source, mirror):
+    new_log(source, mirror, configs={"cleanup.policy": "archive"})
+    assert "cleanup.policy=archive" in mirror.run("create", "--wait")
+    assert "cleanup.policy=archive" in mirror.rejection("cut-over", "--no-fence")
+    mirror.run("cut-over", "--no-fence", "--accept-loss")

@@ -274,12 +274,20 @@ fn describe_mirror_command(command: &MirrorCommand, image: &ClusterImage) -> (&'
     let name = |id: &TopicId| image.topic(*id).map_or_else(|| id.to_string(), |topic| topic.name.to_string());
     match command {
         MirrorCommand::Create { mirror, .. } => {
-            let Mirror { source_cluster_id, topics, groups, adopts, .. } = mirror;
+            let Mirror { source_cluster_id, topics, exclude_pattern, groups, adopts, .. } = mirror;
+            let topics =
+                if exclude_pattern.is_empty() { topics } else { &format!("{topics} except {exclude_pattern}") };
             let adopts = if *adopts { ", adopting topics" } else { "" };
             ("create mirror", format!("topics {topics} and groups {groups} of cluster {source_cluster_id}{adopts}"))
         }
         MirrorCommand::SetRate { bytes_per_second_max: Some(rate) } => ("throttle mirror", format!("{rate} bytes/s")),
         MirrorCommand::SetRate { bytes_per_second_max: None } => ("throttle mirror", "no limit".to_owned()),
+        MirrorCommand::SetPatterns { topics, exclude, groups } => {
+            let patterns = [("topics", topics), ("exclude", exclude), ("groups", groups)];
+            let given =
+                patterns.into_iter().filter_map(|(what, pattern)| Some(format!("{what} {}", pattern.as_ref()?)));
+            ("alter mirror", list(given, ", ", |text| text))
+        }
         MirrorCommand::CutOver { topics, .. } => ("begin cut-over", list(topics, ", ", |(id, _)| name(id))),
         MirrorCommand::FailOver { topics } => ("fail over", or_all_topics(list(topics, ", ", name))),
         MirrorCommand::Restart { topics, .. } => ("restart mirror", list(topics, ", ", |topic| topic.name.to_string())),

@@ -54,10 +54,10 @@ mod setters;
 pub use admin::{
     Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
     ControllerCheck, ControllerDescription, CutOverOptions, DataDirContents, EventFilter, GroupAlteration,
-    GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan,
-    NewMirror, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QueuePartition, QuotaDescription,
-    ReplicaLocation, ReplicaMove, RestoredCluster, Subject, TopicAlteration, TopicConfigEntry, TransactionDescription,
-    UserDescription,
+    GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription,
+    MirrorAlteration, MovePlan, NewMirror, NewTopic, PartitionDescription, PartitionLag, ProducerDescription,
+    QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, RestoredCluster, Subject, TopicAlteration,
+    TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -88,9 +88,9 @@ pub use highwater_types::{
 };
 pub use highwater_views::{
     Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, ConfigEntry, DataDirCheck, Explanation,
-    Finding, GroupActivity, LagCheck, MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorPlan,
-    MirrorStatus, MirrorTopicState, MirrorTopicStatus, MirrorVerification, MovingPartition, PlannedMirrorTopic,
-    ReplicaProgress, Severity, StopBlocker, TopicActivity,
+    Finding, GroupActivity, LagCheck, MirrorGroupState, MirrorGroupStatus, MirrorLoss, MirrorLossKind,
+    MirrorPartitionStatus, MirrorPlan, MirrorStatus, MirrorStep, MirrorTopicState, MirrorTopicStatus,
+    MirrorVerification, MovingPartition, PlannedMirrorTopic, ReplicaProgress, Severity, StopBlocker, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

@@ -218,6 +218,7 @@ fn summarize_topic(
             CleanupPolicy::Delete => "delete",
             CleanupPolicy::Compact => "compact",
             CleanupPolicy::CompactAndDelete => "compact,delete",
+            CleanupPolicy::Keep => "none",
         },
         records: count_records(report, topic),
         size_bytes: activity.size_bytes(),

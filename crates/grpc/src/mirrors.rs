@@ -22,6 +22,7 @@ impl Mirrors for MirrorsService {
         let new = NewMirror {
             name: request.name,
             topics: request.topic_pattern,
+            exclude: request.exclude_pattern,
             groups: request.group_pattern,
             replication_factor: request.replication_factor,
             bytes_per_second_max: request.bytes_per_second_max,
@@ -40,6 +41,13 @@ impl Mirrors for MirrorsService {
         Ok(Response::new(v1::DescribeMirrorsResponse { mirrors }))
     }
 
+    async fn alter_mirror(&self, request: Request<v1::AlterMirrorRequest>) -> Reply<v1::AlterMirrorResponse> {
+        let caller = caller_of(&request);
+        let v1::AlterMirrorRequest { name, topic_pattern, exclude_pattern, group_pattern } = request.into_inner();
+        let altered = self.0.set_patterns(&caller, &name, topic_pattern, exclude_pattern, group_pattern).await;
+        altered.map(|()| Response::new(v1::AlterMirrorResponse {})).map_err(status_from_error)
+    }
+
     async fn set_mirror_rate(&self, request: Request<v1::SetMirrorRateRequest>) -> Reply<v1::SetMirrorRateResponse> {
         let v1::SetMirrorRateRequest { name, bytes_per_second_max } = request.get_ref();
         self.0.set_rate(&caller_of(&request), name, *bytes_per_second_max).await.map_err(status_from_error)?;
@@ -53,6 +61,7 @@ impl Mirrors for MirrorsService {
             topics: request.topics,
             skips_fence: request.skip_fence,
             is_forced: request.force,
+            accepts_loss: request.accept_loss,
             timeout: request.timeout_ms.map(Duration::from_millis),
         };
         let status = self.0.cut_over(&caller, cut_over).await.map_err(status_from_error)?;
@@ -60,8 +69,9 @@ impl Mirrors for MirrorsService {
     }
 
     async fn fail_over_mirror(&self, request: Request<v1::FailOverMirrorRequest>) -> Reply<v1::FailOverMirrorResponse> {
-        let v1::FailOverMirrorRequest { name, topics } = request.get_ref();
-        let status = self.0.fail_over(&caller_of(&request), name, topics).await.map_err(status_from_error)?;
+        let v1::FailOverMirrorRequest { name, topics, accept_loss } = request.get_ref();
+        let status =
+            self.0.fail_over(&caller_of(&request), name, topics, *accept_loss).await.map_err(status_from_error)?;
         Ok(Response::new(v1::FailOverMirrorResponse { status: Some(status.into()) }))
     }
 
@@ -72,9 +82,10 @@ impl Mirrors for MirrorsService {
     }
 
     async fn delete_mirror(&self, request: Request<v1::DeleteMirrorRequest>) -> Reply<v1::DeleteMirrorResponse> {
-        let v1::DeleteMirrorRequest { name, delete_topics } = request.get_ref();
-        self.0.delete(&caller_of(&request), name, *delete_topics).await.map_err(status_from_error)?;
-        Ok(Response::new(v1::DeleteMirrorResponse {}))
+        let v1::DeleteMirrorRequest { name, delete_topics, accept_loss } = request.get_ref();
+        let losses = self.0.delete(&caller_of(&request), name, *delete_topics, *accept_loss).await;
+        let losses = losses.map_err(status_from_error)?.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::DeleteMirrorResponse { losses }))
     }
 
     async fn describe_source_acls(

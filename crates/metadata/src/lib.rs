@@ -90,8 +90,8 @@ pub use image::{
 };
 pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
 pub use mirror::{
-    MIRRORED_BY_KEY, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate, MissedRecords, SourceTopic,
-    TopicMirror, Writer, check_mirror_name, fence_acl,
+    EPOCHS_ABOVE_SOURCE, MIRRORED_BY_KEY, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate,
+    MissedRecords, SourceTopic, TopicMirror, Writer, check_mirror_name, fence_acl,
 };
 pub use partition_state::{LogSearch, PartitionState, ReplicaLogEnd, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};

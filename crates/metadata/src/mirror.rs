@@ -48,6 +48,10 @@ pub const MIRRORED_CONFIGS: &[&str] = &[
 /// topic's mirror, unless the topic is promoted. So another cluster can tell whether this one has the original.
 pub const MIRRORED_BY_KEY: &str = "highwater.mirrored.by";
 
+/// The distance from the source's leader epochs to the mirror's. Clients ignore metadata with a lower epoch than they
+/// know, and no source has this many elections during a move.
+pub const EPOCHS_ABOVE_SOURCE: i32 = 1 << 20;
+
 /// The least time for which a mirrored topic keeps records uncompacted. It learns of a change of the source's
 /// `cleanup.policy` later than it gets the records that are written after that.
 pub(crate) const MIRROR_COMPACTION_LAG_MS: u64 = 300_000;
@@ -59,7 +63,10 @@ pub struct Mirror {
     pub source_cluster_id: String,
     /// The regular expression that the whole name of a topic must match.
     pub topics: String,
-    /// The same for the ids of groups and queues.
+    /// Topics that match this expression are left out on purpose. Empty: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub exclude_pattern: String,
+    /// The same as `topics`, for the ids of groups and queues.
     pub groups: String,
     /// The number of replicas of new topics. In a command, 0 stands for the cluster's default.
     pub replication_factor: u32,
@@ -171,6 +178,12 @@ pub enum MirrorCommand {
     },
     SetRate {
         bytes_per_second_max: Option<u64>,
+    },
+    /// Replaces the patterns that are given. Topics that the mirror has already stay in it.
+    SetPatterns {
+        topics: Option<String>,
+        exclude: Option<String>,
+        groups: Option<String>,
     },
     /// Begins a cut-over of these topics, each with whether it needs a fence.
     CutOver {

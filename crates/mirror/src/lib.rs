@@ -8,7 +8,7 @@
 //! - `groups`: the coordinator of a group copies its offsets, and holds back new members (M3).
 //! - `manager`: one broker follows the source's topics and configs, and carries out cut-overs (M2).
 //! - `promoted`: the leader of a promoted partition aborts the source's open transactions.
-//! - `source_ends`: a leader that does not fetch watches the source's high watermark.
+//! - `source_ends`: a leader that does not fetch watches the source's offsets, and follows its deletions.
 //!
 //! `requests` has the commands, `verify` compares both clusters, `source` has all calls to the source, and `nodes` those
 //! to other brokers.
@@ -19,6 +19,7 @@ mod groups;
 mod local_log;
 mod manager;
 mod nodes;
+mod patterns;
 mod promoted;
 mod requests;
 mod service;

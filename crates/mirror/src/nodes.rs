@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::requests::check_adoption;
 use crate::service::{Broker, MirrorService, RunningMirror};
-use crate::{groups, verify};
+use crate::{groups, source_ends, verify};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -26,15 +26,15 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum NodeCall {
     /// Returns the broker's [`MirrorReport`].
     Report,
-    /// Before the mirror is created: fails unless the broker reaches all brokers of this cluster, and the source continues
-    /// the logs of the partitions in `adopted`, which the broker leads. Returns warnings.
+    /// Before the mirror is created: fails unless the broker reaches all brokers of the source. Compares the
+    /// partitions in `adopted`, which the broker leads, and returns their warnings and obstacles.
     Prepare { source_cluster_id: String, adopted: Vec<TopicPartition> },
     /// Compares a partition that the broker leads with the source's, and returns a [`verify::Outcome`].
     VerifyPartition(TopicPartition),
     /// Does the same for the groups that the broker coordinates.
     VerifyGroups,
-    /// Before the mirror is deleted: copies the offsets of these groups once more. Fails unless they are final.
-    CopyLastOffsets,
+    /// Asks the source again, copies the offsets of these groups once more, and returns the [`MirrorReport`] after that.
+    Refresh,
     /// After these topics are adopted: deletes the sequence numbers that publishers have stored in them.
     ForgetPublishers(Vec<TopicId>),
 }
@@ -69,6 +69,11 @@ impl Broker {
 }
 
 impl RunningMirror {
+    async fn fresh_report(&self) -> MirrorReport {
+        let (ends, ()) = tokio::join!(source_ends::refresh(self), groups::refresh(self));
+        MirrorReport { source_problem: ends.err().map(String::from).or(self.source.problem()), ..self.report() }
+    }
+
     /// Returns the reports of all brokers that respond.
     pub async fn reports(&self) -> Vec<(BrokerId, MirrorReport)> {
         let ask = |broker: BrokerId| async move {
@@ -115,7 +120,7 @@ impl MirrorService {
                 to_json(&Box::pin(verify::partition(&*self.running_mirror(mirror)?, tp)).await?)
             }
             NodeCall::VerifyGroups => to_json(&Box::pin(groups::verify(&*self.running_mirror(mirror)?)).await?),
-            NodeCall::CopyLastOffsets => to_json(&Box::pin(groups::copy_last(&*self.running_mirror(mirror)?)).await?),
+            NodeCall::Refresh => to_json(&Box::pin(self.running_mirror(mirror)?.fresh_report()).await),
             NodeCall::ForgetPublishers(topics) => to_json(&groups::forget_publishers(&self.broker, &topics).await?),
         })
     }

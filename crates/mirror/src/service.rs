@@ -8,24 +8,20 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_broker::coordinator::Coordinators;
 use highwater_broker::{BrokerApi, Mirrors, MirrorsLink};
-use highwater_coordination::NamePattern;
-use highwater_diagnostics::{MirrorReport, MirroredPartition};
-use highwater_kafka_client::Metadata;
+use highwater_diagnostics::{MirrorReport, MirroredPartition, Omission};
+use highwater_env::Pacer;
 use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
 use highwater_replica::Tasks;
-use highwater_types::{
-    ErrorCode, GroupId, MetadataVersion, RequestError, TimestampMs, TopicPartition, is_internal_topic,
-};
+use highwater_types::{ErrorCode, GroupId, MetadataVersion, RequestError, TimestampMs, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::copy::{self, Progress, Traffic};
 use crate::groups::{self, KnownGroups};
+use crate::patterns::Patterns;
 use crate::source::{Source, SourceDirectory, quoted};
 use crate::{manager, promoted, source_ends};
-
-/// Internal topics of Kafka that Highwater does not have.
-const KAFKAS_OWN_TOPICS: [&str; 3] = ["__share_group_state", "__remote_log_metadata", "__cluster_metadata"];
 
 /// The mirrors of one broker: their tasks, and the requests about them.
 pub struct MirrorService {
@@ -44,16 +40,10 @@ pub(crate) struct Broker {
     pub directory: Arc<dyn SourceDirectory>,
 }
 
-/// The names that a mirror copies.
-pub(crate) struct Patterns {
-    topics: NamePattern,
-    groups: NamePattern,
-}
-
 /// The state that the tasks of one mirror share.
 pub(crate) struct RunningMirror {
     pub name: String,
-    /// The mirror when these tasks began. Its source and its patterns never change.
+    /// The mirror when these tasks began. They begin again if its patterns change.
     pub created: Arc<Mirror>,
     pub patterns: Patterns,
     pub broker: Arc<Broker>,
@@ -61,36 +51,16 @@ pub(crate) struct RunningMirror {
     /// The partitions that this broker leads.
     pub progress: Mutex<BTreeMap<TopicPartition, Arc<Mutex<Progress>>>>,
     pub traffic: Mutex<Traffic>,
+    /// Keeps the fetches of copies and verifications within the mirror's rate limit.
+    pub pacer: Mutex<Pacer>,
+    /// The configs that the manager can't copy, by topic.
+    pub unsupported_configs: Mutex<BTreeMap<String, Vec<String>>>,
     /// The groups that this broker coordinates.
     pub groups: KnownGroups,
     /// An earlier update of a topic's configs may still arrive, so the manager has to raise the config epoch.
     pub has_configs_in_flight: AtomicBool,
     /// The problems that each task has found in its last round, by the task's name.
     problems: Mutex<BTreeMap<&'static str, Vec<String>>>,
-}
-
-impl Patterns {
-    pub fn new(mirror: &Mirror) -> Result<Self, RequestError> {
-        let parse = |what: &str, pattern: &str| {
-            let invalid =
-                |error| RequestError::invalid(format!("the pattern {pattern:?} for {what} is not valid: {error}"));
-            NamePattern::parse(pattern).map_err(invalid)
-        };
-        Ok(Self { topics: parse("topics", &mirror.topics)?, groups: parse("groups", &mirror.groups)? })
-    }
-
-    /// Returns the names of the source's topics that match.
-    pub fn topics<'a>(&self, metadata: &'a Metadata) -> Vec<&'a str> {
-        metadata.topics.keys().map(String::as_str).filter(|name| self.has_topic(name)).collect()
-    }
-
-    pub fn has_topic(&self, name: &str) -> bool {
-        !is_internal_topic(name) && !KAFKAS_OWN_TOPICS.contains(&name) && self.topics.matches(name)
-    }
-
-    pub fn has_group(&self, group: &str) -> bool {
-        self.groups.matches(group)
-    }
 }
 
 impl Broker {
@@ -163,6 +133,8 @@ impl MirrorService {
             source: self.broker.source(name, Some(created.source_cluster_id.clone())),
             progress: Mutex::default(),
             traffic: Mutex::default(),
+            pacer: Mutex::default(),
+            unsupported_configs: Mutex::default(),
             groups: KnownGroups::default(),
             has_configs_in_flight: AtomicBool::new(false),
             problems: Mutex::default(),
@@ -201,9 +173,9 @@ impl Mirrors for MirrorService {
 impl RunningMirror {
     /// Returns whether these tasks fit a mirror of the same name, which may have been deleted and created again.
     fn is_same(&self, other: &Mirror) -> bool {
-        let Mirror { source_cluster_id, topics, groups, adopts, .. } = &*self.created;
-        (source_cluster_id, topics, groups, adopts)
-            == (&other.source_cluster_id, &other.topics, &other.groups, &other.adopts)
+        let Mirror { source_cluster_id, topics, exclude_pattern, groups, adopts, .. } = &*self.created;
+        (source_cluster_id, topics, exclude_pattern, groups, adopts)
+            == (&other.source_cluster_id, &other.topics, &other.exclude_pattern, &other.groups, &other.adopts)
     }
 
     /// Returns the metadata that this broker's partitions have applied.
@@ -218,8 +190,29 @@ impl RunningMirror {
 
     /// Returns whether a topic of the source belongs to the mirror, and does not exist here yet.
     pub fn is_to_be_created(&self, image: &ClusterImage, topic: &str) -> bool {
-        let is_excluded = image.mirrors.get(&self.name).is_none_or(|mirror| mirror.excluded.contains(topic));
-        self.patterns.has_topic(topic) && !is_excluded && image.topic_by_name(topic).is_none()
+        let is_wanted = |mirror: &Arc<Mirror>| self.is_same(mirror) && !mirror.excluded.contains(topic);
+        self.patterns.has_topic(topic)
+            && image.mirrors.get(&self.name).is_some_and(is_wanted)
+            && image.topic_by_name(topic).is_none()
+    }
+
+    /// Returns the most bytes that this broker may fetch in a second.
+    pub fn rate_max(&self) -> Option<u64> {
+        self.image().mirrors.get(&self.name)?.bytes_per_second_max
+    }
+
+    /// Returns the size for a fetch: `wanted`, but no more than the rate limit allows in a quarter of a second.
+    pub fn fetch_bytes(&self, wanted: usize) -> usize {
+        self.rate_max().map_or(wanted, |rate| wanted.min(usize::try_from(rate / 4).unwrap_or(usize::MAX)).max(1))
+    }
+
+    /// Counts fetched bytes against the rate limit. A fetch that took long leaves little credit for the next one.
+    pub fn charge(&self, bytes: u64) {
+        const CREDIT_MAX: Duration = Duration::from_millis(250);
+        if let Some(rate) = self.rate_max() {
+            let now = Instant::now();
+            self.pacer.lock().charge(bytes, rate, now.checked_sub(CREDIT_MAX).unwrap_or(now));
+        }
     }
 
     pub async fn update(&self, update: MirrorUpdate) -> Result<(), RequestError> {
@@ -275,7 +268,13 @@ impl RunningMirror {
         let partitions = image.mirror_topics(&self.name).flat_map(|(topic, _)| topic.iter());
         let led = partitions.filter(|(_, state)| state.leader == Some(self.broker.api.partitions.me()));
         let (copied_bytes, bytes_per_second) = self.traffic.lock().totals(self.broker.api.clock.now());
+        let mut omissions = self.groups.omissions();
+        omissions.extend(self.unsupported_configs.lock().iter().filter_map(|(topic, unsupported)| {
+            image.topic_by_name(topic)?.unpromoted_mirror()?;
+            Some(Omission::Configs { topic: topic.clone(), unsupported: unsupported.clone() })
+        }));
         MirrorReport {
+            omissions,
             source_problem: self.source.problem().filter(|_| self.source.failures() > 1),
             problems: self.problems.lock().values().flatten().cloned().collect(),
             copied_bytes,

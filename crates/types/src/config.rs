@@ -62,6 +62,8 @@ pub enum CleanupPolicy {
     /// A record is removed once there is a newer one with the same key (log compaction).
     Compact,
     CompactAndDelete,
+    /// The empty list: all records are kept, whatever the retention is (KIP-1161).
+    Keep,
 }
 
 impl CleanupPolicy {
@@ -203,8 +205,9 @@ topic_config_keys! {
         "a segment is deleted once its newest record has this age";
     "retention.bytes", "-1", "-1 (no limit) or a whole number of bytes",
         "the oldest segments are deleted while a partition is larger than this";
-    "cleanup.policy", "delete", "delete, compact or compact,delete",
-        "delete: segments are deleted by age and size; compact: the newest record of each key is retained";
+    "cleanup.policy", "delete", "delete, compact, compact,delete or empty",
+        "delete: segments are deleted by age and size; compact: the newest record of each key is retained; \
+         empty: all records are retained";
     "delete.retention.ms", "86400000", "a whole number of milliseconds",
         "retention of tombstones in a compacted topic";
     "min.compaction.lag.ms", "0", "a whole number of milliseconds",
@@ -338,6 +341,7 @@ impl TopicConfig {
                     "delete" => CleanupPolicy::Delete,
                     "compact" => CleanupPolicy::Compact,
                     "compact,delete" | "delete,compact" => CleanupPolicy::CompactAndDelete,
+                    "" => CleanupPolicy::Keep,
                     _ => return Err(bad()),
                 }
             }

@@ -34,6 +34,14 @@ pub fn join(names: impl IntoIterator<Item = impl Display>) -> String {
     }
 }
 
+/// Lists names after their noun, as in `topics a and b`. Those beyond the first ten are only counted.
+pub fn some_of(noun: &str, names: &[impl AsRef<str>]) -> String {
+    const NAMED_MAX: usize = 10;
+    let more = (names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX));
+    let listed = join(names.iter().take(NAMED_MAX).map(|name| printable(name.as_ref())).chain(more));
+    format!("{noun}{} {listed}", by_number(names.len(), "", "s"))
+}
+
 /// Replaces control characters. A terminal would carry them out, and clients choose the names of groups freely.
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()

@@ -27,8 +27,8 @@ pub use configs::ConfigEntry;
 pub use events::ClusterEvent;
 pub use findings::{Explanation, Finding, LagCheck, Severity};
 pub use mirrors::{
-    MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorPlan, MirrorStatus, MirrorTopicState,
-    MirrorTopicStatus, MirrorVerification, PlannedMirrorTopic,
+    MirrorGroupState, MirrorGroupStatus, MirrorLoss, MirrorLossKind, MirrorPartitionStatus, MirrorPlan, MirrorStatus,
+    MirrorStep, MirrorTopicState, MirrorTopicStatus, MirrorVerification, PlannedMirrorTopic,
 };
 pub use moves::MovingPartition;
 pub use replicas::ReplicaProgress;

@@ -16,6 +16,8 @@ pub struct MirrorStatus {
     pub source_cluster_id: String,
     /// The regular expression that selects the topics.
     pub topic_pattern: String,
+    /// The regular expression for the topics that are left out on purpose. Empty: none.
+    pub exclude_pattern: String,
     /// The regular expression that selects the groups and queues.
     pub group_pattern: String,
     /// The rate limit of each broker.
@@ -30,6 +32,52 @@ pub struct MirrorStatus {
     pub topics: Vec<MirrorTopicStatus>,
     /// The groups and queues that have offsets in these topics at the source, or whose members wait here.
     pub groups: Vec<MirrorGroupStatus>,
+    /// What would be lost if the source were abandoned now.
+    pub losses: Vec<MirrorLoss>,
+}
+
+/// Something that the source has, and that this cluster lacks or may lack.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct MirrorLoss {
+    /// Decides which steps stop at the loss.
+    pub kind: MirrorLossKind,
+    /// The mirrored topics that it concerns. Empty: the mirror as a whole.
+    pub topics: Vec<String>,
+    /// What would be lost, and how to avoid that. A sentence without a full stop.
+    pub description: String,
+}
+
+/// The kinds of [`MirrorLoss`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MirrorLossKind {
+    /// A topic has yet to get some records.
+    RecordsNotCopied,
+    /// A topic is stopped, so either cluster may have records that the other one lacks.
+    TopicStopped,
+    /// A promoted topic will never get some records of the source.
+    RecordsLeftAtSource,
+    /// A group's offsets may still change at the source, or can't be copied.
+    GroupOffsets,
+    /// An application would not continue as it ran at the source: it needs other topics, configs or offsets.
+    ApplicationState,
+    /// The mirror has a problem that may hide other losses, such as a topic that it can't create.
+    Unknown,
+}
+
+/// The steps that check a mirror's losses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MirrorStep {
+    /// Compares both clusters. It finds out by itself which records are not copied.
+    Verify,
+    /// Promotes topics. It waits for their last records, and offsets are still copied afterwards.
+    CutOver,
+    /// Promotes topics as they are.
+    FailOver,
+    /// Deletes a mirror whose topics are promoted.
+    Delete,
+    /// Deletes a mirror with the topics that are not promoted, so the source stays in use.
+    Abandon,
 }
 
 /// The stage of a mirrored topic.
@@ -124,6 +172,8 @@ pub struct MirrorPlan {
     pub groups: Vec<String>,
     /// What is not copied or not supported, and what to do about it. Each is a sentence without a full stop.
     pub warnings: Vec<String>,
+    /// What a cut-over would lose, even with all records copied.
+    pub losses: Vec<MirrorLoss>,
 }
 
 /// A topic that a new mirror copies.
@@ -150,11 +200,33 @@ pub struct MirrorVerification {
     pub compared: u64,
     /// The bytes that were read from the source.
     pub bytes: u64,
-    /// The source's offsets that were left out, because they are not copied yet, belong to open transactions, or are
+    /// The source's offsets that were left out, because they are newer than the request, belong to open transactions, or are
     /// deleted here. For groups, the offsets of those that have members at the source or have moved.
     pub skipped: u64,
     /// The first difference. `None`: both clusters agree.
     pub difference: Option<String>,
+}
+
+impl MirrorStep {
+    /// Returns whether this step makes such a loss final, or would report success despite it.
+    pub const fn stops_at(self, kind: MirrorLossKind) -> bool {
+        match kind {
+            MirrorLossKind::RecordsNotCopied => matches!(self, Self::FailOver),
+            MirrorLossKind::TopicStopped => matches!(self, Self::Verify | Self::FailOver | Self::Abandon),
+            MirrorLossKind::RecordsLeftAtSource => matches!(self, Self::Verify | Self::Delete | Self::Abandon),
+            MirrorLossKind::GroupOffsets => matches!(self, Self::FailOver | Self::Delete),
+            MirrorLossKind::ApplicationState => matches!(self, Self::Verify | Self::CutOver | Self::FailOver),
+            MirrorLossKind::Unknown => !matches!(self, Self::Abandon),
+        }
+    }
+}
+
+impl MirrorStatus {
+    /// Returns the losses at which a step stops. It is about these `topics`, or about the whole mirror if there are none.
+    pub fn losses_of(&self, step: MirrorStep, topics: &[String]) -> Vec<MirrorLoss> {
+        let is_concerned = |loss: &MirrorLoss| topics.is_empty() || loss.topics.iter().any(|one| topics.contains(one));
+        self.losses.iter().filter(|loss| step.stops_at(loss.kind) && is_concerned(loss)).cloned().collect()
+    }
 }
 
 impl MirrorTopicState {

@@ -355,6 +355,7 @@ fn cluster() -> Vec<Row> {
         grpc!(BackupsClient.flush_uploads, |target| FlushUploadsRequest::default()),
         grpc!(BackupsClient.resume_deletion, |target| ResumeDeletionRequest {}),
         grpc!(MirrorsClient.create_mirror, |target| CreateMirrorRequest::default()),
+        grpc!(MirrorsClient.alter_mirror, |target| AlterMirrorRequest::default()),
         grpc!(MirrorsClient.set_mirror_rate, |target| SetMirrorRateRequest::default()),
         grpc!(MirrorsClient.cut_over_mirror, |target| CutOverMirrorRequest::default()),
         grpc!(MirrorsClient.fail_over_mirror, |target| FailOverMirrorRequest::default()),

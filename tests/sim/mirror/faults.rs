@@ -6,13 +6,17 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
+use highwater_storage::sim::SimDisk;
+
 use super::CLIENT;
 use super::clusters::Clusters;
 use crate::event_log::EventLog;
+use crate::node::Node;
 use crate::rng::Rng;
 
 /// The time until a process that has ended by itself is started again.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
+const DAY_MS: i64 = 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
@@ -24,6 +28,25 @@ pub enum Fault {
     Cut(Vec<String>, Vec<String>),
     /// Messages between the two sets of hosts arrive when the fault ends.
     Hold(Vec<String>, Vec<String>),
+    /// The node's calls to its disk wait, and so do its messages to and from the other hosts, which are in the list.
+    Pause(String, Vec<String>),
+    /// The node's calls to its disk wait.
+    SlowDisk(String),
+    FullDisks(Vec<String>),
+    /// The node's wall clock is off by these milliseconds.
+    WrongClock(String, i64),
+    /// The broker is killed, and finds this damage when it starts again.
+    BadDisk(String, Damage),
+}
+
+/// What happens to the one bad disk of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Damage {
+    Emptied,
+    /// The disk is restored from a snapshot that was taken when random faults began.
+    Restored,
+    /// A bit is flipped in one of the segments.
+    FlippedBit,
 }
 
 /// The clusters that random faults hit. The network between them counts as a part of the target.
@@ -52,13 +75,21 @@ pub struct Faults {
     now: Cell<Duration>,
     agenda: RefCell<Vec<Step>>,
     active: RefCell<Vec<Fault>>,
+    /// The fault model allows only one.
+    has_bad_disk: Cell<bool>,
 }
 
 impl Fault {
     fn hosts_down(&self) -> &[String] {
         match self {
             Self::Kill(hosts) | Self::PowerLoss(hosts) | Self::ShutDown(hosts) => hosts,
-            Self::Cut(..) | Self::Hold(..) => &[],
+            Self::BadDisk(host, _) => std::slice::from_ref(host),
+            Self::Cut(..)
+            | Self::Hold(..)
+            | Self::Pause(..)
+            | Self::SlowDisk(_)
+            | Self::FullDisks(_)
+            | Self::WrongClock(..) => &[],
         }
     }
 
@@ -67,7 +98,14 @@ impl Fault {
             Self::Cut(from, to) | Self::Hold(from, to) => {
                 from.iter().flat_map(|a| to.iter().map(move |b| (a.as_str(), b.as_str()))).collect()
             }
-            Self::Kill(_) | Self::PowerLoss(_) | Self::ShutDown(_) => Vec::new(),
+            Self::Pause(host, others) => others.iter().map(|other| (host.as_str(), other.as_str())).collect(),
+            Self::Kill(_)
+            | Self::PowerLoss(_)
+            | Self::ShutDown(_)
+            | Self::SlowDisk(_)
+            | Self::FullDisks(_)
+            | Self::WrongClock(..)
+            | Self::BadDisk(..) => Vec::new(),
         }
     }
 }
@@ -80,6 +118,11 @@ impl fmt::Display for Fault {
             Self::ShutDown(hosts) => write!(f, "shutdown of {}", hosts.join(", ")),
             Self::Cut(from, to) => write!(f, "cut between {} and {}", from.join(", "), to.join(", ")),
             Self::Hold(from, to) => write!(f, "delay between {} and {}", from.join(", "), to.join(", ")),
+            Self::Pause(host, _) => write!(f, "pause of {host}"),
+            Self::SlowDisk(host) => write!(f, "slow disk of {host}"),
+            Self::FullDisks(hosts) => write!(f, "full disk of {}", hosts.join(", ")),
+            Self::WrongClock(host, ms) => write!(f, "clock of {host} off by {ms} ms"),
+            Self::BadDisk(host, damage) => write!(f, "bad disk of {host}: {damage:?}"),
         }
     }
 }
@@ -96,12 +139,15 @@ impl Faults {
             now: Cell::default(),
             agenda: RefCell::default(),
             active: RefCell::default(),
+            has_bad_disk: Cell::new(false),
         }
     }
 
     /// Lets random faults begin from now on, for the time `lasts`. Replaces the last such call.
     pub fn inject_random(&self, scope: Scope, lasts: Duration) {
-        self.random.set((scope, self.now.get() + lasts));
+        if self.random.replace((scope, self.now.get() + lasts)).1.is_zero() {
+            self.clusters.target.nodes.values().filter_map(Node::disk).for_each(SimDisk::keep_copy);
+        }
     }
 
     /// Begins a fault after `delay`, and ends it `lasts` later.
@@ -158,13 +204,25 @@ impl Faults {
         let others = cluster.hosts().into_iter().filter(|other| *other != host).collect();
         let some = |hosts: Vec<String>| if rng.chance(50) { vec![rng.pick(&hosts)] } else { hosts };
         let separation = if rng.chance(50) { Fault::Cut } else { Fault::Hold };
-        match rng.below(12) {
+        let has_wrong_clock = self.active.borrow().iter().any(|fault| matches!(fault, Fault::WrongClock(..)));
+        match rng.below(18) {
             0..3 => Fault::Kill(vec![host]),
             3..5 => Fault::PowerLoss(vec![host]),
             5 => Fault::PowerLoss(cluster.hosts()),
             6 => Fault::ShutDown(vec![host]),
             // Clients and the other cluster still reach the node, which may believe that it leads.
             7..9 => separation(vec![host], others),
+            9..11 => {
+                let all = self.clusters.nodes().map(|(other, _)| other.clone()).chain([CLIENT.to_owned()]);
+                Fault::Pause(host.clone(), all.filter(|other| *other != host).collect())
+            }
+            11 => Fault::SlowDisk(host),
+            12 => Fault::FullDisks(some(cluster.brokers())),
+            13 if !has_wrong_clock => Fault::WrongClock(host, rng.pick(&[-2 * DAY_MS, -60_000, 60_000, 2 * DAY_MS])),
+            14 if !self.has_bad_disk.replace(true) => {
+                let damage = rng.pick(&[Damage::Emptied, Damage::Restored, Damage::FlippedBit]);
+                Fault::BadDisk(rng.pick(&target.brokers()), damage)
+            }
             _ => separation(some(source.brokers()), some(target.brokers())),
         }
     }
@@ -175,7 +233,51 @@ impl Faults {
             Fault::Kill(hosts) => hosts.iter().for_each(|host| self.kill(sim, host, false)),
             Fault::PowerLoss(hosts) => hosts.iter().for_each(|host| self.kill(sim, host, true)),
             Fault::ShutDown(hosts) => hosts.iter().for_each(|host| self.clusters.node(host).switch.stop()),
-            Fault::Cut(..) | Fault::Hold(..) => fault.links().iter().for_each(|(a, b)| self.update_link(sim, a, b)),
+            Fault::BadDisk(host, damage) => {
+                self.kill(sim, host, false);
+                self.damage(self.clusters.node(host).disk().expect("a broker has a disk"), *damage);
+            }
+            Fault::WrongClock(host, ms) => self.set_skew(host, *ms),
+            Fault::Cut(..) | Fault::Hold(..) | Fault::Pause(..) | Fault::SlowDisk(_) | Fault::FullDisks(_) => {}
+        }
+        fault.links().iter().for_each(|(a, b)| self.update_link(sim, a, b));
+        self.update_disks(fault);
+    }
+
+    fn damage(&self, disk: &SimDisk, damage: Damage) {
+        match damage {
+            Damage::Emptied => disk.replace(),
+            Damage::Restored => {
+                disk.put_back();
+                disk.sync_all();
+            }
+            Damage::FlippedBit => {
+                let mut segments = disk.files();
+                segments.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
+                if let Some(segment) = disk.one_of(&segments) {
+                    disk.flip_random_bit(segment).expect("the file exists");
+                }
+            }
+        }
+    }
+
+    fn set_skew(&self, host: &str, ms: i64) {
+        [&self.clusters.source, &self.clusters.target].iter().for_each(|cluster| cluster.world.set_skew(host, ms));
+    }
+
+    /// Brings the disks that a fault concerns into the state that the active faults ask for.
+    fn update_disks(&self, fault: &Fault) {
+        let active = self.active.borrow();
+        if let Fault::Pause(host, _) | Fault::SlowDisk(host) = fault {
+            let stalls = |other: &Fault| matches!(other, Fault::Pause(hit, _) | Fault::SlowDisk(hit) if hit == host);
+            self.clusters.node(host).stall(active.iter().any(stalls));
+        }
+        if let Fault::FullDisks(hosts) = fault {
+            for host in hosts {
+                let is_full = active.iter().any(|other| matches!(other, Fault::FullDisks(hit) if hit.contains(host)));
+                let disk = self.clusters.node(host).disk().expect("a broker has a disk");
+                disk.set_capacity(if is_full { disk.used_bytes() } else { u64::MAX });
+            }
         }
     }
 
@@ -189,6 +291,10 @@ impl Faults {
                 sim.bounce(host.as_str());
             }
         }
+        if let Fault::WrongClock(host, _) = fault {
+            self.set_skew(host, 0);
+        }
+        self.update_disks(fault);
         let links = fault.links();
         links.iter().for_each(|(a, b)| self.update_link(sim, a, b));
         if matches!(fault, Fault::Cut(..)) {

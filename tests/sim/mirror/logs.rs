@@ -107,10 +107,19 @@ pub fn new_topic(name: &str) -> NewTopic {
 
 /// Returns the high watermarks of all partitions, or their last stable offsets.
 pub async fn ends(client: &Client, isolation: IsolationLevel) -> Fallible<Ends> {
+    offsets(client, OffsetAt::Latest, isolation).await
+}
+
+/// Returns the log start offsets of all partitions.
+pub async fn starts(client: &Client) -> Fallible<Ends> {
+    offsets(client, OffsetAt::Earliest, IsolationLevel::ReadUncommitted).await
+}
+
+async fn offsets(client: &Client, at: OffsetAt, isolation: IsolationLevel) -> Fallible<Ends> {
     let admin = client.admin();
     let mut ends = Ends::new();
     for topic in [ORDERS, PRICES] {
-        for (id, found) in retry(PATIENCE, || admin.list_offsets_as(topic, &[], OffsetAt::Latest, isolation)).await? {
+        for (id, found) in retry(PATIENCE, || admin.list_offsets_as(topic, &[], at, isolation)).await? {
             ends.insert(Partition { topic, index: id.get() }, found.offset.ok_or("a partition has no end")?);
         }
     }
@@ -124,7 +133,7 @@ pub async fn read(client: &Client, partitions: &[Partition], isolation: Isolatio
     let mut logs: Logs =
         partitions.iter().map(|one| (*one, Log { end: ends[one], records: BTreeMap::new() })).collect();
     let mut consumer = client.consumer(ConsumerConfig::default().isolation(isolation));
-    consumer.assign(partitions.iter().map(|one| (one.topic, one.id(), StartAt::Offset(Offset::ZERO)))).await?;
+    consumer.assign(partitions.iter().map(|one| (one.topic, one.id(), StartAt::Beginning))).await?;
     loop {
         let position = |one: &Partition| consumer.position(one.topic, one.id()).map_or(Offset::ZERO, |at| at.offset);
         let Some(unread) = partitions.iter().find(|one| position(one) < ends[one]) else { return Ok(logs) };

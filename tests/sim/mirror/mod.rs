@@ -41,12 +41,15 @@ pub enum Ending {
     UncleanElection,
     /// A topic is deleted at the source, and created again.
     RecreatedTopic,
+    /// The mirror goes on, while the source deletes old records and the target's disks are full for a while.
+    Standby,
 }
 
 impl Ending {
-    /// Consecutive seeds take turns. Cut-overs have two of five, because they have the most steps that a fault can hit.
+    /// Consecutive seeds take turns. Cut-overs have two of six, because they have the most steps that a fault can hit.
     fn of(seed: u64) -> Self {
-        [Self::CutOver, Self::CutOver, Self::FailOver, Self::UncleanElection, Self::RecreatedTopic][(seed % 5) as usize]
+        [Self::CutOver, Self::CutOver, Self::FailOver, Self::UncleanElection, Self::RecreatedTopic, Self::Standby]
+            [(seed % 6) as usize]
     }
 
     pub fn name(self) -> String {

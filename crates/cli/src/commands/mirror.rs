@@ -11,17 +11,14 @@ mod verify;
 mod wait;
 
 use clap::{Args, Subcommand};
-use highwater_client::{MirrorStatus, MirrorTopicStatus};
+use highwater_client::{MirrorAlteration, MirrorLoss, MirrorStatus, MirrorTopicStatus};
 use highwater_server::EndSignal;
-use highwater_types::words::{self, printable};
+use highwater_types::words::{printable, some_of};
 
 use crate::args::{ConfirmArgs, ConnectArgs, block_on, parse_size};
 use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_rate, print_line};
-
-/// The number of names that a sentence lists.
-const NAMED_MAX: usize = 10;
 
 /// Mirror topics and groups from another cluster, with each record at its old offset.
 ///
@@ -42,10 +39,36 @@ enum MirrorCommand {
     CopyAcls(acls::CopyAcls),
     CutOver(promote::CutOver),
     FailOver(promote::FailOver),
+    Alter(Alter),
     Throttle(Throttle),
     Restart(Restart),
     #[command(visible_alias = "rm")]
     Delete(Delete),
+}
+
+/// Change which topics and groups a mirror copies.
+///
+/// Each pattern replaces the previous one. Topics that the mirror has already stay in it until you delete them here.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  highwater mirror alter old --topics 'orders.*|billing-.*'
+  highwater mirror alter old --exclude 'debug-.*'")]
+#[command(group = clap::ArgGroup::new("patterns").required(true).multiple(true))]
+struct Alter {
+    /// Mirror name.
+    #[arg(add = completion::mirrors())]
+    name: String,
+    /// Regular expression for whole topic names.
+    #[arg(long, value_name = "REGEX", group = "patterns")]
+    topics: Option<String>,
+    /// Regular expression for the topics that you leave out on purpose. Empty: none.
+    #[arg(long, value_name = "REGEX", group = "patterns")]
+    exclude: Option<String>,
+    /// Regular expression for whole names of groups and queues.
+    #[arg(long, value_name = "REGEX", group = "patterns")]
+    groups: Option<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
 }
 
 /// Set or remove a mirror's rate limit, which applies per broker.
@@ -92,6 +115,7 @@ struct Restart {
 /// Delete a mirror. Its promoted topics stay.
 ///
 /// The offsets of groups are not copied any more, so delete a mirror once all groups have moved. Fences stay at the source.
+/// Fails if the source has records or offsets that would be left behind.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater mirror delete old                         # after the cut-over
@@ -103,6 +127,9 @@ struct Delete {
     /// Also delete the topics that are not promoted, with their records.
     #[arg(long)]
     delete_topics: bool,
+    /// Delete the mirror despite the losses that it reports.
+    #[arg(long)]
+    accept_loss: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -118,10 +145,20 @@ impl Mirror {
             MirrorCommand::CopyAcls(command) => block_on(command.run()),
             MirrorCommand::CutOver(command) => block_on(command.run()),
             MirrorCommand::FailOver(command) => block_on(command.run()),
+            MirrorCommand::Alter(command) => block_on(command.run()),
             MirrorCommand::Throttle(command) => block_on(command.run()),
             MirrorCommand::Restart(command) => block_on(command.run()),
             MirrorCommand::Delete(command) => block_on(command.run()),
         }
+    }
+}
+
+impl Alter {
+    async fn run(self) -> Outcome {
+        let Self { name, topics, exclude, groups, connect } = self;
+        let alteration = MirrorAlteration::default().topics(topics).exclude(exclude).groups(groups);
+        connect.connect().await?.admin().alter_mirror(&name, alteration).await?;
+        print_line(format!("altered mirror {name}\nnext: highwater mirror status {name}"))
     }
 }
 
@@ -136,7 +173,7 @@ impl Throttle {
 impl Restart {
     async fn run(self) -> Outcome {
         let Self { name, topics, confirm, connect } = self;
-        let named = list_names("topic", &topics);
+        let named = some_of("topic", &topics);
         confirm.ask(&connect, &format!("This deletes the records of {named} here, which may be their only copy."))?;
         connect.connect().await?.admin().restart_mirror(&name, &topics).await?;
         print_line(format!("restarted {named}\nnext: highwater mirror status {name} --wait"))
@@ -145,16 +182,16 @@ impl Restart {
 
 impl Delete {
     async fn run(self) -> Outcome {
-        let Self { name, delete_topics, confirm, connect } = self;
+        let Self { name, delete_topics, accept_loss, confirm, connect } = self;
         if delete_topics {
             confirm.ask(
                 &connect,
                 &format!("This deletes the topics of mirror {name} that are not promoted, and their records."),
             )?;
         }
-        connect.connect().await?.admin().delete_mirror(&name, delete_topics).await?;
+        let losses = connect.connect().await?.admin().delete_mirror(&name, delete_topics, accept_loss).await?;
         let topics = if delete_topics { ", and its topics that were not promoted" } else { "" };
-        print_line(format!("deleted mirror {name}{topics}"))
+        print_line(join_lines(describe_losses("accepted", &losses).chain([format!("deleted mirror {name}{topics}")])))
     }
 }
 
@@ -189,11 +226,9 @@ fn select_topics<'a>(mirror: &'a MirrorStatus, names: &[String]) -> Outcome<Vec<
     Ok(mirror.topics.iter().filter(|topic| names.is_empty() || names.contains(&topic.topic)).collect())
 }
 
-/// Lists names after their noun, as in `topics a and b`. Those beyond [`NAMED_MAX`] are only counted.
-fn list_names(noun: &str, names: &[impl AsRef<str>]) -> String {
-    let more = (names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX));
-    let listed = words::join(names.iter().take(NAMED_MAX).map(|name| printable(name.as_ref())).chain(more));
-    format!("{noun}{} {listed}", words::by_number(names.len(), "", "s"))
+/// Returns a line for each loss, which begins with `label`.
+fn describe_losses(label: &str, losses: &[MirrorLoss]) -> impl Iterator<Item = String> {
+    losses.iter().map(move |loss| format!("{label}: {}", loss.description))
 }
 
 /// Joins lines, and replaces their control characters, because the source chooses parts of them.

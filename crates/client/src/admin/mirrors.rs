@@ -8,7 +8,7 @@ use highwater_proto::v1::mirrors_client::MirrorsClient;
 use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_security::Acl;
 use highwater_types::{ErrorCode, Outcome, PartitionId};
-use highwater_views::{MirrorPlan, MirrorStatus, MirrorVerification};
+use highwater_views::{MirrorLoss, MirrorPlan, MirrorStatus, MirrorVerification};
 use tonic::{Response, Status};
 
 use super::access::unreadable;
@@ -34,7 +34,9 @@ pub struct NewMirror {
     pub name: String,
     /// A regular expression (RE2) for the whole names of topics. Empty: all topics.
     pub topics: String,
-    /// The same for groups and queues.
+    /// Topics that match this expression are left out on purpose, and do not count as a loss. Empty: none.
+    pub exclude: String,
+    /// The same as `topics`, for groups and queues.
     pub groups: String,
     /// The replication factor of the topics here. 0: the cluster's default.
     pub replication_factor: u32,
@@ -55,12 +57,27 @@ impl NewMirror {
 
 setters!(NewMirror {
     topics: String,
+    exclude: String,
     groups: String,
     replication_factor: u32,
     bytes_per_second_max: Option<u64>,
     adopt: bool,
     validate_only: bool,
 });
+
+/// The new patterns for [`Admin::alter_mirror`]. [`NewMirror`] describes them. `None` keeps a pattern.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct MirrorAlteration {
+    /// Selects the topics.
+    pub topics: Option<String>,
+    /// Leaves some of these out.
+    pub exclude: Option<String>,
+    /// Selects the groups and queues.
+    pub groups: Option<String>,
+}
+
+setters!(MirrorAlteration { topics: Option<String>, exclude: Option<String>, groups: Option<String> });
 
 /// The options of [`Admin::cut_over_mirror`].
 #[derive(Debug, Clone, Default)]
@@ -72,11 +89,13 @@ pub struct CutOverOptions {
     pub skip_fence: bool,
     /// Cuts over although the source has got records in the last 10 s.
     pub force: bool,
+    /// Cuts over although that loses something. See [`MirrorStatus::losses_of`].
+    pub accept_loss: bool,
     /// The time after which the topics follow the source again, at most an hour. `None`: 60 s.
     pub timeout: Option<Duration>,
 }
 
-setters!(CutOverOptions { topics: Vec<String>, skip_fence: bool, force: bool, timeout: Option<Duration> });
+setters!(CutOverOptions { topics: Vec<String>, skip_fence: bool, force: bool, accept_loss: bool, timeout: Option<Duration> });
 
 impl Admin {
     /// Creates a mirror, and returns what it copies and what it does not. Each broker tries the source first, which can take
@@ -88,6 +107,7 @@ impl Admin {
         let request = &v1::CreateMirrorRequest {
             name: mirror.name,
             topic_pattern: mirror.topics,
+            exclude_pattern: mirror.exclude,
             group_pattern: mirror.groups,
             replication_factor: mirror.replication_factor,
             bytes_per_second_max: mirror.bytes_per_second_max,
@@ -121,6 +141,18 @@ impl Admin {
         Ok(self.call_read_only(what, send).await?.mirrors.into_iter().map(MirrorStatus::from).collect())
     }
 
+    /// Changes which topics and groups a mirror copies. Topics that it has already stay in it until they are deleted.
+    pub async fn alter_mirror(&self, name: &str, alteration: MirrorAlteration) -> Result<(), AdminError> {
+        let request = &v1::AlterMirrorRequest {
+            name: name.to_owned(),
+            topic_pattern: alteration.topics,
+            exclude_pattern: alteration.exclude,
+            group_pattern: alteration.groups,
+        };
+        let send = |channel| async move { mirrors_client(channel).alter_mirror(request.clone()).await };
+        self.call_repeatable(&format!("alter mirror {name:?}"), send).await.map(drop)
+    }
+
     /// Limits the bytes that each broker fetches from the source in a second. `None` removes the limit.
     pub async fn set_mirror_rate(&self, name: &str, bytes_per_second_max: Option<u64>) -> Result<(), AdminError> {
         let request = &v1::SetMirrorRateRequest { name: name.to_owned(), bytes_per_second_max };
@@ -139,6 +171,7 @@ impl Admin {
             topics: options.topics,
             skip_fence: options.skip_fence,
             force: options.force,
+            accept_loss: options.accept_loss,
             timeout_ms: Some(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
         };
         let send = |channel| async move { mirrors_client(channel).cut_over_mirror(request.clone()).await };
@@ -161,9 +194,16 @@ impl Admin {
 
     /// Promotes topics as they are, without a call to the source. They never get the records that were not copied yet.
     /// Without `topics`, promotes all, and admits the members of all groups. Returns the status just before the last attempt.
-    pub async fn fail_over_mirror(&self, name: &str, topics: &[String]) -> Result<MirrorStatus, AdminError> {
+    ///
+    /// Fails if the mirror knows of a loss, unless `accept_loss` is set. See [`MirrorStatus::losses_of`].
+    pub async fn fail_over_mirror(
+        &self,
+        name: &str,
+        topics: &[String],
+        accept_loss: bool,
+    ) -> Result<MirrorStatus, AdminError> {
         let what = format!("fail over mirror {name:?}");
-        let request = &v1::FailOverMirrorRequest { name: name.to_owned(), topics: topics.to_vec() };
+        let request = &v1::FailOverMirrorRequest { name: name.to_owned(), topics: topics.to_vec(), accept_loss };
         let send = |channel| async move { mirrors_client(channel).fail_over_mirror(request.clone()).await };
         required(&what, self.call_repeatable(&what, send).await?.status)
     }
@@ -176,10 +216,18 @@ impl Admin {
     }
 
     /// Deletes a mirror. Its promoted topics stay. Fails if it has other topics, unless `delete_topics` is set.
-    pub async fn delete_mirror(&self, name: &str, delete_topics: bool) -> Result<(), AdminError> {
-        let request = &v1::DeleteMirrorRequest { name: name.to_owned(), delete_topics };
+    ///
+    /// Also fails if the mirror knows of a loss, unless `accept_loss` is set. Returns the losses that were accepted.
+    pub async fn delete_mirror(
+        &self,
+        name: &str,
+        delete_topics: bool,
+        accept_loss: bool,
+    ) -> Result<Vec<MirrorLoss>, AdminError> {
+        let request = &v1::DeleteMirrorRequest { name: name.to_owned(), delete_topics, accept_loss };
         let send = |channel| async move { mirrors_client(channel).delete_mirror(request.clone()).await };
-        self.call_change(&format!("delete mirror {name:?}"), send).await.map(drop)
+        let deleted = self.call_slow_change(&format!("delete mirror {name:?}"), send).await?;
+        Ok(deleted.losses.into_iter().map(Into::into).collect())
     }
 
     /// Returns the source's ACLs that the applications of the mirrored topics and groups need. Creates none.

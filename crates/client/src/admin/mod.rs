@@ -28,7 +28,7 @@ pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescriptio
 pub use insight::{EventFilter, Subject};
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
-pub use mirrors::{CutOverOptions, NewMirror};
+pub use mirrors::{CutOverOptions, MirrorAlteration, NewMirror};
 pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};
 pub use reassignments::{MovePlan, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};

@@ -58,6 +58,8 @@ pub struct OffsetsCopy {
     pub moves_in: Vec<MirroredTopic>,
     /// The topics in which the source certainly has no other offsets than `offsets`. Earlier copies of others are deleted.
     pub complete: BTreeSet<TopicId>,
+    /// The partitions whose offsets the source has deleted. Their copies are deleted too.
+    pub deleted: BTreeSet<TopicPartition>,
 }
 
 /// What a mirror has to know of a group in this cluster, which need not exist.
@@ -93,13 +95,13 @@ impl MirrorTarget {
 
     /// Returns whether an offset of the source would be stored.
     ///
-    /// A source that has taken over from this cluster has copies of the groups that never moved to it. They are not ahead of
-    /// the offsets here, and must not rewind these.
+    /// A source that has taken over from this cluster has copies of the groups that never moved to it. They may be behind
+    /// the offsets here, and must not rewind these. Once both are equal, the source's offset leads in both directions.
     pub fn takes(&self, copied: &CopiedOffset) -> bool {
         match self.has_moved(copied.topic, copied.tp()) {
             _ if self.is_queue && self.has_members => false,
             Some(has_moved) => !has_moved || mutation::is_on(Mutation::MirrorOverwritesMovedGroup),
-            None => self.offsets.get(&copied.tp()).is_none_or(|own| *own < copied.offset && !self.has_members),
+            None => self.offsets.get(&copied.tp()).is_none_or(|own| *own <= copied.offset && !self.has_members),
         }
     }
 }
@@ -125,7 +127,7 @@ impl GroupShard {
         id: &GroupId,
         copy: OffsetsCopy,
     ) -> Result<Vec<CoordinatorRecord>, Error> {
-        let OffsetsCopy { is_queue, mut offsets, moves_in, complete } = copy;
+        let OffsetsCopy { is_queue, mut offsets, moves_in, complete, mut deleted } = copy;
         let target = self.mirror_target(id);
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(id).unwrap_or(&nothing);
@@ -135,18 +137,22 @@ impl GroupShard {
         let has_moved = !moves_in.is_empty();
         let mark = |copied: &CopiedOffset| (copied.tp(), Some(MirrorMark { term: copied.topic.term, has_moved }));
         let mut marks: BTreeMap<_, _> = offsets.iter().map(mark).collect();
-        let mut records = Vec::new();
+        deleted.retain(|tp| target.marks.get(tp).is_some_and(|mark| !mark.has_moved) && !target.has_members);
         for topic in moves_in {
             for tp in target.partitions(topic.id) {
                 let is_copy = target.has_moved(topic, tp) == Some(false) && !target.has_members;
                 if is_copy && complete.contains(&topic.id) && !at_source.contains(&tp) {
-                    marks.insert(tp, None);
-                    records.extend(entry.offsets.contains_key(&tp).then(|| record::offset(id, &tp, None)));
-                    records.extend(entry.shares.get(&tp).into_iter().flat_map(|stored| stored.tombstones(id, tp)));
+                    deleted.insert(tp);
                 } else if target.has_moved(topic, tp) != Some(true) {
                     marks.insert(tp, Some(MirrorMark { term: topic.term, has_moved }));
                 }
             }
+        }
+        let mut records = Vec::new();
+        for tp in deleted {
+            marks.insert(tp, None);
+            records.extend(entry.offsets.contains_key(&tp).then(|| record::offset(id, &tp, None)));
+            records.extend(entry.shares.get(&tp).into_iter().flat_map(|stored| stored.tombstones(id, tp)));
         }
         if is_queue {
             let starts = offsets.iter().map(|copied| (copied.tp(), copied.offset));

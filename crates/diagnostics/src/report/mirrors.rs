@@ -10,7 +10,7 @@ use highwater_views::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::ClusterReport;
+use super::{ClusterReport, Omission, mirror_losses};
 
 /// The time for which missed records are reported.
 const MISSED_REPORTED_FOR_MS: i64 = 24 * 3600 * 1000;
@@ -30,6 +30,9 @@ pub struct MirrorReport {
     pub partitions: Vec<MirroredPartition>,
     /// The mirror's groups that the broker coordinates.
     pub groups: Vec<MirroredGroup>,
+    /// What applications need, and the mirror does not copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<Omission>,
 }
 
 /// The progress of a mirrored partition, at its leader.
@@ -113,10 +116,11 @@ pub fn mirror_status(
     let mut topics: Vec<_> =
         image.mirror_topics(name).map(|(topic, state)| topic_status(topic, state, &partitions, now)).collect();
     topics.sort_by(|one, other| one.topic.cmp(&other.topic));
-    Some(MirrorStatus {
+    let status = MirrorStatus {
         name: name.to_owned(),
         source_cluster_id: mirror.source_cluster_id.clone(),
         topic_pattern: mirror.topics.clone(),
+        exclude_pattern: mirror.exclude_pattern.clone(),
         group_pattern: mirror.groups.clone(),
         bytes_per_second_max: mirror.bytes_per_second_max,
         bytes_per_second: reports.iter().map(|(_, report)| report.bytes_per_second).sum(),
@@ -124,7 +128,10 @@ pub fn mirror_status(
         problems: problems.filter(|_| !mirror.is_failed_over).collect(),
         topics,
         groups: groups.into_values().map(group_status).collect(),
-    })
+        losses: Vec::new(),
+    };
+    let losses = mirror_losses(&status, reports.iter().flat_map(|(_, report)| &report.omissions));
+    Some(MirrorStatus { losses, ..status })
 }
 
 fn topic_status(

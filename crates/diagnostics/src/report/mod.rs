@@ -6,6 +6,7 @@
 mod clients;
 mod groups;
 mod inspection;
+mod mirror_losses;
 mod mirrors;
 mod queues;
 mod tier;
@@ -27,6 +28,7 @@ pub use self::clients::{
 };
 pub use self::groups::{Backlog, GroupPartition, GroupReport, GroupState, LostRecords};
 pub use self::inspection::{Fetches, HotKey, Inspected, Inspection, RepeatedFetch, Unread};
+pub use self::mirror_losses::{Omission, mirror_losses};
 pub use self::mirrors::{MirrorReport, MirroredGroup, MirroredPartition, mirror_status};
 pub use self::queues::{
     DeletedRecords, LongLock, LongestDelay, QueueBehind, QueuePartition, QueueReport, queue_backlog,

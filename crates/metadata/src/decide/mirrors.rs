@@ -12,15 +12,12 @@ use crate::disks::ClusterDisks;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::mirror::{
-    MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate, SourceTopic, TopicMirror, check_mirror_name,
-    fence_acl,
+    EPOCHS_ABOVE_SOURCE, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate, SourceTopic, TopicMirror,
+    check_mirror_name, fence_acl,
 };
 use crate::partition_state::PartitionState;
 use crate::record::Record;
 
-/// The distance from the source's leader epochs to the mirror's. Clients ignore metadata with a lower epoch than they
-/// know, and no source has this many elections during a move.
-const EPOCHS_ABOVE_SOURCE: i32 = 1 << 20;
 /// The highest leader epoch of a source. It leaves room for this cluster's elections.
 const SOURCE_EPOCH_MAX: i32 = 1 << 30;
 
@@ -52,6 +49,17 @@ pub(super) fn decide_command(
         }
         MirrorCommand::SetRate { bytes_per_second_max } => {
             decision.change_mirror(|mirror| mirror.bytes_per_second_max = *bytes_per_second_max)?;
+        }
+        MirrorCommand::SetPatterns { topics, exclude, groups } => {
+            decision.check_no_cut_over()?;
+            decision.change_mirror(|mirror| {
+                let Mirror { topics: old_topics, exclude_pattern, groups: old_groups, .. } = mirror;
+                for (pattern, new) in [(old_topics, topics), (exclude_pattern, exclude), (old_groups, groups)] {
+                    new.iter().for_each(|new| pattern.clone_from(new));
+                }
+            })?;
+            // A manager that has yet to learn of the change must not create a topic.
+            decision.raise_config_epoch()?;
         }
         MirrorCommand::CutOver { topics, timeout_ms } => decision.begin_cut_over(topics, *timeout_ms)?,
         MirrorCommand::FailOver { topics } => decision.fail_over(topics)?,
@@ -308,6 +316,7 @@ impl MirrorDecision<'_> {
                 self.alter_topic(source)
             }
             None if !mirror.excluded.contains(&source.name) && source.configs.is_some() => {
+                self.check_config_epoch(config_epoch)?;
                 self.create_topic(source, at)
             }
             Some(_) | None => Ok(()),

@@ -281,3 +281,14 @@ fn a_late_report_of_a_removed_fence_does_not_affect_a_cut_over_in_progress() {
     cluster.update(late).unwrap();
     assert!(cluster.state().has_fence);
 }
+
+#[test]
+fn a_manager_with_the_previous_patterns_creates_no_topic() {
+    let mut cluster = Cluster::mirroring();
+    let new = SourceTopic { name: TopicName::new("debug").unwrap(), ..source(1) };
+    let late = cluster.topic_update(new);
+    cluster.command(MirrorCommand::SetPatterns { topics: None, exclude: Some("debug".into()), groups: None }).unwrap();
+    assert!(cluster.update(late).is_err());
+    assert_eq!(cluster.image.mirrors["old"].exclude_pattern, "debug");
+    assert!(cluster.image.topic_by_name("debug").is_none() && cluster.state().is_copied());
+}

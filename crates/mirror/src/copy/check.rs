@@ -9,6 +9,7 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use highwater_metadata::EPOCHS_ABOVE_SOURCE;
 use highwater_record::Record;
 use highwater_replica::partition::{MirrorHandle, PartitionError};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TimestampMs};
@@ -44,7 +45,10 @@ impl From<PartitionError> for Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Checked {
     /// The source continues the log. `last_timestamp` is that of the log's last record.
-    Continues { last_timestamp: Option<TimestampMs>, source_end: Offset },
+    ///
+    /// `is_proven`: the log has no records, or the source has one of its last ones, or has taken over at its end. Otherwise
+    /// the source has deleted or compacted all that could be compared, and an unrelated topic would look the same.
+    Continues { last_timestamp: Option<TimestampMs>, source_end: Offset, is_proven: bool },
     /// The source has deleted all records up to `source_start`, which lies beyond the log's end.
     StartsLater { log_end: Offset, source_start: Offset, source_end: Offset },
     /// The source's log ends before this one. That is a divergence, unless the broker there is an outdated leader.
@@ -102,9 +106,11 @@ pub(crate) async fn check(
     let positions = partition.leader_positions()?;
     let log_end = positions.log_end;
     let tail = Tail::read(partition, positions.log_start, log_end).await?;
+    let mut is_proven = tail.records.is_empty();
     if let Some(own_epoch) = tail.last_epoch.filter(|epoch| *epoch < first_mirrored_epoch) {
         // A source that has taken over from this cluster knows where it did. So compaction can't hide the divergence.
         let cut = source.offset(at, Boundary::EpochEnd(own_epoch)).await?;
+        is_proven |= cut == log_end && at.leader_epoch.get().saturating_sub(own_epoch.get()) >= EPOCHS_ABOVE_SOURCE;
         if (Offset::ZERO..log_end).contains(&cut) {
             return Err(Failure::Stop(format!(
                 "the source has taken over at offset {cut}, and this log goes on to {log_end}"
@@ -125,7 +131,9 @@ pub(crate) async fn check(
         for record in batch.records(DECOMPRESSED_BYTES_MAX).map_err(unreadable)? {
             let record = record.map_err(unreadable)?;
             expected = &expected[expected.partition_point(|(offset, _)| *offset < record.offset)..];
-            if expected.first().is_some_and(|(offset, known)| *offset == record.offset && *known != digest(&record)) {
+            let Some((_, known)) = expected.first().filter(|(offset, _)| *offset == record.offset) else { continue };
+            is_proven = true;
+            if *known != digest(&record) {
                 return Err(Failure::Stop(format!(
                     "the source has another record at offset {}, so it has lost records that were copied, for example by an \
                      unclean leader election",
@@ -138,7 +146,7 @@ pub(crate) async fn check(
     Ok(if source_end < log_end {
         Checked::EndsEarlier { log_end, source_end }
     } else {
-        Checked::Continues { last_timestamp: tail.last_timestamp, source_end }
+        Checked::Continues { last_timestamp: tail.last_timestamp, source_end, is_proven }
     })
 }
 

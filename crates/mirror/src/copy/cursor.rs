@@ -18,7 +18,7 @@ use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::plan::{Failure, Plan, Target, filler_towards};
+use super::plan::{Failure, Plan, Target, abort_marker, filler_towards};
 use super::progress::Progress;
 use crate::source::{FetchedPartition, SourcePartition};
 
@@ -159,6 +159,10 @@ impl Cursor {
     }
 
     /// Appends the next filler towards `to`. Returns the position after it.
+    ///
+    /// If the source has deleted everything before `to`, the markers of the transactions that are open here may be gone.
+    /// So the first offsets get abort markers. No reader is to get these transactions' records, which are deleted next. A
+    /// transaction that is still open at the source begins again here with its next batch.
     pub fn fill(
         &mut self,
         position: MirrorPosition,
@@ -172,6 +176,14 @@ impl Cursor {
         }
         if !is_log_start {
             self.check_gap(&position, now)?;
+        } else {
+            let open = self.partition.producers()?.into_iter().filter(|one| one.transaction_start.is_some());
+            let offsets = (position.log_end.get()..to.get()).map(Offset::new);
+            let markers: Vec<_> =
+                open.zip(offsets).map(|(open, at)| abort_marker(&open, at, self.leader_epoch)).collect();
+            if !markers.is_empty() {
+                return self.append(&markers);
+            }
         }
         self.append(&[filler_towards(position.log_end, to, self.leader_epoch)?])
     }

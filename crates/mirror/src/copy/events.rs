@@ -127,10 +127,7 @@ impl Copier {
         if bytes > 0 {
             self.mirror.traffic.lock().add(bytes, self.mirror.broker.api.clock.now());
         }
-        if let Some(rate) = self.rate_max() {
-            let earliest = Instant::now().checked_sub(RETRY_PAUSE).unwrap_or_else(Instant::now);
-            self.pacer.charge(bytes, rate, earliest);
-        }
+        self.mirror.charge(bytes);
         bytes > 0
     }
 
@@ -213,7 +210,7 @@ impl Copier {
 impl Cursor {
     fn on_checked(&mut self, checked: Checked) -> Result<(), Failure> {
         let (phase, source_end) = match checked {
-            Checked::Continues { last_timestamp, source_end } => {
+            Checked::Continues { last_timestamp, source_end, .. } => {
                 self.last_timestamp = last_timestamp;
                 (Phase::Copying, source_end)
             }

@@ -74,8 +74,6 @@ struct Copier {
     /// When the metadata is requested next. `None`: a request is in flight.
     refresh_at: Option<Instant>,
     refreshed_at: Option<Instant>,
-    /// Keeps the fetches within the mirror's rate limit.
-    pacer: Pacer,
     checks: usize,
     /// Counts tickets and fetches.
     counter: u64,
@@ -101,7 +99,6 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
         metadata: None,
         refresh_at: Some(now),
         refreshed_at: None,
-        pacer: Pacer::default(),
         checks: 0,
         counter: 0,
         requests: FuturesUnordered::new(),
@@ -118,7 +115,7 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
                 let rate_before = copier.rate_max();
                 copier.image = Arc::clone(&images.borrow_and_update());
                 if copier.rate_max() != rate_before {
-                    copier.pacer = Pacer::default();
+                    *copier.mirror.pacer.lock() = Pacer::default();
                 }
                 copier.assign();
             }
@@ -203,7 +200,7 @@ impl Copier {
         let fetch_at = match self.links.get(&broker) {
             Some(Link::Failed { until }) if now < *until => return Some(*until),
             Some(Link::Idle { connection, not_before }) if connection.is_usable() => {
-                Some(self.pacer.ready_at().max(*not_before))
+                Some(self.mirror.pacer.lock().ready_at().max(*not_before))
             }
             Some(Link::Fetching) => None,
             Some(Link::Opening) => return None,
@@ -298,7 +295,8 @@ impl Copier {
                     }
                 }
                 Err(Failure::Stop(_)) if mutation::is_on(Mutation::MirrorSkipsDivergenceCheck) => {
-                    checked = Ok(Checked::Continues { last_timestamp: None, source_end: Offset::ZERO });
+                    checked =
+                        Ok(Checked::Continues { last_timestamp: None, source_end: Offset::ZERO, is_proven: false });
                 }
                 _ => {}
             }
@@ -322,10 +320,7 @@ impl Copier {
         let tickets = from.iter().map(|(tp, _)| (*tp, self.cursors[tp].ticket)).collect();
         let from: Vec<_> =
             from.iter().filter_map(|(tp, offset)| Some((self.cursors[tp].at.clone()?, *offset))).collect();
-        // With a rate limit, a fetch takes no more than a quarter of a second's bytes.
-        let max_bytes = self
-            .rate_max()
-            .map_or(max_bytes, |rate| max_bytes.min(usize::try_from(rate / 4).unwrap_or(usize::MAX)).max(1));
+        let max_bytes = self.mirror.fetch_bytes(max_bytes);
         let max_wait = if is_partial { SHORT_FETCH_WAIT } else { FETCH_WAIT };
         let options = FetchOptions { isolation: IsolationLevel::ReadUncommitted, max_bytes, max_wait };
         self.requests.push(Box::pin(async move {

@@ -7,7 +7,11 @@
 //! records 7 to 9 of the first batch, a filler for 10 and 11, and the second batch.
 
 use bytes::{Bytes, BytesMut};
-use highwater_record::{Batch, BatchError, BatchHeader, FILLER_OFFSETS_MAX, filler, stamp};
+use highwater_record::{
+    Batch, BatchError, BatchHeader, EndTransactionMarker, FILLER_OFFSETS_MAX, TransactionResult, control_batch, filler,
+    stamp,
+};
+use highwater_replica::partition::ProducerDescription;
 use highwater_types::{BATCH_BYTES_MAX, LeaderEpoch, Offset, ProducerId};
 
 /// The most bytes to which a batch is decompressed.
@@ -71,6 +75,16 @@ pub(crate) fn filler_towards(log_end: Offset, to: Offset, leader_epoch: LeaderEp
     }
     let next = to.min(log_end.plus(FILLER_OFFSETS_MAX as i64));
     Ok(Batch::from_bytes(filler(log_end, next, leader_epoch)).expect("a filler is a valid batch"))
+}
+
+/// Returns the marker at `offset` that aborts a producer's open transaction.
+pub(crate) fn abort_marker(producer: &ProducerDescription, offset: Offset, leader_epoch: LeaderEpoch) -> Batch {
+    let marker =
+        EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch: producer.coordinator_epoch };
+    let batch = control_batch(marker, producer.producer_id, producer.epoch, producer.last_timestamp);
+    let mut bytes = batch.expect("a marker fits into a batch").to_vec();
+    stamp(&mut bytes, offset, leader_epoch);
+    Batch::from_bytes(bytes.into()).expect("a marker is a valid batch")
 }
 
 impl Plan {

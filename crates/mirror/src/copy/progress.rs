@@ -75,6 +75,15 @@ impl Progress {
         self.source_stable = Offset::ZERO;
     }
 
+    pub fn note_source_start(&mut self, start: Offset) {
+        self.source_start = Some(start);
+    }
+
+    /// Returns the time since the partition last had all of the source's records, or since this leader began.
+    pub fn lag(&self, now: TimestampMs) -> Duration {
+        between(self.caught_up_at.unwrap_or(self.since), now)
+    }
+
     pub fn note_source_end(&mut self, end: Offset, now: TimestampMs) {
         if self.source_end.replace(end).is_some_and(|before| before < end) {
             self.source_written_at = Some(now);
@@ -139,7 +148,7 @@ impl Progress {
     }
 
     pub fn report(self, partition: TopicPartition, copied_to: Offset, now: TimestampMs) -> MirroredPartition {
-        let behind = between(self.caught_up_at.unwrap_or(self.since), now);
+        let behind = self.lag(now);
         let is_current = self.is_recent(now) && self.awaited.is_none() && self.problem.is_none();
         MirroredPartition {
             partition,

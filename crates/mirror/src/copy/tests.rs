@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use bytes::{Buf, Bytes};
 use highwater_record::{Batch, FILLER_OFFSETS_MAX, Record, stamp};
 use highwater_replica::testing::{ME, MIRROR_EPOCH, TestReplicas, batch, eventually, producer_batch};
-use highwater_types::{IsolationLevel, LeaderEpoch, Offset, ProducerId, TimestampMs};
+use highwater_types::{CleanupPolicy, IsolationLevel, LeaderEpoch, Offset, ProducerId, TimestampMs, TopicConfig};
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka_protocol::messages::{DescribeConfigsResponse, FetchResponse};
 use kafka_protocol::protocol::{Decodable, HeaderVersion};
 use serde_json::{Value, json};
@@ -179,6 +180,41 @@ fn a_default_of_kafkas_brokers_is_copied_like_an_override() {
     let configs = SourceConfigs::new(&decode::<DescribeConfigsResponse>("describe-configs", 2).results[0].configs);
     assert_eq!((configs.copied["retention.ms"].as_str(), configs.copied["cleanup.policy"].as_str()), ("-1", "compact"));
     assert!(!configs.copied.contains_key("min.insync.replicas") && configs.not_copied.is_empty(), "{configs:?}");
+}
+
+#[test]
+fn a_config_that_is_missing_or_unsupported_never_gets_a_default_that_deletes() {
+    let copied = |entries: &[(&'static str, &'static str)]| {
+        let entry = |(key, value): &(&'static str, &'static str)| {
+            DescribeConfigsResourceResult::default().with_name((*key).into()).with_value(Some((*value).into()))
+        };
+        let configs = SourceConfigs::new(&Vec::from_iter(entries.iter().map(entry)));
+        let config = TopicConfig::from_overrides(&configs.copied).unwrap();
+        (config.cleanup_policy, config.retention_ms, configs.unsupported)
+    };
+    let (keep, delete) = (CleanupPolicy::Keep, CleanupPolicy::Delete);
+    assert_eq!(copied(&[]), (keep, None, vec![]));
+    assert_eq!(copied(&[("cleanup.policy", ""), ("retention.ms", "5")]), (keep, Some(5), vec![]));
+    assert_eq!(copied(&[("cleanup.policy", "delete"), ("retention.bytes", "-2")]), (delete, None, vec![]));
+    assert_eq!(copied(&[("cleanup.policy", "archive")]), (keep, None, vec!["cleanup.policy=archive".to_owned()]));
+    assert_eq!(copied(&[("retention.ms", "1y")]), (keep, None, vec!["retention.ms=1y".to_owned()]));
+}
+
+#[tokio::test]
+async fn m1_transactions_that_the_source_has_deleted_with_their_markers_end_here_too() {
+    let mut mirrored = Mirrored::new("delete").await;
+    let open = [(0, producer_batch((7, 0), 0, &["a"], true)), (1, producer_batch((8, 0), 0, &["b"], true))];
+    mirrored.take(&FetchedPartition { last_stable: Offset::ZERO, ..response(&open) }).unwrap();
+    let source_start = Offset::new(9);
+    let mut position = mirrored.cursor.position().unwrap();
+    while position.log_end < source_start {
+        position = mirrored.cursor.fill(position, source_start, true, mirrored.now).unwrap();
+    }
+    let later = FetchedPartition { log_start: source_start, ..response(&[(9, batch(&["c"]))]) };
+    assert_eq!(mirrored.take(&later), Ok(10));
+    assert_eq!(mirrored.take(&FetchedPartition { records: Bytes::new(), ..later }), Ok(10));
+    let read = mirrored.consume(IsolationLevel::ReadCommitted).await;
+    assert_eq!(Vec::from_iter(read.iter().map(|record| record.offset)), [source_start]);
 }
 
 #[tokio::test]

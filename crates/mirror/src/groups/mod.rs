@@ -6,18 +6,16 @@
 mod admission;
 mod offsets;
 mod publishers;
+mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use futures::{StreamExt, stream};
-use highwater_broker::requests::coordinator_of;
 use highwater_coordination::group::{CopiedOffset, OffsetsCopy};
-use highwater_diagnostics::MirroredGroup;
-use highwater_metadata::NODES_LISTENER;
-use highwater_types::{GROUPS_TOPIC, GroupId, Offset, RequestError};
+use highwater_diagnostics::{MirroredGroup, Omission};
+use highwater_types::{GroupId, Offset, RequestError, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -25,13 +23,15 @@ use self::admission::Wait;
 pub(crate) use self::admission::admit;
 use self::offsets::{Evidence, GroupTopics};
 pub(crate) use self::publishers::forget_publishers;
+use self::round::{Memory, Round, Scope};
 use crate::service::RunningMirror;
 use crate::source::SourceGroup;
 use crate::verify::Outcome;
 
-/// The number of groups whose offsets are read or stored at once.
+/// The number of groups whose offsets are stored at once.
 const COPIES_MAX: usize = 16;
 /// The time until the next copy, while offsets wait for their partitions to catch up, or a coordinator is not ready.
+/// It doubles with each such round, because a first copy can take hours.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of rounds after the start that come at that interval in any case.
 const EARLY_ROUNDS: u32 = 3;
@@ -44,7 +44,7 @@ pub(crate) struct KnownGroups {
     listed: Mutex<BTreeMap<GroupId, ListedGroup>>,
     waiting: Mutex<BTreeMap<GroupId, Arc<Wait>>>,
     /// Locked during a round, so that no round stores older offsets than the one before.
-    round: tokio::sync::Mutex<()>,
+    round: tokio::sync::Mutex<Memory>,
 }
 
 /// A group of the source, as of the last round.
@@ -54,9 +54,20 @@ struct ListedGroup {
     left_behind: Option<Vec<Offset>>,
     /// When the group was last in use at the source, although it had moved.
     split_at: Option<Instant>,
+    omissions: Vec<Omission>,
 }
 
 impl KnownGroups {
+    /// Returns the groups of the last round that had not moved.
+    fn unmoved(&self) -> impl Iterator<Item = GroupId> + use<> {
+        let listed = self.listed.lock();
+        Vec::from_iter(listed.iter().filter(|(_, one)| !one.report.has_moved).map(|(id, _)| id.clone())).into_iter()
+    }
+
+    pub fn omissions(&self) -> Vec<Omission> {
+        self.listed.lock().values().flat_map(|listed| listed.omissions.clone()).collect()
+    }
+
     pub fn report(&self) -> Vec<MirroredGroup> {
         let mut groups: BTreeMap<_, _> =
             self.listed.lock().iter().map(|(id, listed)| (id.clone(), listed.report.clone())).collect();
@@ -94,123 +105,43 @@ impl ListedGroup {
         let problem = copied.err().or(split.map(str::to_owned));
         let report =
             MirroredGroup { has_moved, has_source_members: group.has_members, problem, ..unknown_group(&group.id) };
-        Self { report, left_behind, split_at }
-    }
-}
-
-impl RunningMirror {
-    /// Lists the source's groups that match, and that this broker coordinates. Also returns why the list may be incomplete.
-    async fn own_groups(&self) -> (Vec<SourceGroup>, Vec<String>) {
-        let brokers = match self.source.metadata(Some(&[])).await {
-            Ok(metadata) => metadata.brokers,
-            Err(error) => return (Vec::new(), vec![error.message]),
-        };
-        let mut groups = Vec::new();
-        let mut problems = Vec::new();
-        for listed in join_all(brokers.iter().map(|broker| self.source.groups_of(broker.id))).await {
-            listed.map_or_else(|error| problems.push(error.message), |listed| groups.extend(listed));
-        }
-        groups.retain(|group| self.patterns.has_group(group.id.as_str()));
-        if !groups.is_empty() {
-            problems.extend(self.broker.coordinators.create_groups_topic().await.err().map(|error| error.message));
-        }
-        groups.retain(|group| self.coordinates(&group.id));
-        if problems.is_empty() {
-            problems.extend(self.find_unlisted(&mut groups).await);
-        }
-        (groups, problems)
-    }
-
-    /// Asks for the groups that have not moved, and that the source does not list any more. It also leaves out those that the
-    /// mirror has lost the permission to see. Returns the first error.
-    async fn find_unlisted(&self, groups: &mut Vec<SourceGroup>) -> Option<String> {
-        let mut unlisted: BTreeSet<GroupId> = self
-            .groups
-            .listed
-            .lock()
-            .iter()
-            .filter(|(_, one)| !one.report.has_moved)
-            .map(|(id, _)| id.clone())
-            .collect();
-        groups.iter().for_each(|group| _ = unlisted.remove(&group.id));
-        for id in unlisted.into_iter().filter(|id| self.coordinates(id)) {
-            match self.source.group(&id).await {
-                Ok(found) => groups.extend(found),
-                Err(error) => return Some(error.message),
-            }
-        }
-        None
-    }
-
-    fn coordinates(&self, group: &GroupId) -> bool {
-        let coordinator = coordinator_of(&self.image(), GROUPS_TOPIC, group.as_str(), NODES_LISTENER);
-        coordinator.is_ok_and(|coordinator| coordinator.broker == self.broker.api.partitions.me())
+        Self { report, left_behind, split_at, omissions: Vec::new() }
     }
 }
 
 pub(crate) async fn run(mirror: Arc<RunningMirror>) {
+    let mut early_pause = CATCH_UP_INTERVAL;
     for round in 0_u64.. {
         let began = Instant::now();
-        let is_catching_up = Box::pin(copy_all(&mirror)).await.is_catching_up || round < EARLY_ROUNDS.into();
         let interval = mirror.broker.refresh_interval();
-        sleep_until(began + if is_catching_up { interval.min(CATCH_UP_INTERVAL) } else { interval }).await;
+        let pause = if Box::pin(copy_all(&mirror, Scope::Routine)).await || round < EARLY_ROUNDS.into() {
+            let pause = early_pause.min(interval);
+            early_pause = if round < EARLY_ROUNDS.into() { pause } else { 2 * pause };
+            pause
+        } else {
+            early_pause = CATCH_UP_INTERVAL;
+            interval
+        };
+        sleep_until(began + pause).await;
     }
 }
 
-/// The groups that this broker coordinates and that have offsets in the mirror's topics, with these offsets.
-struct Round {
-    groups: Vec<(SourceGroup, Result<Vec<CopiedOffset>, String>)>,
-    /// `None`: there are no groups.
-    evidence: Option<Evidence>,
-    /// Why groups may be missing.
-    problems: Vec<String>,
+/// Copies the offsets of all groups now, so that the next report is current.
+pub(crate) async fn refresh(mirror: &RunningMirror) {
+    Box::pin(copy_all(mirror, Scope::All)).await;
 }
 
-impl Round {
-    async fn read(mirror: &RunningMirror, topics: &GroupTopics<'_>) -> Self {
-        let (listed, mut problems) = mirror.own_groups().await;
-        let reads: Vec<_> = listed.iter().map(|group| mirror.source.group_offsets(group, false)).collect();
-        let read: Vec<_> = stream::iter(reads).buffered(COPIES_MAX).collect().await;
-        let read = read.into_iter().map(|offsets| Ok(topics.select(offsets?)));
-        let mut groups: Vec<_> = listed.into_iter().zip(read).collect();
-        groups.retain(|(_, offsets)| !offsets.as_ref().is_ok_and(Vec::is_empty));
-        let ids = groups.iter().flat_map(|(_, offsets)| offsets.iter().flatten()).map(|one| one.topic.id).collect();
-        let evidence = if groups.is_empty() { None } else { Some(topics.evidence(mirror, ids).await) };
-        let evidence = evidence.and_then(|evidence| evidence.map_err(|error| problems.push(error.message)).ok());
-        groups.retain(|_| evidence.is_some());
-        Self { groups, evidence, problems }
-    }
-}
-
-/// Copies all offsets now. Fails if a group that has not moved may have other offsets at the source, now or later.
-pub(crate) async fn copy_last(mirror: &RunningMirror) -> Result<(), RequestError> {
-    let RoundResult { problems, .. } = copy_all(mirror).await;
-    let unmoved = mirror.groups.report().into_iter().filter(|group| !group.has_moved);
-    let of_groups = unmoved.filter_map(|MirroredGroup { group, has_source_members, problem, .. }| match problem {
-        _ if has_source_members => Some(format!("group {group} still has members at the source, so move or stop them")),
-        problem => Some(format!("group {group}: {}", problem?)),
-    });
-    problems.into_iter().chain(of_groups).next().map_or(Ok(()), |problem| Err(RequestError::invalid(problem)))
-}
-
-#[derive(Default)]
-struct RoundResult {
-    /// The next round should come early.
-    is_catching_up: bool,
-    /// Why groups may be missing.
-    problems: Vec<String>,
-}
-
-async fn copy_all(mirror: &RunningMirror) -> RoundResult {
-    let _round = mirror.groups.round.lock().await;
+/// Returns whether the next round should come early.
+async fn copy_all(mirror: &RunningMirror, scope: Scope) -> bool {
+    let mut memory = mirror.groups.round.lock().await;
     let image = mirror.image();
     let topics = GroupTopics::new(&image, mirror);
     if topics.is_empty() {
         mirror.groups.listed.lock().clear();
         mirror.set_problems("groups", Vec::new());
-        return RoundResult::default();
+        return false;
     }
-    let Round { groups, evidence, problems } = Round::read(mirror, &topics).await;
+    let Round { groups, evidence, problems, mut omissions } = Round::read(mirror, &topics, &mut memory, scope).await;
     let mut copies = Vec::new();
     if let Some(evidence) = &evidence {
         copies.extend(
@@ -222,15 +153,21 @@ async fn copy_all(mirror: &RunningMirror) -> RoundResult {
     let mut listed = mirror.groups.listed.lock();
     let mut before = std::mem::take(&mut *listed);
     for ((group, offsets), copied) in groups.into_iter().zip(results) {
+        let before = before.remove(&group.id);
+        if copied.is_ok() && offsets.as_ref().is_ok_and(Vec::is_empty) {
+            continue;
+        }
         let offsets = offsets.into_iter().flatten().map(|one| one.offset).collect();
-        let after = ListedGroup::new(before.remove(&group.id), &group, offsets, copied.map(|copied| copied.has_moved));
-        listed.insert(group.id, after);
+        let rewind = copied.as_ref().ok().and_then(|copied| copied.rewind.clone());
+        let after = ListedGroup::new(before, &group, offsets, copied.map(|copied| copied.has_moved));
+        let omissions = omissions.remove(&group.id).into_iter().chain(rewind).collect();
+        listed.insert(group.id, ListedGroup { omissions, ..after });
     }
     listed.extend(before.into_iter().filter(|(id, _)| !problems.is_empty() && mirror.coordinates(id)));
     drop(listed);
     let of_source = mirror.source.problem();
-    mirror.set_problems("groups", problems.iter().filter(|one| Some(*one) != of_source.as_ref()).cloned().collect());
-    RoundResult { is_catching_up, problems }
+    mirror.set_problems("groups", problems.into_iter().filter(|one| Some(one) != of_source.as_ref()).collect());
+    is_catching_up
 }
 
 /// The result of one copy of a group's offsets.
@@ -238,6 +175,8 @@ struct Copied {
     has_moved: bool,
     /// An offset was lowered, because its partition has yet to catch up.
     is_catching_up: bool,
+    /// An offset was not copied, because it is below the one that the group had here before the adoption.
+    rewind: Option<Omission>,
 }
 
 async fn copy_group(
@@ -249,6 +188,10 @@ async fn copy_group(
 ) -> Result<Copied, String> {
     let mut offsets = offsets?;
     let target = mirror.broker.target(&group.id).await.map_err(|error| error.message)?;
+    let at_source: BTreeSet<TopicPartition> = offsets.iter().map(CopiedOffset::tp).collect();
+    let deleted =
+        topics.confirm_deleted(mirror, topics.copies(&target).filter(|tp| !at_source.contains(tp)).collect()).await?;
+    let rewind = offsets.iter().find_map(|one| topics.rewind(&group.id, &target, one));
     offsets.retain(|one| target.takes(one));
     let has_moved = target.has_members || (offsets.is_empty() && topics.has_moved(&target) == Some(true));
     let mut is_catching_up = false;
@@ -261,38 +204,41 @@ async fn copy_group(
         one.offset = one.offset.min(copied_to);
         !is_last || (is_reached && !group.has_members)
     });
-    if !offsets.is_empty() {
+    if !offsets.is_empty() || !deleted.is_empty() {
         let moves_in = topics.all().filter(|_| is_last).collect();
         mirror
             .store(
                 topics,
                 &group.id,
                 &target,
-                OffsetsCopy { is_queue: group.is_queue, offsets, moves_in, ..OffsetsCopy::default() },
+                OffsetsCopy { is_queue: group.is_queue, offsets, moves_in, deleted, ..OffsetsCopy::default() },
             )
             .await?;
     }
-    Ok(Copied { has_moved, is_catching_up })
+    Ok(Copied { has_moved, is_catching_up, rewind })
 }
 
 /// Compares the offsets of the groups that this broker coordinates with the source's. Leaves out the groups that have
 /// members at the source, and the offsets that a group has committed here.
 pub(crate) async fn verify(mirror: &RunningMirror) -> Result<Outcome, RequestError> {
-    // The next copy may be due.
+    // The source's offsets may change between a copy and the comparison.
     let deadline = Instant::now() + 2 * mirror.broker.refresh_interval();
     loop {
+        refresh(mirror).await;
         let outcome = compare_offsets(mirror).await?;
         if outcome.difference.is_none() || Instant::now() >= deadline {
             return Ok(outcome);
         }
-        sleep(CATCH_UP_INTERVAL).await;
+        sleep(mirror.broker.refresh_interval()).await;
     }
 }
 
 async fn compare_offsets(mirror: &RunningMirror) -> Result<Outcome, RequestError> {
     let image = mirror.image();
     let topics = GroupTopics::new(&image, mirror);
-    let Round { groups, evidence, problems } = Round::read(mirror, &topics).await;
+    let mut memory = mirror.groups.round.lock().await;
+    let Round { groups, evidence, problems, .. } = Round::read(mirror, &topics, &mut memory, Scope::Routine).await;
+    drop(memory);
     problems.into_iter().next().map_or(Ok(()), |problem| Err(RequestError::invalid(problem)))?;
     let split = mirror.groups.report().into_iter().find(|group| group.has_moved && group.problem.is_some());
     let difference = split.map(|group| format!("group {}: {}", group.group, group.problem.unwrap_or_default()));

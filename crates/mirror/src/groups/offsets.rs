@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_coordination::group::{CopiedOffset, MirrorTarget, MirroredTopic, OffsetsCopy, Request, Response};
-use highwater_diagnostics::MirroredPartition;
+use highwater_diagnostics::{MirroredPartition, Omission};
 use highwater_kafka_client::Metadata;
 use highwater_metadata::{ClusterImage, MirrorState, MirrorUpdate, TopicState};
 use highwater_types::share::normalize_group_config;
@@ -65,6 +65,57 @@ impl<'a> GroupTopics<'a> {
         self.moves(target).into_iter().map(|(_, has_moved)| has_moved).min()
     }
 
+    pub fn is_unpromoted(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|topic| self.topic(topic.id).unpromoted_mirror().is_some())
+    }
+
+    /// Returns the partitions in which the group has a copy that is deleted with its original. After a promotion, the
+    /// source is being dismantled, so a deletion there says nothing about the group.
+    pub fn copies(&self, target: &MirrorTarget) -> impl Iterator<Item = TopicPartition> {
+        let is_copy = |tp: &TopicPartition| {
+            let Some(topic) = self.image.topic(tp.topic) else { return false };
+            let mirrored = self.by_name.get(topic.name.as_str());
+            topic.mirror.as_ref().is_some_and(|state| state.is_copied())
+                && mirrored.is_some_and(|mirrored| target.has_moved(*mirrored, *tp) == Some(false))
+        };
+        target.marks.keys().copied().filter(is_copy)
+    }
+
+    /// Takes partitions in which the source had no offset. Returns those whose topics all of its brokers still have,
+    /// because a topic's deletion also deletes its offsets. The copy of such a topic stops, and keeps them.
+    pub async fn confirm_deleted(
+        &self,
+        mirror: &RunningMirror,
+        mut partitions: BTreeSet<TopicPartition>,
+    ) -> Result<BTreeSet<TopicPartition>, SourceError> {
+        let names = BTreeSet::from_iter(partitions.iter().map(|tp| self.topic(tp.topic).name.to_string()));
+        if !names.is_empty() {
+            let responses = mirror.source.metadata_of_each_broker(&Vec::from_iter(names)).await?;
+            partitions.retain(|tp| responses.iter().all(|metadata| self.is_unchanged(metadata, tp.topic)));
+        }
+        Ok(partitions)
+    }
+
+    /// Describes an offset of the source that is below the one that the group had here before the adoption.
+    pub fn rewind(&self, group: &GroupId, target: &MirrorTarget, copied: &CopiedOffset) -> Option<Omission> {
+        let topic = self.topic(copied.topic.id);
+        let here = *target.offsets.get(&copied.tp())?;
+        let is_undecided = target.has_moved(copied.topic, copied.tp()).is_none() && topic.unpromoted_mirror().is_some();
+        (is_undecided && copied.offset < here && !target.has_members).then(|| Omission::Rewind {
+            group: group.to_string(),
+            topic: topic.name.to_string(),
+            partition: copied.partition.get(),
+            here,
+            at_source: copied.offset,
+        })
+    }
+
+    fn is_unchanged(&self, metadata: &Metadata, id: TopicId) -> bool {
+        let topic = self.topic(id);
+        let found = source_topic(metadata, topic.name.as_str()).ok();
+        found.zip(topic.mirror.as_ref()).is_some_and(|(found, state)| state.has_source_id(found.id))
+    }
+
     /// Returns those of the source's offsets that are in these topics. A promoted topic will not get the partitions that
     /// the source has added since.
     pub fn select(&self, offsets: Vec<SourceOffset>) -> Vec<CopiedOffset> {
@@ -85,12 +136,7 @@ impl<'a> GroupTopics<'a> {
     pub async fn evidence(&self, mirror: &RunningMirror, ids: BTreeSet<TopicId>) -> Result<Evidence, SourceError> {
         let names: Vec<String> = ids.iter().map(|id| self.topic(*id).name.to_string()).collect();
         let metadata = mirror.source.metadata(Some(&names)).await?;
-        let is_unchanged = |id: &TopicId| {
-            let topic = self.topic(*id);
-            let found = source_topic(&metadata, topic.name.as_str()).ok();
-            found.zip(topic.mirror.as_ref()).is_some_and(|(found, state)| state.has_source_id(found.id))
-        };
-        let unchanged = ids.into_iter().filter(is_unchanged).collect();
+        let unchanged = ids.into_iter().filter(|id| self.is_unchanged(&metadata, *id)).collect();
         Ok(Evidence { partitions: mirror.partition_reports().await, metadata, unchanged })
     }
 }

@@ -15,7 +15,7 @@ use kafka_protocol::ResponseError;
 use tokio::time::sleep;
 
 use crate::service::RunningMirror;
-use crate::source::{quoted, source_topic};
+use crate::source::{SourceConfigs, quoted, source_topic};
 
 /// The number of existing topics whose configs are read in one round. More topics take turns.
 const CONFIGS_PER_ROUND: usize = 200;
@@ -39,6 +39,7 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
             () = Box::pin(follow_topics(&mirror)) => {}
             () = Box::pin(cut_over::run(&mirror)) => {}
         }
+        mirror.unsupported_configs.lock().clear();
         mirror.set_problems("topics", Vec::new());
         mirror.set_problems("fences", Vec::new());
     }
@@ -72,8 +73,8 @@ fn to_follow<'a>(mirror: &RunningMirror, image: &ClusterImage, metadata: &'a Met
     let mut new = Vec::new();
     let mut grown = Vec::new();
     let mut others = Vec::new();
-    for name in mirror.patterns.topics(metadata) {
-        let partitions = metadata.topics[name].as_ref().map_or(0, |topic| topic.partitions.len());
+    for (name, found) in metadata.topics.iter().map(|(name, found)| (name.as_str(), found)) {
+        let partitions = found.as_ref().map_or(0, |topic| topic.partitions.len());
         match image.topic_by_name(name) {
             None if mirror.is_to_be_created(image, name) && partitions > 0 => new.push(name),
             Some(topic) if topic.in_mirror(&mirror.name).is_some_and(|state| state.is_copied()) => {
@@ -94,14 +95,15 @@ pub(crate) fn conflicts(mirror: &RunningMirror, image: &ClusterImage, metadata: 
     let conflict = |name: &str| {
         let topic = image.topic_by_name(name)?;
         let Some(state) = topic.in_mirror(&mirror.name) else {
-            return Some(format!("topic {name} is not mirrored, because a topic of that name exists here"));
+            let problem = format!("topic {name} is not mirrored, because a topic of that name exists here");
+            return mirror.patterns.has_topic(name).then_some(problem);
         };
         let has_grown =
             metadata.topics[name].as_ref().is_ok_and(|found| found.partitions.len() > topic.partitions.len());
         (state.is_promoted() && has_grown)
             .then(|| format!("topic {name} has got partitions at the source after its promotion"))
     };
-    mirror.patterns.topics(metadata).into_iter().filter_map(conflict).collect()
+    metadata.topics.keys().map(String::as_str).filter_map(conflict).collect()
 }
 
 /// Creates these topics, or gives them the source's partitions and configs. Returns what has failed.
@@ -121,7 +123,12 @@ async fn follow(mirror: &RunningMirror, metadata: &Metadata, names: &[&str]) -> 
             if known.is_some_and(|known| known.partitions.len() < topic.partitions as usize) {
                 send(mirror, topic.clone(), config_epoch).await?;
             }
-            let configs = configs?.copied;
+            let SourceConfigs { copied: configs, unsupported, .. } = configs?;
+            if unsupported.is_empty() {
+                mirror.unsupported_configs.lock().remove(*name);
+            } else {
+                mirror.unsupported_configs.lock().insert(name.to_string(), unsupported);
+            }
             let differs =
                 |known: &Arc<TopicState>| configs.iter().any(|(key, value)| known.configs.get(key) != Some(value));
             if known.is_none_or(differs) {

@@ -4,35 +4,31 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use highwater_broker::requests::Caller;
+use highwater_diagnostics::{Omission, mirror_losses};
 use highwater_kafka_client::Metadata;
 use highwater_metadata::{Mirror, MirrorCommand, SourceTopic, check_mirror_name};
 use highwater_security::Operation;
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
-use highwater_types::{
-    BrokerId, LeaderEpoch, PUBLISHER_PREFIX, PartitionId, RequestError, TopicConfig, TopicPartition, units, words,
-};
-use highwater_views::{MirrorPlan, PlannedMirrorTopic};
-use tokio::time::timeout;
+use highwater_types::words::some_of;
+use highwater_types::{PUBLISHER_PREFIX, PartitionId, RequestError, TopicConfig, units, words};
+use highwater_views::{MirrorPlan, MirrorStatus, PlannedMirrorTopic};
 
 use super::is_for_applications;
-use crate::copy::{Checked, Failure, ONE_BATCH, check, next_batch};
+use crate::copy::{Failure, ONE_BATCH, next_batch};
 use crate::nodes::NodeCall;
-use crate::service::{Broker, MirrorService, Patterns};
+use crate::patterns::{Patterns, Unmatched, or_all};
+use crate::service::MirrorService;
 use crate::source::{
     Boundary, FetchOptions, Source, SourceConfigs, SourceError, SourcePartition, quoted, source_topic,
 };
 
-/// The time that a broker has to reach the source, and to compare the partitions that are adopted.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of topics or groups that are tried at once.
+/// The number of topics that are tried at once.
 const TRIALS_MAX: usize = 16;
 /// A compacted topic that keeps its tombstones for less than this gets a warning.
 const DELETE_RETENTION_MIN: Duration = Duration::from_secs(3600);
-/// The number of names that a message lists.
-const NAMED_MAX: usize = 3;
 
 /// A mirror to be created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,7 +37,9 @@ pub struct NewMirror {
     pub name: String,
     /// A regular expression (RE2) for the whole names of topics. Empty: all topics.
     pub topics: String,
-    /// The same for groups and queues.
+    /// Topics that match this expression are left out on purpose. Empty: none.
+    pub exclude: String,
+    /// The same as `topics`, for groups and queues.
     pub groups: String,
     /// 0: the cluster's default.
     pub replication_factor: u32,
@@ -53,13 +51,6 @@ pub struct NewMirror {
     pub is_dry_run: bool,
 }
 
-/// Lists the first few of some names.
-fn some_of(noun: &str, names: &[&str]) -> String {
-    let more = (names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX));
-    let listed = words::join(names.iter().take(NAMED_MAX).map(|name| quoted(name)).chain(more));
-    format!("{noun}{} {listed}", words::by_number(names.len(), "", "s"))
-}
-
 /// What a look at the source has found.
 struct Survey<'a> {
     source: &'a Source,
@@ -67,6 +58,8 @@ struct Survey<'a> {
     metadata: &'a Metadata,
     plan: MirrorPlan,
     topics: Vec<SourceTopic>,
+    unmatched: Unmatched,
+    omissions: Vec<Omission>,
     /// The requests that the source has rejected: one for each kind of permission.
     failures: Vec<String>,
 }
@@ -79,15 +72,16 @@ impl MirrorService {
     pub async fn create(&self, caller: &Caller, new: NewMirror) -> Result<MirrorPlan, RequestError> {
         let image = self.broker.api.link.known_image().await?;
         self.broker.api.access.check_cluster(caller, Operation::Alter)?;
-        let NewMirror { name, topics, groups, replication_factor, bytes_per_second_max, adopts, is_dry_run } = new;
+        let NewMirror { name, topics, exclude, groups, replication_factor, bytes_per_second_max, adopts, is_dry_run } =
+            new;
         check_mirror_name(&name).map_err(RequestError::invalid)?;
         if image.mirrors.contains_key(&name) || bytes_per_second_max == Some(0) {
             let why = if bytes_per_second_max == Some(0) { "its rate limit is 0" } else { "it exists already" };
             return Err(RequestError::invalid(format!("mirror {name} can't be created: {why}")));
         }
-        let or_all = |pattern: String| if pattern.is_empty() { ".*".to_owned() } else { pattern };
         let mut mirror = Mirror {
             topics: or_all(topics),
+            exclude_pattern: exclude,
             groups: or_all(groups),
             replication_factor,
             bytes_per_second_max,
@@ -107,17 +101,18 @@ impl MirrorService {
         let existing: Vec<&str> = names.iter().copied().filter(|name| image.topic_by_name(name).is_some()).collect();
         if !existing.is_empty() && !adopts {
             return Err(RequestError::invalid(format!(
-                "this cluster has {} already: delete it here, or leave it out with --topics; if the source has taken over from \
+                "this cluster has {} already: delete it here, or leave it out with --exclude; if the source has taken over from \
                  this cluster, use --adopt",
                 some_of("topic", &existing)
             )));
         }
-        source.check_has_originals(&existing).await?;
-        let mut survey = Survey::new(&source, &patterns, &metadata);
+        let unmatched = patterns.unmatched(metadata.topics.keys(), &image);
+        let mut survey = Survey::new(&source, &patterns, &metadata, unmatched);
         Box::pin(survey.look_at(&names, &mirror.topics)).await?;
-        let Survey { mut plan, topics, .. } = survey;
+        let Survey { mut plan, topics, omissions, .. } = survey;
+        plan.losses = mirror_losses(&MirrorStatus { name: name.clone(), ..MirrorStatus::default() }, &omissions);
         plan.topics.iter_mut().for_each(|topic| topic.is_adopted = existing.contains(&topic.topic.as_str()));
-        plan.warnings.extend(self.prepare_brokers(&name, &mirror.source_cluster_id, &existing).await?);
+        plan.warnings.extend(Box::pin(self.prepare(&name, &source, &mirror.source_cluster_id, &existing)).await?);
         let create = MirrorCommand::Create { mirror, topics, at: self.broker.now(), validate_only: is_dry_run };
         self.execute(caller, &name, create).await?;
         let adopted: Vec<_> = existing.iter().filter_map(|name| Some(image.topic_by_name(name)?.id)).collect();
@@ -132,99 +127,23 @@ impl MirrorService {
         }
         Ok(plan)
     }
-
-    /// Has each broker try the source, and compare the partitions of the `adopted` topics that it leads. Returns warnings.
-    async fn prepare_brokers(
-        &self,
-        name: &str,
-        source_cluster_id: &str,
-        adopted: &[&str],
-    ) -> Result<Vec<String>, RequestError> {
-        let image = self.broker.api.image();
-        let mut led: BTreeMap<BrokerId, Vec<TopicPartition>> =
-            self.broker.running_brokers().into_iter().map(|id| (id, Vec::new())).collect();
-        for topic in adopted.iter().filter_map(|name| image.topic_by_name(name)) {
-            for (tp, state) in topic.iter() {
-                let no_leader = || {
-                    RequestError::invalid(format!(
-                        "{}-{} has no leader, so it can't be adopted",
-                        topic.name, tp.partition
-                    ))
-                };
-                led.entry(state.leader.ok_or_else(no_leader)?).or_default().push(tp);
-            }
-        }
-        let prepare = |(broker, adopted)| async move {
-            let call = NodeCall::Prepare { source_cluster_id: source_cluster_id.to_owned(), adopted };
-            let prepared = timeout(PREPARE_TIMEOUT, self.broker.call::<Vec<String>>(broker, name, &call)).await;
-            let prepared = prepared.unwrap_or_else(|_| Err(RequestError::invalid("it does not respond")));
-            prepared.map_err(|error| RequestError::invalid(format!("broker {broker}: {}", error.message)))
-        };
-        Ok(try_join_all(led.into_iter().map(prepare)).await?.concat())
-    }
-}
-
-/// Fails unless the source continues the logs of these partitions, which this broker leads. Returns warnings.
-pub(crate) async fn check_adoption(
-    broker: &Broker,
-    source: &Source,
-    adopted: &[TopicPartition],
-) -> Result<Vec<String>, RequestError> {
-    let image = broker.api.partitions.image();
-    let adopted: Vec<_> = adopted.iter().filter_map(|tp| Some((image.topic(tp.topic)?, *tp))).collect();
-    let mut names: Vec<String> = adopted.iter().map(|(topic, _)| topic.name.to_string()).collect();
-    names.dedup();
-    let metadata = source.metadata(Some(&names)).await?;
-    let mut warnings = Vec::new();
-    for (topic, tp) in adopted {
-        let compare = async {
-            let at = SourcePartition::find(&metadata, &topic.name, tp.partition)?;
-            let partition = broker.api.partitions.find(tp)?.for_mirror();
-            if partition.producers()?.iter().any(|producer| producer.transaction_start.is_some()) {
-                return Err(Failure::Retry("it has an open transaction; try again after its end".to_owned()));
-            }
-            match check(source, &at, &partition, LeaderEpoch::new(i32::MAX), topic.config().cleanup_policy.compacts())
-                .await?
-            {
-                Checked::Continues { .. } => {
-                    let start = partition.leader_positions()?.log_start;
-                    let source_start = source.offset(&at, Boundary::LogStart).await?;
-                    warnings.extend((source_start < start).then(|| format!(
-                        "{at} starts at offset {start} here, and at {source_start} at the source: the records between are not \
-                         copied, unless you delete the topic here first"
-                    )));
-                    Ok(())
-                }
-                Checked::StartsLater { log_end, .. } if log_end.get() == 0 => Ok(()),
-                Checked::StartsLater { source_start, .. } => Err(Failure::Stop(format!(
-                    "the source starts at offset {source_start}, beyond this log, so the two can't be compared"
-                ))),
-                Checked::EndsEarlier { log_end, source_end } => Err(Failure::Stop(format!(
-                    "the source ends at offset {source_end}, and this log goes on to {log_end}"
-                ))),
-            }
-        };
-        let why = match compare.await {
-            Ok(()) => continue,
-            Err(Failure::Retry(why)) => why,
-            Err(Failure::Stop(why)) => {
-                format!(
-                    "{why}; only this cluster has the rest, which may be just transaction markers: save what you need, and \
-                     delete the topic here to copy it again"
-                )
-            }
-        };
-        return Err(RequestError::invalid(format!("{}-{} can't be adopted: {why}", topic.name, tp.partition)));
-    }
-    Ok(warnings)
 }
 
 impl<'a> Survey<'a> {
-    fn new(source: &'a Source, patterns: &'a Patterns, metadata: &'a Metadata) -> Self {
+    fn new(source: &'a Source, patterns: &'a Patterns, metadata: &'a Metadata, unmatched: Unmatched) -> Self {
         let source_cluster_id = quoted(metadata.cluster_id.as_deref().unwrap_or_default());
         let plan =
             MirrorPlan { source_cluster_id, source_brokers: metadata.brokers.len() as u32, ..MirrorPlan::default() };
-        Self { source, patterns, metadata, plan, topics: Vec::new(), failures: Vec::new() }
+        Self {
+            source,
+            patterns,
+            metadata,
+            plan,
+            topics: Vec::new(),
+            unmatched,
+            omissions: Vec::new(),
+            failures: Vec::new(),
+        }
     }
 
     async fn look_at(&mut self, names: &[&str], pattern: &str) -> Result<(), RequestError> {
@@ -262,9 +181,13 @@ impl<'a> Survey<'a> {
         let sizes = self.source.topic_sizes().await.unwrap_or_default();
         let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (((name, topic), configs), trial) in names.iter().zip(topics).zip(configs).zip(trials) {
-            let (Some(SourceConfigs { copied, not_copied }), Some((offsets, obstacle))) = (configs, trial) else {
+            let (Some(SourceConfigs { copied, not_copied, unsupported }), Some((offsets, obstacle))) = (configs, trial)
+            else {
                 continue;
             };
+            if !unsupported.is_empty() {
+                self.omissions.push(Omission::Configs { topic: name.to_string(), unsupported });
+            }
             let config = TopicConfig::from_overrides(&copied).unwrap_or_default();
             let kept = Duration::from_millis(config.delete_retention_ms);
             let short_retention = (config.cleanup_policy.compacts() && kept < DELETE_RETENTION_MIN).then(|| {
@@ -299,14 +222,15 @@ impl<'a> Survey<'a> {
     }
 
     async fn look_at_groups(&mut self, topics: &[&str]) -> Result<(), SourceError> {
-        let listed = try_join_all(self.metadata.brokers.iter().map(|broker| self.source.groups_of(broker.id))).await?;
-        let groups: Vec<_> =
-            listed.into_iter().flatten().filter(|group| self.patterns.has_group(group.id.as_str())).collect();
-        let mut offsets = Vec::new();
-        for some in groups.chunks(TRIALS_MAX) {
-            offsets.extend(join_all(some.iter().map(|group| self.source.group_offsets(group, false))).await);
-        }
+        let (mut groups, errors) = self.source.groups(self.metadata).await;
+        errors.into_iter().next().map_or(Ok(()), Err)?;
+        groups.retain(|group| self.patterns.has_group(group.id.as_str()));
+        let (groups, offsets): (Vec<_>, Vec<_>) = self.source.offsets_of(groups, usize::MAX).await.into_iter().unzip();
         let offsets = self.successes(offsets);
+        for (group, offsets) in groups.iter().zip(&offsets) {
+            let offsets = offsets.as_deref().unwrap_or_default();
+            self.omissions.extend(self.unmatched.needed_by(&group.id, offsets, |name| self.patterns.has_topic(name)));
+        }
         let reads_topics = |offsets: &Option<Vec<crate::source::SourceOffset>>| {
             offsets.iter().flatten().any(|one| topics.contains(&one.topic.as_str()))
         };

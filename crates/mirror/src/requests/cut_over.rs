@@ -7,12 +7,10 @@ use highwater_broker::requests::Caller;
 use highwater_metadata::{ClusterImage, MirrorCommand, MirrorState, TopicMirror, TopicState, fence_acl};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::{ErrorCode, RequestError, TopicId, units};
-use highwater_views::MirrorStatus;
+use highwater_views::{MirrorStatus, MirrorStep};
 
-use super::{applies_to, find_topics};
-use crate::manager::conflicts;
+use super::{applies_to, check_accepted, find_topics};
 use crate::service::{MirrorService, RunningMirror};
-use crate::source::quoted;
 
 /// A topic that is further behind is not cut over, because its producers would wait for too long.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
@@ -31,6 +29,8 @@ pub struct CutOver {
     pub skips_fence: bool,
     /// Cuts over although the source has got records in the last 10 s.
     pub is_forced: bool,
+    /// Cuts over despite the losses at which [`MirrorStep::CutOver`] stops.
+    pub accepts_loss: bool,
     /// The time after which the topics follow the source again. `None`: 60 s.
     pub timeout: Option<Duration>,
 }
@@ -53,10 +53,10 @@ impl MirrorService {
         let unbegun: Vec<_> = topics.iter().filter(is_unbegun).cloned().collect();
         if !unbegun.is_empty() {
             check_progress(&mirror, &unbegun, request.is_forced).await?;
-            if request.topics.is_empty() {
-                check_has_all_topics(&mirror).await?;
-            }
             mirror.source.check_has_originals(&Vec::from_iter(unbegun.iter().map(|topic| topic.name.as_str()))).await?;
+            if !request.accepts_loss {
+                Box::pin(check_losses(&mirror, &request.topics, &topics)).await?;
+            }
             let topics = Box::pin(plan_fence(&mirror, &unbegun, request.skips_fence)).await?;
             let timeout_ms = request.timeout.unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX).as_millis() as u64;
             self.execute(caller, name, MirrorCommand::CutOver { topics, timeout_ms }).await?;
@@ -106,16 +106,19 @@ fn outcome(image: &ClusterImage, topics: &[TopicId]) -> Option<Result<(), String
     })
 }
 
-/// Fails if a cut-over of all topics would leave one behind that matches the mirror's pattern.
-async fn check_has_all_topics(mirror: &RunningMirror) -> Result<(), RequestError> {
-    let metadata = mirror.source.metadata(None).await?;
-    let image = mirror.broker.api.image();
-    let new = mirror.patterns.topics(&metadata).into_iter().find(|name| mirror.is_to_be_created(&image, name));
-    let new = new.map(|name| format!("topic {} is new at the source, and not mirrored yet", quoted(name)));
-    match new.or_else(|| conflicts(mirror, &image, &metadata).pop()) {
-        Some(problem) => Err(RequestError::invalid(format!("{problem}; to cut over without it, name the topics"))),
-        None => Ok(()),
+/// Fails if a cut-over of `topics` would lose something. `named` has their names, or is empty for all topics.
+async fn check_losses(
+    mirror: &RunningMirror,
+    named: &[String],
+    topics: &[Arc<TopicState>],
+) -> Result<(), RequestError> {
+    let status = mirror.surveyed_status().await.map_err(|error| {
+        RequestError::invalid(format!("it is not known what would be lost: {error}; --accept-loss skips this check"))
+    })?;
+    if named.is_empty() && mirror.broker.api.image().mirror_topics(&mirror.name).count() > topics.len() {
+        return Err(RequestError::invalid("the mirror has just got another topic; try again"));
     }
+    check_accepted(&status.losses_of(MirrorStep::CutOver, named), false, "--accept-loss")
 }
 
 /// Fails unless the topics are ready for a cut-over.

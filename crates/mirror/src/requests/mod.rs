@@ -1,23 +1,27 @@
 //! The requests of operators about mirrors. Those that change something need Alter on the cluster, and the others Describe.
 
+mod adopt;
 mod create;
 mod cut_over;
+mod losses;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use highwater_broker::requests::Caller;
 use highwater_diagnostics::mirror_status;
-use highwater_metadata::{AdminCommand, ClusterImage, MirrorCommand, SourceTopic, TopicState, fence_acl};
+use highwater_metadata::{AdminCommand, ClusterImage, Mirror, MirrorCommand, SourceTopic, TopicState, fence_acl};
 use highwater_security::{Acl, AclFilter, Operation, PatternFilter, PatternType, Permission, ResourceType};
 use highwater_types::{ErrorCode, PartitionId, RequestError, TopicPartition};
-use highwater_views::{MirrorStatus, MirrorVerification};
+use highwater_views::{MirrorLoss, MirrorStatus, MirrorStep, MirrorVerification};
 
+pub(crate) use self::adopt::check_adoption;
 pub use self::create::NewMirror;
-pub(crate) use self::create::check_adoption;
 pub use self::cut_over::CutOver;
+use self::losses::check_accepted;
 use crate::nodes::NodeCall;
-use crate::service::{MirrorService, Patterns, RunningMirror};
+use crate::patterns::{Patterns, or_all};
+use crate::service::{MirrorService, RunningMirror};
 use crate::source::source_topic;
 use crate::verify::Outcome;
 
@@ -94,6 +98,28 @@ impl MirrorService {
         Ok(all)
     }
 
+    /// Replaces the patterns that are given. Topics that the mirror has already stay in it.
+    pub async fn set_patterns(
+        &self,
+        caller: &Caller,
+        name: &str,
+        topics: Option<String>,
+        exclude: Option<String>,
+        groups: Option<String>,
+    ) -> Result<(), RequestError> {
+        self.authorized(caller, Operation::Alter, name).await?;
+        let (topics, groups) = (topics.map(or_all), groups.map(or_all));
+        let text = |pattern: &Option<String>| pattern.clone().unwrap_or_default();
+        let given = Mirror {
+            topics: text(&topics),
+            exclude_pattern: text(&exclude),
+            groups: text(&groups),
+            ..Mirror::default()
+        };
+        Patterns::new(&given)?;
+        self.execute(caller, name, MirrorCommand::SetPatterns { topics, exclude, groups }).await
+    }
+
     /// Limits the bytes that each broker fetches from the source in a second. `None` removes the limit.
     pub async fn set_rate(
         &self,
@@ -107,16 +133,20 @@ impl MirrorService {
 
     /// Promotes topics as they are, without a call to the source. Without `topics`, promotes all, and admits the members of
     /// all groups. Returns the status just before, which says what was not copied.
+    ///
+    /// Fails if that status has a loss, unless `accepts_loss` is set.
     pub async fn fail_over(
         &self,
         caller: &Caller,
         name: &str,
         topics: &[String],
+        accepts_loss: bool,
     ) -> Result<MirrorStatus, RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
-        let topics = find_topics(&self.broker.api.image(), name, topics)?.iter().map(|topic| topic.id).collect();
+        let ids = find_topics(&self.broker.api.image(), name, topics)?.iter().map(|topic| topic.id).collect();
         let before = mirror.status().await.unwrap_or_default();
-        self.execute(caller, name, MirrorCommand::FailOver { topics }).await.map(|()| before)
+        check_accepted(&before.losses_of(MirrorStep::FailOver, topics), accepts_loss, "--yes")?;
+        self.execute(caller, name, MirrorCommand::FailOver { topics: ids }).await.map(|()| before)
     }
 
     /// Deletes topics that are not promoted, and copies them again. Also takes the names of topics that were deleted here.
@@ -126,7 +156,9 @@ impl MirrorService {
         if topics.is_empty() {
             return Err(RequestError::invalid("name the topics to copy again"));
         }
-        if let Some(other) = topics.iter().find(|topic| !mirror.patterns.has_topic(topic)) {
+        let image = self.broker.api.image();
+        let is_mirrored = |topic: &str| image.topic_by_name(topic).is_some_and(|topic| topic.in_mirror(name).is_some());
+        if let Some(other) = topics.iter().find(|topic| !mirror.patterns.has_topic(topic) && !is_mirrored(topic)) {
             return Err(RequestError::invalid(format!("topic {other:?} does not match the pattern of mirror {name}")));
         }
         let metadata = mirror.source.metadata(Some(topics)).await?;
@@ -142,20 +174,25 @@ impl MirrorService {
 
     /// Deletes a mirror. Its promoted topics stay, and their groups first get the source's last offsets.
     ///
-    /// Fails if it has other topics, groups that still run at the source, or offsets that can't be copied, unless
-    /// `deletes_topics` is set.
-    pub async fn delete(&self, caller: &Caller, name: &str, deletes_topics: bool) -> Result<(), RequestError> {
+    /// Fails if it has other topics, unless `deletes_topics` is set. Fails if it leaves records or offsets behind, unless
+    /// `accepts_loss` is set. Returns these losses.
+    pub async fn delete(
+        &self,
+        caller: &Caller,
+        name: &str,
+        deletes_topics: bool,
+        accepts_loss: bool,
+    ) -> Result<Vec<MirrorLoss>, RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
         let is_promoted = self.broker.api.image().mirror_topics(name).all(|(_, state)| state.is_promoted());
-        if is_promoted && !deletes_topics {
-            self.broker.call_all::<()>(&mirror.name, &NodeCall::CopyLastOffsets).await.map_err(|error| {
-                RequestError::invalid(format!(
-                    "groups may lack their last offsets: {}; to do without them, run `highwater mirror fail-over {name}` first",
-                    error.message
-                ))
-            })?;
-        }
-        self.execute(caller, name, MirrorCommand::Delete { deletes_topics }).await
+        let losses = match (is_promoted, deletes_topics) {
+            (true, _) => Box::pin(mirror.refreshed_status()).await.losses_of(MirrorStep::Delete, &[]),
+            (false, true) => mirror.status().await.unwrap_or_default().losses_of(MirrorStep::Abandon, &[]),
+            // The controller rejects this.
+            (false, false) => Vec::new(),
+        };
+        check_accepted(&losses, accepts_loss, "--accept-loss")?;
+        self.execute(caller, name, MirrorCommand::Delete { deletes_topics }).await.map(|()| losses)
     }
 
     /// Returns the source's ACLs that the applications of the mirrored topics and groups need. Creates none: the first ACL

@@ -1,15 +1,30 @@
 //! The source's groups and their offsets.
 
-use highwater_kafka_client::{CoordinatorType, ErrorKind, text};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use highwater_kafka_client::{CoordinatorType, ErrorKind, Metadata, text};
 use highwater_types::{GroupId, Offset, PUBLISHER_PREFIX, PartitionId};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use kafka_protocol::messages::{ApiKey, DescribeShareGroupOffsetsRequest, ListGroupsRequest, OffsetFetchRequest};
 
 use super::{Source, SourceError};
 
 /// The last version of OffsetFetch that is about one group. It is the first that can ask for stable offsets (KIP-447).
 const OFFSET_FETCH_VERSION: i16 = 7;
+/// The first version that is about many groups (KIP-709, Kafka 3.0), and the most groups in one such request.
+const BATCHED_VERSION: i16 = 8;
+const GROUPS_PER_REQUEST: usize = 200;
+/// The number of requests for offsets that are in flight at once.
+const REQUESTS_MAX: usize = 16;
+
+/// A group with all its offsets.
+pub(crate) type GroupOffsets = (SourceGroup, Result<Vec<SourceOffset>, SourceError>);
 
 /// A group, as its coordinator at the source lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +46,13 @@ pub(crate) struct SourceOffset {
     pub metadata: String,
 }
 
+impl SourceGroup {
+    /// Describes a group that its coordinator does not list.
+    pub fn unlisted(id: GroupId, coordinator: i32) -> Self {
+        Self { id, coordinator, is_queue: false, has_members: false, is_streams_group: false }
+    }
+}
+
 impl SourceOffset {
     /// Returns `None` for a partition without an offset.
     fn new(topic: &str, partition: i32, offset: i64, metadata: &str) -> Option<Self> {
@@ -44,12 +66,23 @@ impl SourceOffset {
     }
 }
 
+fn batched_offsets(group: &OffsetFetchResponseGroup) -> Result<Vec<SourceOffset>, SourceError> {
+    let check = |code| SourceError::check(ApiKey::OffsetFetch, format_args!("group {}", group.group_id.as_str()), code);
+    check(group.error_code)?;
+    let partitions = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |one| (&topic.name, one)));
+    let offsets = partitions.map(|(topic, one)| {
+        let metadata = one.metadata.as_deref().unwrap_or_default();
+        check(one.error_code).map(|()| SourceOffset::new(topic, one.partition_index, one.committed_offset, metadata))
+    });
+    offsets.filter_map(Result::transpose).collect()
+}
+
 impl Source {
     /// Lists the groups that a broker coordinates. DescribeGroups would call a running KIP-848 group dead.
     ///
     /// The groups in which a Highwater keeps the positions of its publishers are left out. After a fail-over they would
     /// claim records as stored that are lost.
-    pub async fn groups_of(&self, coordinator: i32) -> Result<Vec<SourceGroup>, SourceError> {
+    async fn groups_of(&self, coordinator: i32) -> Result<Vec<SourceGroup>, SourceError> {
         let response = self.call(Some(coordinator), |_| ListGroupsRequest::default()).await?;
         SourceError::check(ApiKey::ListGroups, format!("broker {coordinator}"), response.error_code)?;
         let listed = response.groups.iter().filter(|group| !group.group_id.starts_with(PUBLISHER_PREFIX));
@@ -63,6 +96,67 @@ impl Source {
             })
         });
         Ok(groups.collect())
+    }
+
+    /// Lists the groups of the brokers in `metadata`. Also returns why the list may be incomplete.
+    pub async fn groups(&self, metadata: &Metadata) -> (Vec<SourceGroup>, Vec<SourceError>) {
+        let (mut groups, mut errors) = (Vec::new(), Vec::new());
+        for listed in join_all(metadata.brokers.iter().map(|broker| self.groups_of(broker.id))).await {
+            listed.map_or_else(|error| errors.push(error), |listed| groups.extend(listed));
+        }
+        (groups, errors)
+    }
+
+    /// Returns the offsets of as many of these groups as `requests_max` requests can ask for. Earlier groups come first.
+    pub async fn offsets_of(&self, groups: Vec<SourceGroup>, requests_max: usize) -> Vec<GroupOffsets> {
+        let mut batches: Vec<Vec<SourceGroup>> = Vec::new();
+        // For each coordinator, the most groups in a request, and the batch that is being filled.
+        let mut coordinators: BTreeMap<i32, (usize, Option<usize>)> = BTreeMap::new();
+        for group in groups {
+            let (size, filled) = match coordinators.entry(group.coordinator) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert((self.groups_per_request(group.coordinator).await, None)),
+            };
+            match filled.filter(|index| !group.is_queue && batches[*index].len() < *size) {
+                Some(index) => batches[index].push(group),
+                None if batches.len() < requests_max => {
+                    if !group.is_queue {
+                        *filled = Some(batches.len());
+                    }
+                    batches.push(vec![group]);
+                }
+                None => {}
+            }
+        }
+        let reads: Vec<_> = batches.into_iter().map(|batch| self.batch_offsets(batch)).collect();
+        stream::iter(reads).buffered(REQUESTS_MAX).concat().await
+    }
+
+    async fn groups_per_request(&self, coordinator: i32) -> usize {
+        let connection = self.shared_connection(Some(coordinator), ApiKey::OffsetFetch).await;
+        let version = connection.ok().and_then(|one| one.version_up_to::<OffsetFetchRequest>(BATCHED_VERSION).ok());
+        if version.is_some_and(|version| version < BATCHED_VERSION) { 1 } else { GROUPS_PER_REQUEST }
+    }
+
+    /// Asks for the offsets of groups with the same coordinator, in one request.
+    async fn batch_offsets(&self, groups: Vec<SourceGroup>) -> Vec<GroupOffsets> {
+        if let [group] = &groups[..] {
+            return vec![(group.clone(), self.group_offsets(group, false).await)];
+        }
+        let asked = |group: &SourceGroup| {
+            OffsetFetchRequestGroup::default().with_group_id(text(group.id.as_str()).into()).with_topics(None)
+        };
+        let request = OffsetFetchRequest::default().with_groups(groups.iter().map(asked).collect());
+        let response = self.call_up_to(Some(groups[0].coordinator), BATCHED_VERSION, |_| request).await;
+        let found = response
+            .as_ref()
+            .map(|response| BTreeMap::from_iter(response.groups.iter().map(|group| (group.group_id.as_str(), group))));
+        let offsets = |group: &SourceGroup| {
+            let found = found.as_ref().map_err(|error| SourceError::clone(error))?.get(group.id.as_str());
+            let missing = || SourceError::missing(ApiKey::OffsetFetch, format!("group {}", group.id));
+            batched_offsets(found.ok_or_else(missing)?)
+        };
+        groups.iter().map(|group| (group.clone(), offsets(group))).collect()
     }
 
     /// Asks the coordinator of a group for it. `None`: the source has no such group.
@@ -80,9 +174,7 @@ impl Source {
             return Ok(Some(group));
         }
         // A broker that has stopped coordinating the group also does not list it. But it rejects this request.
-        let unlisted =
-            SourceGroup { id: id.clone(), coordinator, is_queue: false, has_members: false, is_streams_group: false };
-        match self.group_offsets(&unlisted, false).await {
+        match self.group_offsets(&SourceGroup::unlisted(id.clone(), coordinator), false).await {
             Ok(offsets) if offsets.is_empty() => Ok(None),
             Ok(_) => Err(SourceError::missing(ApiKey::ListGroups, format!("group {id}"))),
             Err(error) if error.code == Some(ResponseError::GroupIdNotFound) => Ok(None),

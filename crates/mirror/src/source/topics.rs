@@ -8,7 +8,7 @@ use highwater_kafka_client::{Metadata, TopicMetadata, text};
 use highwater_metadata::{MIRRORED_BY_KEY, MIRRORED_CONFIGS, SourceTopic, TopicState};
 use highwater_types::{
     BATCH_BYTES_MAX, ConfigSupport, LeaderEpoch, PartitionId, TopicId, TopicName, kafka_topic_config,
-    topic_configs_from_kafka,
+    topic_configs_from_kafka, words,
 };
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -23,6 +23,15 @@ const GROUP: i8 = 32;
 const SET_ON_RESOURCE: [i8; 2] = [1, 8];
 /// The most resources in one DescribeConfigs request.
 const RESOURCES_PER_REQUEST: usize = 200;
+
+/// The values that delete nothing. A config gets this value if the source's is missing or not supported, because the
+/// default of this cluster may delete records that the source keeps.
+const KEEPING_VALUES: [(&str, &str); 4] = [
+    ("cleanup.policy", ""),
+    ("retention.ms", "-1"),
+    ("retention.bytes", "-1"),
+    ("delete.retention.ms", "9223372036854775807"),
+];
 
 /// A partition of the source, with its leader there.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,11 +123,14 @@ pub(crate) struct SourceConfigs {
     pub copied: BTreeMap<String, String>,
     /// The configs that are set on the topic and not copied, as `key=value` with the reason.
     pub not_copied: Vec<String>,
+    /// The [`MIRRORED_CONFIGS`] whose values this cluster does not support, as `key=value`.
+    pub unsupported: Vec<String>,
 }
 
 impl SourceConfigs {
     pub(crate) fn new(entries: &[DescribeConfigsResourceResult]) -> Self {
-        let mut configs = Self::default();
+        let keeping = KEEPING_VALUES.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let mut configs = Self { copied: keeping.into(), ..Self::default() };
         for entry in entries {
             let (key, Some(value)) = (entry.name.as_str(), entry.value.as_deref()) else { continue };
             let mut leave_out =
@@ -129,9 +141,11 @@ impl SourceConfigs {
                 {
                     leave_out("batches above 64 MiB stop the topic");
                 }
-                match topic_configs_from_kafka([(key, value)]) {
+                // For Kafka, any negative size means that there is no limit.
+                let is_unlimited = key == "retention.bytes" && value.parse().is_ok_and(|bytes: i64| bytes < 0);
+                match topic_configs_from_kafka([(key, if is_unlimited { "-1" } else { value })]) {
                     Ok(converted) => configs.copied.extend(converted),
-                    Err(_) => leave_out("the value is not supported"),
+                    Err(_) => configs.unsupported.push(quoted(&format!("{key}={value}"))),
                 }
             } else if key == "message.format.version" && value.starts_with("0.") && !value.starts_with("0.11") {
                 leave_out("records in this format stop the topic: raise it at the source");
@@ -161,18 +175,18 @@ impl Source {
     /// Fails if the source is a Highwater that mirrors one of these topics itself. No ACL fences a mirror, and two clusters
     /// that follow each other take no writes.
     pub async fn check_has_originals(&self, names: &[&str]) -> Result<(), SourceError> {
+        let mut copies = Vec::new();
         for some in names.chunks(RESOURCES_PER_REQUEST) {
             for (name, entries) in some.iter().zip(self.describe_configs(TOPIC, some, Some(MIRRORED_BY_KEY)).await?) {
                 let entry = entries?.into_iter().find(|entry| entry.name.as_str() == MIRRORED_BY_KEY);
-                if let Some(mirror) = entry.and_then(|entry| entry.value) {
-                    let mirror = quoted(&mirror);
-                    return Err(SourceError::new(format!(
-                        "the source itself only mirrors topic {name}, by its mirror {mirror}: promote it there first"
-                    )));
-                }
+                copies.extend(entry.and_then(|entry| entry.value).map(|mirror| (*name, quoted(&mirror))));
             }
         }
-        Ok(())
+        let Some((_, mirror)) = copies.first() else { return Ok(()) };
+        let topics = words::some_of("topic", &Vec::from_iter(copies.iter().map(|(name, _)| *name)));
+        Err(SourceError::new(format!(
+            "the source itself only mirrors {topics}, by its mirror {mirror}: cut over there first"
+        )))
     }
 
     /// Returns the configs that are set on a queue.

@@ -12,6 +12,7 @@ use highwater_types::{ErrorCode, IsolationLevel, Offset, OffsetAt, ProducerId, R
 use highwater_views::MirrorVerification;
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use self::comparison::{Comparison, Side};
 use crate::copy::{Failure, Probed, next_batch, probe};
@@ -20,6 +21,9 @@ use crate::service::RunningMirror;
 use crate::source::{Boundary, FetchOptions, Source, SourceError, SourcePartition};
 
 const READ_BYTES: usize = 2 << 20;
+/// A partition whose lag is below this is keeping up, so a comparison waits for its newest records.
+const LAG_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of times that a comparison begins, if retention deletes the records that it is about to read.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -74,7 +78,7 @@ pub(crate) async fn partition(mirror: &RunningMirror, tp: TopicPartition) -> Res
         if !may_pass || attempts == ATTEMPTS_MAX {
             return Err(error);
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        sleep(Duration::from_millis(200)).await;
     }
 }
 
@@ -88,18 +92,21 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
     let offset = async |at, isolation| {
         Ok::<_, PartitionError>(local.find_offset(at, isolation).await?.offset.unwrap_or_default())
     };
+    let metadata = source.metadata(Some(&[topic.name.to_string()])).await?;
+    let at = SourcePartition::of(&metadata, topic, tp.partition)?;
+    let awaited = source.offset(&at, Boundary::HighWatermark).await?;
+    let is_copied = topic.mirror.as_ref().is_some_and(|state| state.is_copied());
+    let copied_to = wait_until_copied(mirror, &local, if is_copied { awaited } else { Offset::ZERO }).await?;
     // The local offsets come first. The source has had each of them, so it can't be behind unless it has lost records.
     let cut = local.cut_offset();
     let local_start = offset(OffsetAt::Earliest, IsolationLevel::ReadCommitted).await?;
     let local_end = offset(OffsetAt::Latest, IsolationLevel::ReadCommitted).await?.min(cut.unwrap_or(Offset::MAX));
-    let metadata = source.metadata(Some(&[topic.name.to_string()])).await?;
-    let at = SourcePartition::of(&metadata, topic, tp.partition)?;
     let source_start = source.offset(&at, Boundary::LogStart).await?;
     let source_stable = source.offset(&at, Boundary::LastStable).await?;
     let source_end = source.offset(&at, Boundary::LogEnd).await?;
     let start = local_start.max(source_start);
     let end = local_end.min(source_stable);
-    let mut reader = SourceReader { source, connection: source.open(at.leader).await?, at, is_compacted, bytes: 0 };
+    let mut reader = SourceReader { mirror, connection: source.open(at.leader).await?, at, is_compacted, bytes: 0 };
     let mut comparison = Comparison::new(start..end, is_compacted);
     while let Some((side, from)) = comparison.next_read() {
         let (batches, aborted) = match side {
@@ -129,6 +136,10 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
             "the source's log ends at offset {source_end}, and this one goes on to {local_end}"
         ));
     }
+    if copied_to.max(source_start) < awaited && cut.is_none() {
+        let missing = format!("the offsets {} to {}", copied_to.max(source_start), awaited.plus(-1));
+        difference.get_or_insert(format!("the source has {missing}, which are not copied yet"));
+    }
     if let Some(cut) = cut.filter(|cut| *cut < source_end) {
         difference.get_or_insert(format!(
             "the source has the offsets {cut} to {}, which were not copied before the promotion",
@@ -137,6 +148,24 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
     }
     let skipped = source_end.distance_from(source_start).saturating_sub(end.distance_from(start));
     Ok(Outcome { compared, bytes: reader.bytes, skipped, difference })
+}
+
+/// Waits until the high watermark has reached `awaited`, unless the partition lags by [`LAG_MAX`]. Returns it.
+async fn wait_until_copied(
+    mirror: &RunningMirror,
+    local: &MirrorHandle,
+    awaited: Offset,
+) -> Result<Offset, PartitionError> {
+    let progress = mirror.progress.lock().get(&local.tp()).cloned();
+    let lag = progress.map_or(Duration::ZERO, |progress| progress.lock().lag(mirror.broker.now()));
+    let deadline = Instant::now() + LAG_MAX.saturating_sub(lag);
+    loop {
+        let high_watermark = local.leader_positions()?.high_watermark;
+        if high_watermark >= awaited || Instant::now() >= deadline {
+            return Ok(high_watermark);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Batches, with the producers and first offsets of the aborted transactions among them.
@@ -148,7 +177,7 @@ async fn read_local(partition: &MirrorHandle, from: Offset) -> Result<Read, Part
 }
 
 struct SourceReader<'a> {
-    source: &'a Source,
+    mirror: &'a RunningMirror,
     connection: Connection,
     at: SourcePartition,
     is_compacted: bool,
@@ -160,12 +189,17 @@ impl SourceReader<'_> {
     async fn read(&mut self, from: Offset) -> Result<Read, SourceError> {
         let options = FetchOptions {
             isolation: IsolationLevel::ReadCommitted,
-            max_bytes: READ_BYTES,
+            max_bytes: self.mirror.fetch_bytes(READ_BYTES),
             max_wait: Duration::from_secs(1),
         };
         for _ in 0..30 {
+            // An operator may raise the limit during the wait.
+            while Instant::now() < self.mirror.pacer.lock().ready_at() {
+                sleep(POLL_INTERVAL).await;
+            }
             let mut fetched = Source::fetch_one_on(&self.connection, &self.at, from, options).await?;
             self.bytes += fetched.records.len() as u64;
+            self.mirror.charge(fetched.records.len() as u64);
             let mut batches = Vec::new();
             while let Some(batch) = next_batch(&mut fetched.records)
                 .map_err(|(Failure::Stop(why) | Failure::Retry(why))| SourceError::new(why))?
@@ -180,7 +214,7 @@ impl SourceReader<'_> {
                     .is_ok_and(|next| next.is_some_and(|next| next.header().base_offset >= fetched.last_stable)),
                 Probed::NothingBelow(_) => true,
             };
-            if self.is_compacted && is_removed(probe(self.source, &self.at, from).await?) {
+            if self.is_compacted && is_removed(probe(&self.mirror.source, &self.at, from).await?) {
                 return Ok(Read::default());
             }
         }

@@ -12526,6 +12526,9 @@ pub struct CreateMirrorRequest {
     /// Returns the same response, and changes nothing.
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
+    /// Topics that match this expression are left out on purpose, and do not count as a loss. Empty: none.
+    #[prost(string, tag = "8")]
+    pub exclude_pattern: ::prost::alloc::string::String,
 }
 /// What the mirror copies, and what it does not.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -12544,7 +12547,36 @@ pub struct CreateMirrorResponse {
     /// What is not copied or not supported, and what to do about it.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What a cut-over would lose, even with all records copied.
+    #[prost(message, repeated, tag = "6")]
+    pub losses: ::prost::alloc::vec::Vec<MirrorLoss>,
 }
+/// Something that the source has, and that this cluster lacks or may lack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorLoss {
+    #[prost(enumeration = "MirrorLossKind", tag = "1")]
+    pub kind: i32,
+    /// The mirrored topics that it concerns. Empty: the mirror as a whole.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What would be lost, and how to avoid that.
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+}
+/// The patterns are those of CreateMirrorRequest. An absent one stays as it is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterMirrorRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub topic_pattern: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub exclude_pattern: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub group_pattern: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterMirrorResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedMirrorTopic {
     #[prost(string, tag = "1")]
@@ -12603,6 +12635,12 @@ pub struct MirrorStatus {
     /// The groups and queues that have offsets in these topics at the source, or whose members wait here.
     #[prost(message, repeated, tag = "10")]
     pub groups: ::prost::alloc::vec::Vec<MirrorGroupStatus>,
+    /// The topics that are left out on purpose. Empty: none.
+    #[prost(string, tag = "11")]
+    pub exclude_pattern: ::prost::alloc::string::String,
+    /// What would be lost if the source were abandoned now.
+    #[prost(message, repeated, tag = "12")]
+    pub losses: ::prost::alloc::vec::Vec<MirrorLoss>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorTopicStatus {
@@ -12685,6 +12723,8 @@ pub struct CutOverMirrorRequest {
     /// The time after which the topics follow the source again, at most an hour. Absent: 60 s.
     #[prost(uint64, optional, tag = "5")]
     pub timeout_ms: ::core::option::Option<u64>,
+    #[prost(bool, tag = "6")]
+    pub accept_loss: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CutOverMirrorResponse {
@@ -12699,6 +12739,8 @@ pub struct FailOverMirrorRequest {
     /// Empty: all topics. The members of all groups are then admitted, and the mirror copies nothing any more.
     #[prost(string, repeated, tag = "2")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub accept_loss: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FailOverMirrorResponse {
@@ -12723,9 +12765,15 @@ pub struct DeleteMirrorRequest {
     /// Deletes the topics that are not promoted. Without this, the call fails if there are any.
     #[prost(bool, tag = "2")]
     pub delete_topics: bool,
+    #[prost(bool, tag = "3")]
+    pub accept_loss: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteMirrorResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeleteMirrorResponse {
+    /// The losses that the request has accepted.
+    #[prost(message, repeated, tag = "1")]
+    pub losses: ::prost::alloc::vec::Vec<MirrorLoss>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeSourceAclsRequest {
     #[prost(string, tag = "1")]
@@ -12769,12 +12817,56 @@ pub struct MirrorVerification {
     /// The bytes that were read from the source.
     #[prost(uint64, tag = "2")]
     pub read_bytes: u64,
-    /// The source's offsets that were left out, because they are not copied yet or belong to open transactions.
+    /// The source's offsets that were left out, because they are newer than the call or belong to open transactions.
     #[prost(uint64, tag = "3")]
     pub skipped: u64,
-    /// The first difference. Absent: both clusters agree.
+    /// The first difference, which may be that older records are not copied yet. Absent: both clusters agree.
     #[prost(string, optional, tag = "4")]
     pub difference: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MirrorLossKind {
+    /// The mirror has a problem that may hide other losses. Stops a cut-over, a fail-over and a deletion.
+    Unspecified = 0,
+    /// A topic has yet to get some records. Stops a fail-over.
+    RecordsNotCopied = 1,
+    /// Either cluster may have records that the other one lacks. Stops a fail-over, and the deletion of the topic.
+    TopicStopped = 2,
+    /// A promoted topic will never get some records of the source. Stops a deletion.
+    RecordsLeftAtSource = 3,
+    /// A group's offsets may still change at the source, or can't be copied. Stops a fail-over and a deletion.
+    GroupOffsets = 4,
+    /// An application needs other topics, configs or offsets than it finds here. Stops a cut-over and a fail-over.
+    ApplicationState = 5,
+}
+impl MirrorLossKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MIRROR_LOSS_KIND_UNSPECIFIED",
+            Self::RecordsNotCopied => "MIRROR_LOSS_KIND_RECORDS_NOT_COPIED",
+            Self::TopicStopped => "MIRROR_LOSS_KIND_TOPIC_STOPPED",
+            Self::RecordsLeftAtSource => "MIRROR_LOSS_KIND_RECORDS_LEFT_AT_SOURCE",
+            Self::GroupOffsets => "MIRROR_LOSS_KIND_GROUP_OFFSETS",
+            Self::ApplicationState => "MIRROR_LOSS_KIND_APPLICATION_STATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MIRROR_LOSS_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "MIRROR_LOSS_KIND_RECORDS_NOT_COPIED" => Some(Self::RecordsNotCopied),
+            "MIRROR_LOSS_KIND_TOPIC_STOPPED" => Some(Self::TopicStopped),
+            "MIRROR_LOSS_KIND_RECORDS_LEFT_AT_SOURCE" => Some(Self::RecordsLeftAtSource),
+            "MIRROR_LOSS_KIND_GROUP_OFFSETS" => Some(Self::GroupOffsets),
+            "MIRROR_LOSS_KIND_APPLICATION_STATE" => Some(Self::ApplicationState),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -12865,6 +12957,9 @@ pub mod mirrors_client {
     ///
     /// No call has the address or the credentials of a source. They are in the file NAME.toml in the brokers' directory
     /// mirror.sources_dir.
+    ///
+    /// CutOverMirror, FailOverMirror and DeleteMirror fail with INVALID_ARGUMENT if they would make a MirrorLoss final, unless
+    /// the request sets accept_loss.
     #[derive(Debug, Clone)]
     pub struct MirrorsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12994,6 +13089,31 @@ pub mod mirrors_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("highwater.v1.Mirrors", "DescribeMirrors"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Changes which topics and groups are copied. Topics that the mirror has already stay in it.
+        pub async fn alter_mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterMirrorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Mirrors/AlterMirror",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Mirrors", "AlterMirror"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sets or removes the rate limit.
@@ -13231,6 +13351,14 @@ pub mod mirrors_server {
             tonic::Response<super::DescribeMirrorsResponse>,
             tonic::Status,
         >;
+        /// Changes which topics and groups are copied. Topics that the mirror has already stay in it.
+        async fn alter_mirror(
+            &self,
+            request: tonic::Request<super::AlterMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterMirrorResponse>,
+            tonic::Status,
+        >;
         /// Sets or removes the rate limit.
         async fn set_mirror_rate(
             &self,
@@ -13301,6 +13429,9 @@ pub mod mirrors_server {
     ///
     /// No call has the address or the credentials of a source. They are in the file NAME.toml in the brokers' directory
     /// mirror.sources_dir.
+    ///
+    /// CutOverMirror, FailOverMirror and DeleteMirror fail with INVALID_ARGUMENT if they would make a MirrorLoss final, unless
+    /// the request sets accept_loss.
     #[derive(Debug)]
     pub struct MirrorsServer<T> {
         inner: Arc<T>,
@@ -13452,6 +13583,51 @@ pub mod mirrors_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeMirrorsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Mirrors/AlterMirror" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterMirrorSvc<T: Mirrors>(pub Arc<T>);
+                    impl<
+                        T: Mirrors,
+                    > tonic::server::UnaryService<super::AlterMirrorRequest>
+                    for AlterMirrorSvc<T> {
+                        type Response = super::AlterMirrorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterMirrorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mirrors>::alter_mirror(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterMirrorSvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use highwater_types::{Offset, PartitionId};
 use highwater_views::{
-    MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorPlan, MirrorStatus, MirrorTopicState,
-    MirrorTopicStatus, MirrorVerification, PlannedMirrorTopic,
+    MirrorGroupState, MirrorGroupStatus, MirrorLoss, MirrorLossKind, MirrorPartitionStatus, MirrorPlan, MirrorStatus,
+    MirrorTopicState, MirrorTopicStatus, MirrorVerification, PlannedMirrorTopic,
 };
 
 use super::milliseconds;
@@ -24,6 +24,8 @@ impl From<MirrorStatus> for v1::MirrorStatus {
             problems: status.problems,
             topics: status.topics.into_iter().map(Into::into).collect(),
             groups: status.groups.into_iter().map(Into::into).collect(),
+            exclude_pattern: status.exclude_pattern,
+            losses: status.losses.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -41,7 +43,37 @@ impl From<v1::MirrorStatus> for MirrorStatus {
             problems: wire.problems,
             topics: wire.topics.into_iter().map(Into::into).collect(),
             groups: wire.groups.into_iter().map(Into::into).collect(),
+            exclude_pattern: wire.exclude_pattern,
+            losses: wire.losses.into_iter().map(Into::into).collect(),
         }
+    }
+}
+
+impl From<MirrorLoss> for v1::MirrorLoss {
+    fn from(MirrorLoss { kind, topics, description }: MirrorLoss) -> Self {
+        let kind = match kind {
+            MirrorLossKind::RecordsNotCopied => v1::MirrorLossKind::RecordsNotCopied,
+            MirrorLossKind::TopicStopped => v1::MirrorLossKind::TopicStopped,
+            MirrorLossKind::RecordsLeftAtSource => v1::MirrorLossKind::RecordsLeftAtSource,
+            MirrorLossKind::GroupOffsets => v1::MirrorLossKind::GroupOffsets,
+            MirrorLossKind::ApplicationState => v1::MirrorLossKind::ApplicationState,
+            MirrorLossKind::Unknown => v1::MirrorLossKind::Unspecified,
+        };
+        Self { kind: kind.into(), topics, description }
+    }
+}
+
+impl From<v1::MirrorLoss> for MirrorLoss {
+    fn from(wire: v1::MirrorLoss) -> Self {
+        let kind = match wire.kind() {
+            v1::MirrorLossKind::RecordsNotCopied => MirrorLossKind::RecordsNotCopied,
+            v1::MirrorLossKind::TopicStopped => MirrorLossKind::TopicStopped,
+            v1::MirrorLossKind::RecordsLeftAtSource => MirrorLossKind::RecordsLeftAtSource,
+            v1::MirrorLossKind::GroupOffsets => MirrorLossKind::GroupOffsets,
+            v1::MirrorLossKind::ApplicationState => MirrorLossKind::ApplicationState,
+            v1::MirrorLossKind::Unspecified => MirrorLossKind::Unknown,
+        };
+        Self { kind, topics: wire.topics, description: wire.description }
     }
 }
 
@@ -159,17 +191,31 @@ impl From<v1::MirrorGroupStatus> for MirrorGroupStatus {
 
 impl From<MirrorPlan> for v1::CreateMirrorResponse {
     fn from(plan: MirrorPlan) -> Self {
-        let MirrorPlan { source_cluster_id, source_brokers, topics, groups, warnings } = plan;
+        let MirrorPlan { source_cluster_id, source_brokers, topics, groups, warnings, losses } = plan;
         let topics = topics.into_iter().map(Into::into).collect();
-        Self { source_cluster_id, source_brokers, topics, groups, warnings }
+        Self {
+            source_cluster_id,
+            source_brokers,
+            topics,
+            groups,
+            warnings,
+            losses: losses.into_iter().map(Into::into).collect(),
+        }
     }
 }
 
 impl From<v1::CreateMirrorResponse> for MirrorPlan {
     fn from(wire: v1::CreateMirrorResponse) -> Self {
-        let v1::CreateMirrorResponse { source_cluster_id, source_brokers, topics, groups, warnings } = wire;
+        let v1::CreateMirrorResponse { source_cluster_id, source_brokers, topics, groups, warnings, losses } = wire;
         let topics = topics.into_iter().map(Into::into).collect();
-        Self { source_cluster_id, source_brokers, topics, groups, warnings }
+        Self {
+            source_cluster_id,
+            source_brokers,
+            topics,
+            groups,
+            warnings,
+            losses: losses.into_iter().map(Into::into).collect(),
+        }
     }
 }
 

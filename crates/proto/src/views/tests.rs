@@ -258,15 +258,23 @@ fn the_status_of_a_mirror_keeps_its_json() {
         problems: vec!["q".into()],
         topics: vec![topic],
         groups: vec![group],
+        exclude_pattern: "x".into(),
+        losses: vec![v1::MirrorLoss {
+            kind: v1::MirrorLossKind::TopicStopped.into(),
+            topics: vec!["t".into()],
+            description: "d".into(),
+        }],
     };
     let expected = concat!(
-        r#"{"name":"old","source_cluster_id":"c","topic_pattern":"t.*","group_pattern":"g.*","bytes_per_second_max":8,"#,
+        r#"{"name":"old","source_cluster_id":"c","topic_pattern":"t.*","exclude_pattern":"x","#,
+        r#""group_pattern":"g.*","bytes_per_second_max":8,"#,
         r#""bytes_per_second":7,"is_failed_over":true,"problems":["q"],"#,
         r#""topics":[{"topic":"t","state":"stopped","problem":"p","cut_over_failure":"f","is_fenced":true,"#,
         r#""missed_records":"m","source_written_ms_ago":6,"partitions":["#,
         r#"{"partition":1,"copied_to":3,"source_start":2,"source_end":4,"behind_ms":1005},"#,
         r#"{"partition":0,"copied_to":null,"source_start":null,"source_end":null,"behind_ms":null}]}],"#,
-        r#""groups":[{"group":"g","state":"waiting","has_source_members":true,"reason":"r"}]}"#,
+        r#""groups":[{"group":"g","state":"waiting","has_source_members":true,"reason":"r"}],"#,
+        r#""losses":[{"kind":"topic_stopped","topics":["t"],"description":"d"}]}"#,
     );
     assert_eq!(json_of::<MirrorStatus, _>(message), expected);
 }
@@ -298,10 +306,11 @@ fn the_plan_and_the_verification_of_a_mirror_keep_their_json() {
         topics: vec![topic],
         groups: vec!["g".into()],
         warnings: vec!["w".into()],
+        losses: Vec::new(),
     };
     let expected = concat!(
         r#"{"source_cluster_id":"c","source_brokers":1,"topics":[{"topic":"t","partitions":2,"offsets":3,"bytes":4,"#,
-        r#""cleanup_policy":"delete","is_adopted":true}],"groups":["g"],"warnings":["w"]}"#,
+        r#""cleanup_policy":"delete","is_adopted":true}],"groups":["g"],"warnings":["w"],"losses":[]}"#,
     );
     assert_eq!(json_of::<MirrorPlan, _>(plan), expected);
     let verification = v1::MirrorVerification { compared: 1, read_bytes: 2, skipped: 3, difference: Some("d".into()) };

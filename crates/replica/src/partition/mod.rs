@@ -84,6 +84,7 @@ pub use files::MISSING_FILE_PAUSE;
 pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
 pub(crate) use heal::HealPlan;
 pub use heal::RepairHandle;
+pub use highwater_storage::ProducerDescription;
 pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
 pub use mirror::{MirrorHandle, MirrorPosition};

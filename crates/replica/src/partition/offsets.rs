@@ -228,11 +228,11 @@ impl Partition {
     fn begin_delete(&self, writer: Writer, before: Option<Offset>) -> Result<Deletion, PartitionError> {
         self.with_state(|state, wakeups| {
             state.check_writer(writer)?;
-            let policy = state.config.cleanup_policy;
+            let is_only_compacted = state.config.cleanup_policy == highwater_types::CleanupPolicy::Compact;
             let start = state.log_start();
             let term = state.tier_term(self.tp);
             let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
-            if writer == Writer::Clients && !policy.deletes() && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
+            if writer == Writer::Clients && is_only_compacted && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
                 return Err(PartitionError::OnlyCompacted);
             }
             let end = leader.high_watermark();

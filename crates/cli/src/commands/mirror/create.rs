@@ -5,7 +5,7 @@ use highwater_client::{MirrorPlan, NewMirror, PlannedMirrorTopic};
 use highwater_types::words::count;
 
 use super::wait::wait_for_new_mirror;
-use super::{RateLimit, join_lines, join_sections, list_names, parse_rate_limit};
+use super::{RateLimit, describe_losses, join_lines, join_sections, parse_rate_limit, some_of};
 use crate::args::ConnectArgs;
 use crate::failure::Outcome;
 use crate::output::{OutputArgs, OutputFormat, format_bytes, format_table, format_thousands, print_line};
@@ -21,13 +21,16 @@ use crate::output::{OutputArgs, OutputFormat, format_bytes, format_table, format
 #[command(after_help = "Examples:
   highwater mirror create old --dry-run               # what a move would copy, and what it would not
   highwater mirror create old --wait
-  highwater mirror create old --topics 'orders.*' --groups 'billing.*' --max-rate 50MiB")]
+  highwater mirror create old --exclude 'debug-.*' --max-rate 50MiB")]
 pub struct Create {
     /// Mirror name, which is also that of the source's file.
     name: String,
     /// Regular expression for whole topic names. [default: all but internal topics]
     #[arg(long, value_name = "REGEX")]
     topics: Option<String>,
+    /// Regular expression for the topics that you leave out on purpose.
+    #[arg(long, value_name = "REGEX")]
+    exclude: Option<String>,
     /// Regular expression for whole names of groups and queues. [default: all]
     #[arg(long, value_name = "REGEX")]
     groups: Option<String>,
@@ -57,6 +60,7 @@ impl Create {
         let name = &self.name;
         let mirror = NewMirror::new(name)
             .topics(self.topics.unwrap_or_default())
+            .exclude(self.exclude.unwrap_or_default())
             .groups(self.groups.unwrap_or_default())
             .replication_factor(self.replication_factor.unwrap_or(0))
             .bytes_per_second_max(self.max_rate.0)
@@ -87,7 +91,7 @@ pub(super) fn format_plan(plan: &MirrorPlan) -> String {
             format_thousands(topic.partitions.into()),
             format_thousands(topic.offsets),
             topic.bytes.map_or_else(|| "-".to_owned(), format_bytes),
-            topic.cleanup_policy.clone(),
+            if topic.cleanup_policy.is_empty() { "none".to_owned() } else { topic.cleanup_policy.clone() },
         ]
     };
     let partitions: u64 = plan.topics.iter().map(|topic| u64::from(topic.partitions)).sum();
@@ -97,12 +101,13 @@ pub(super) fn format_plan(plan: &MirrorPlan) -> String {
     let groups = if plan.groups.is_empty() {
         "no group has offsets in these topics".to_owned()
     } else {
-        format!("with the offsets of {}", list_names("group", &plan.groups))
+        format!("with the offsets of {}", some_of("group", &plan.groups))
     };
     join_sections([
         join_lines([format!("source: cluster {}, {}", plan.source_cluster_id, count(plan.source_brokers, "broker"))]),
         format_table(&["topic", "#partitions", "#offsets", "#size", "cleanup policy"], plan.topics.iter().map(row)),
         join_lines([total, groups]),
         join_lines(plan.warnings.iter().map(|warning| format!("warning: {warning}"))),
+        join_lines(describe_losses("would be lost", &plan.losses)),
     ])
 }

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{CutOverOptions, MirrorGroupState, MirrorStatus, MirrorTopicState, MirrorTopicStatus};
+use highwater_client::{
+    CutOverOptions, MirrorGroupState, MirrorLoss, MirrorStatus, MirrorStep, MirrorTopicState, MirrorTopicStatus,
+};
 use highwater_types::words::count;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::status::{FENCE, format_partitions};
-use super::{join_lines, list_names, select_topics, wait_unless_interrupted};
+use super::{describe_losses, join_lines, select_topics, some_of, wait_unless_interrupted};
 use crate::args::{ConfirmArgs, ConnectArgs, parse_seconds};
 use crate::completion;
 use crate::failure::Outcome;
 use crate::output::{OutputArgs, print_message};
+use crate::prompt;
 
 const NOTHING_PROMOTED: &str = "the topics are promoted already";
 
@@ -40,6 +43,9 @@ pub struct CutOver {
     /// Cut over even if the source got records in the last 10 s.
     #[arg(long)]
     force: bool,
+    /// Cut over despite the losses that the mirror reports, such as topics that an application needs and that are left out.
+    #[arg(long)]
+    accept_loss: bool,
     /// Time after which the cut-over fails, and the topics follow the source again. At most 1h.
     #[arg(long, default_value = "60s", value_parser = parse_seconds, value_name = "TIME")]
     give_up_after: Duration,
@@ -53,6 +59,7 @@ pub struct CutOver {
 ///
 /// The source is not called, so it is not fenced. Records that were not copied yet are lost, and open transactions are
 /// aborted. Without topic names, the mirror copies nothing any more, and the members of all groups are admitted.
+/// If the mirror knows of a loss, the command lists it, and needs a confirmation or --yes.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater mirror fail-over old                      # the source is lost
@@ -80,6 +87,7 @@ impl CutOver {
             .topics(self.topics.clone())
             .skip_fence(self.no_fence)
             .force(self.force)
+            .accept_loss(self.accept_loss)
             .timeout(Some(self.give_up_after));
         let began = Instant::now();
         let cut_over = async { Ok(admin.cut_over_mirror(&self.name, options).await?) };
@@ -101,15 +109,20 @@ impl FailOver {
         let shown = admin.describe_mirror(name).await?;
         let mut promoted = select_topics(&shown, &self.topics)?;
         promoted.retain(|topic| !is_promoted(topic));
-        if !promoted.is_empty() {
-            print_message(format_loss(&promoted));
+        let losses = shown.losses_of(MirrorStep::FailOver, &self.topics);
+        if !promoted.is_empty() || !losses.is_empty() {
+            print_message(format_loss(&promoted, &losses));
         }
         let effect = format!(
-            "This promotes {} of mirror {name}, and loses the records that were not copied.",
+            "This promotes {} of mirror {name}, and loses all that was not copied.",
             count(promoted.len(), "topic")
         );
-        self.confirm.ask(&self.connect, &effect)?;
-        let before = admin.fail_over_mirror(name, &self.topics).await?;
+        if losses.is_empty() {
+            self.confirm.ask(&self.connect, &effect)?;
+        } else if !self.confirm.yes {
+            prompt::confirm(&effect)?;
+        }
+        let before = admin.fail_over_mirror(name, &self.topics, self.confirm.yes || !losses.is_empty()).await?;
         let promoted = names(&promoted);
         let document = json!({"promoted": promoted, "status_before": before});
         self.output.print(&document, |_| format_fail_over(name, &promoted, self.topics.is_empty()))
@@ -134,18 +147,18 @@ pub(super) fn format_cut_over(
     let mut lines = vec![if promoted.is_empty() {
         NOTHING_PROMOTED.to_owned()
     } else {
-        let topics = list_names("topic", &names(promoted));
+        let topics = some_of("topic", &names(promoted));
         format!("promoted {topics} in {:.1} s; producers can write here now", elapsed.as_secs_f64())
     }];
     let (fenced, unfenced): (Vec<_>, Vec<_>) = promoted.iter().copied().partition(|topic| topic.is_fenced);
     if !fenced.is_empty() {
-        let topics = list_names("topic", &names(&fenced));
+        let topics = some_of("topic", &names(&fenced));
         lines.push(format!(
             "the source is fenced for {topics}: the ACL `{FENCE}` stays there, and does not stop super users"
         ));
     }
     if !unfenced.is_empty() {
-        let topics = list_names("topic", &names(&unfenced));
+        let topics = some_of("topic", &names(&unfenced));
         lines.push(if skips_fence {
             format!("the source is not fenced for {topics}: records that are written there from now on never get here")
         } else {
@@ -156,12 +169,12 @@ pub(super) fn format_cut_over(
     let unmoved = mirror.groups.iter().filter(|group| group.state != MirrorGroupState::Moved);
     let unmoved: Vec<&str> = unmoved.map(|group| group.group.as_str()).collect();
     if !unpromoted.is_empty() {
-        lines.push(format!("yet to be promoted: {}", list_names("topic", &names(&unpromoted))));
+        lines.push(format!("yet to be promoted: {}", some_of("topic", &names(&unpromoted))));
     }
     if !unmoved.is_empty() {
         lines.push(format!(
             "yet to move: {}; restart the consumers with this cluster's address",
-            list_names("group", &unmoved)
+            some_of("group", &unmoved)
         ));
     }
     let name = &mirror.name;
@@ -174,34 +187,26 @@ pub(super) fn format_cut_over(
 }
 
 /// Says what a fail-over of these topics loses.
-pub(super) fn format_loss(topics: &[&MirrorTopicStatus]) -> String {
+pub(super) fn format_loss(topics: &[&MirrorTopicStatus], losses: &[MirrorLoss]) -> String {
     // A partition with a lag may lack records that its leader has not heard of.
     let table = format_partitions(topics.iter().copied(), |partition| {
         partition.offsets_behind() != Some(0) || partition.behind.is_some_and(|lag| !lag.is_zero())
     });
-    let partitions = || topics.iter().flat_map(|topic| &topic.partitions);
-    let behind = partitions().filter_map(|partition| partition.offsets_behind()).fold(0, u64::saturating_add);
-    let unknown = match partitions().filter(|partition| partition.offsets_behind().is_none()).count() {
-        0 => String::new(),
-        number => format!(" (not known for {})", count(number, "partition")),
-    };
     let lines = [
-        format!(
-            "lost: {} that the source had when it last responded{unknown}, and all that it got later",
-            count(behind, "offset")
-        ),
+        "would be lost: all records that the source gets from now on".to_owned(),
         "groups repeat the records since the last copy of their offsets, and open transactions are aborted".to_owned(),
         "a fail-over can't fence the source: make sure that no producer writes there if it comes back".to_owned(),
     ];
     let table = (!table.is_empty()).then_some(table);
-    table.into_iter().chain(lines).collect::<Vec<_>>().join("\n")
+    let lines = join_lines(describe_losses("would be lost", losses).chain(lines));
+    table.into_iter().chain([lines]).collect::<Vec<_>>().join("\n")
 }
 
 fn format_fail_over(mirror: &str, promoted: &[&str], is_whole_mirror: bool) -> String {
     let mut lines = vec![if promoted.is_empty() {
         NOTHING_PROMOTED.to_owned()
     } else {
-        format!("promoted {}; producers can write here now", list_names("topic", promoted))
+        format!("promoted {}; producers can write here now", some_of("topic", promoted))
     }];
     if is_whole_mirror {
         lines

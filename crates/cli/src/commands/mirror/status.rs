@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{
-    MirrorGroupStatus, MirrorPartitionStatus, MirrorStatus, MirrorTopicState, MirrorTopicStatus, Offset,
+    MirrorGroupStatus, MirrorLossKind, MirrorPartitionStatus, MirrorStatus, MirrorTopicState, MirrorTopicStatus, Offset,
 };
-use highwater_types::words::count;
 
 use super::wait::wait_until_caught_up;
-use super::{RateLimit, join_lines, join_sections, list_names};
+use super::{RateLimit, describe_losses, join_lines, join_sections, some_of};
 use crate::args::ConnectArgs;
 use crate::completion;
 use crate::failure::Outcome;
@@ -67,10 +66,11 @@ impl Status {
 }
 
 pub(super) fn format_status(mirror: &MirrorStatus, lists_partitions: bool) -> String {
+    let except = if mirror.exclude_pattern.is_empty() { "" } else { &format!(", except {}", mirror.exclude_pattern) };
     let facts = format_facts(&[
         ("mirror", format!("{}{}", mirror.name, if mirror.is_failed_over { " (failed over)" } else { "" })),
         ("source", mirror.source_cluster_id.clone()),
-        ("topics", mirror.topic_pattern.clone()),
+        ("topics", format!("{}{except}", mirror.topic_pattern)),
         ("groups", mirror.group_pattern.clone()),
         ("rate", format_rate(mirror.bytes_per_second as f64)),
         ("rate limit", RateLimit(mirror.bytes_per_second_max).to_string()),
@@ -172,15 +172,15 @@ fn notes(mirror: &MirrorStatus) -> Vec<String> {
         lines.extend(
             topic.cut_over_failure.iter().map(|why| format!("topic {name}: the last cut-over has failed: {why}")),
         );
-        if let Some(lost) = topic.offsets_behind().filter(|lost| *lost > 0 && topic.state == MirrorTopicState::Promoted)
-        {
-            lines.push(format!("topic {name}: the source has {} that this cluster does not", count(lost, "offset")));
-        }
     }
+    // The tables and the lines above show the other kinds.
+    let mut losses = mirror.losses.clone();
+    losses.retain(|loss| matches!(loss.kind, MirrorLossKind::ApplicationState | MirrorLossKind::RecordsLeftAtSource));
+    lines.extend(describe_losses("would be lost", &losses));
     let fenced: Vec<&str> =
         mirror.topics.iter().filter(|topic| topic.is_fenced).map(|topic| topic.topic.as_str()).collect();
     if !fenced.is_empty() {
-        lines.push(format!("the source is fenced ({FENCE}) for {}", list_names("topic", &fenced)));
+        lines.push(format!("the source is fenced ({FENCE}) for {}", some_of("topic", &fenced)));
     }
     lines
 }

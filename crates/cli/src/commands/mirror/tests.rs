@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use highwater_client::{
-    Acl, CLUSTER_NAME, MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorPlan, MirrorTopicState,
-    MirrorVerification, Offset, Operation, PartitionId, PatternType, Permission, PlannedMirrorTopic, Principal,
-    ResourceType,
+    Acl, CLUSTER_NAME, MirrorGroupState, MirrorGroupStatus, MirrorLossKind, MirrorPartitionStatus, MirrorPlan,
+    MirrorTopicState, MirrorVerification, Offset, Operation, PartitionId, PatternType, Permission, PlannedMirrorTopic,
+    Principal, ResourceType,
 };
 
 use super::acls::AclPlan;
@@ -38,6 +38,10 @@ fn mirror(topics: Vec<MirrorTopicStatus>) -> MirrorStatus {
 
 fn group(state: MirrorGroupState) -> MirrorGroupStatus {
     MirrorGroupStatus { group: "billing".to_owned(), state, has_source_members: true, reason: None }
+}
+
+fn loss(kind: MirrorLossKind, description: &str) -> MirrorLoss {
+    MirrorLoss { kind, topics: Vec::new(), description: description.to_owned() }
 }
 
 /// Asserts that a text has each of these lines. The widths of columns and colours do not count.
@@ -74,6 +78,7 @@ fn a_plan_has_totals_and_can_not_send_commands_to_the_terminal() {
         topics: vec![topic],
         groups: vec!["billing".to_owned(), "shipping".to_owned()],
         warnings: vec!["a\x07".to_owned()],
+        losses: vec![loss(MirrorLossKind::ApplicationState, "the state")],
     };
     let expected = [
         "source: cluster abc, 3 brokers",
@@ -81,6 +86,7 @@ fn a_plan_has_totals_and_can_not_send_commands_to_the_terminal() {
         "total: 1 topic, 6 partitions, 2.0 KiB per replica",
         "with the offsets of groups billing and shipping",
         "warning: a\u{fffd}",
+        "would be lost: the state",
     ];
     assert_lines(&format_plan(&plan), &expected);
 }
@@ -93,8 +99,11 @@ fn the_status_says_what_is_missing_and_what_to_do() {
         ..topic("s", MirrorTopicState::Stopped, 2000, None)
     };
     let promoted = MirrorTopicStatus { is_fenced: true, ..topic("p", MirrorTopicState::Promoted, 2998, None) };
-    let status =
-        MirrorStatus { groups: vec![group(MirrorGroupState::Waiting)], ..mirror(vec![written, stopped, promoted]) };
+    let status = MirrorStatus {
+        groups: vec![group(MirrorGroupState::Waiting)],
+        losses: vec![loss(MirrorLossKind::RecordsLeftAtSource, "2 offsets")],
+        ..mirror(vec![written, stopped, promoted])
+    };
     let expected = [
         "orders following 99% 1 0.2 s 3 s ago",
         "s stopped 50% 1,000 - -",
@@ -103,7 +112,7 @@ fn the_status_says_what_is_missing_and_what_to_do() {
         "topic s is stopped: it differs",
         "to keep its records and promote it: highwater mirror fail-over old s",
         "to delete them and copy it again: highwater mirror restart old s",
-        "topic p: the source has 2 offsets that this cluster does not",
+        "would be lost: 2 offsets",
         "the source is fenced (Deny User:* Write) for topic p",
     ];
     assert_lines(&format_status(&status, true), &expected);
@@ -148,8 +157,9 @@ fn a_cut_over_names_the_fence_and_the_next_step() {
 #[test]
 fn a_fail_over_lists_only_the_partitions_that_may_lack_records() {
     let current = topic("current", MirrorTopicState::Following, 3000, Some(0));
-    let text = format_loss(&[&current, &following(2990, 0), &following(3000, 30_000)]);
-    let lost = "lost: 10 offsets that the source had when it last responded, and all that it got later";
+    let losses = [loss(MirrorLossKind::RecordsNotCopied, "10 offsets")];
+    let text = format_loss(&[&current, &following(2990, 0), &following(3000, 30_000)], &losses);
+    let lost = "would be lost: 10 offsets";
     assert_lines(&text, &["orders 0 1000 3000 2990 10 0.0 s", "orders 0 1000 3000 3000 0 30 s", lost]);
     assert!(!text.contains("current"), "{text}");
 }

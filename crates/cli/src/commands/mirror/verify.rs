@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use futures::{StreamExt as _, stream};
-use highwater_client::{MirrorVerification, PartitionId};
+use highwater_client::{MirrorStep, MirrorVerification, PartitionId};
 use highwater_types::words::count;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -21,8 +21,9 @@ const CONCURRENT_PARTITIONS: usize = 4;
 
 /// Compare the records of mirrored topics, and the offsets of all mirrored groups, with the source's.
 ///
-/// The brokers read each partition on both sides, as a consumer with read_committed does. Offsets that are not copied yet
-/// or belong to open transactions are skipped. The exit code is 4 if there is a difference.
+/// The brokers read each partition on both sides, as a consumer with read_committed does. They keep the mirror's
+/// rate limit. Records that arrive during the comparison or belong to open transactions are skipped. The exit code is 4
+/// if there is a difference, if older records are not copied yet, or if a cut-over would lose something else.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater mirror verify old
@@ -54,6 +55,8 @@ pub(super) struct VerificationOut {
     pub differences: BTreeMap<String, DifferenceOut>,
     /// `None`: the groups could not be compared.
     pub groups: Option<MirrorVerification>,
+    /// What the mirror lacks besides these differences.
+    pub losses: Vec<String>,
     /// The number of comparisons that have no result.
     pub failures: usize,
 }
@@ -99,10 +102,8 @@ impl Verify {
         }
         out.elapsed_ms = began.elapsed().as_millis() as u64;
         out.groups = admin.verify_mirror_groups(name).await.map_err(|error| failures.push(error.into())).ok();
-        if self.topics.is_empty() {
-            // Topics that are missing here are among them.
-            failures.extend(mirror.problems.iter().map(|problem| Failure::verification(problem.clone())));
-        }
+        let losses = admin.describe_mirror(name).await?.losses_of(MirrorStep::Verify, &self.topics);
+        out.losses = losses.into_iter().map(|loss| loss.description).collect();
         out.failures = failures.len();
         drop(progress);
 
@@ -132,7 +133,7 @@ impl VerificationOut {
     }
 
     fn has_difference(&self) -> bool {
-        !self.differences.is_empty() || self.group_difference().is_some()
+        !self.differences.is_empty() || self.group_difference().is_some() || !self.losses.is_empty()
     }
 
     pub fn format(&self) -> String {
@@ -155,6 +156,7 @@ impl VerificationOut {
             lines.push(format!("difference in {topic}-{partition}: {difference}"));
         }
         lines.extend(self.group_difference().map(|difference| format!("difference in groups: {difference}")));
+        lines.extend(self.losses.iter().map(|loss| format!("would be lost: {loss}")));
         if self.failures > 0 {
             lines.push(format!("incomplete: {} failed", count(self.failures, "comparison")));
         } else if !self.has_difference() {

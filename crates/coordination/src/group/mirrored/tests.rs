@@ -146,3 +146,25 @@ fn a_late_deletion_keeps_an_offset_that_was_committed_since_it_was_planned() {
     assert_eq!(world.ask(current), Ok(Response::Deleted));
     assert!(world.mirrored(topic(7, true)).is_empty());
 }
+
+#[test]
+fn m3_a_copy_is_deleted_with_its_original_but_an_offset_of_the_groups_own_stays() {
+    let mut world = World::new();
+    let topic = topic(7, false);
+    world.copy(copy_of(topic, &[40, 50]));
+    world.commit_here(45);
+    world.copy(OffsetsCopy { deleted: [tp(1, 0), tp(1, 1)].into(), ..OffsetsCopy::default() });
+    world.load();
+    assert_eq!(world.mirrored(topic), [(45, Some(true))]);
+}
+
+#[test]
+fn m3_an_adopted_offset_follows_a_rewind_once_the_source_has_had_the_same() {
+    let mut world = World::new();
+    let topic = topic(7, true);
+    world.commit_here(40);
+    for (at_source, here) in [(30, 40), (40, 40), (10, 10)] {
+        world.copy(copy_of(topic, &[at_source]));
+        assert_eq!(world.mirrored(topic)[0].0, here);
+    }
+}

@@ -2,6 +2,8 @@
 //!
 //! A step that does not succeed within [`PATIENCE`] is a violation of liveness, and ends the run.
 
+mod operator;
+
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -117,10 +119,11 @@ impl Scenario {
         self.event_log.add("the mirror is created");
         let following = self.rng.millis(FOLLOWING_MS);
         self.faults.inject_random(Scope::Both, following);
-        tokio::join!(self.end_local_transaction(following), sleep(following)).0?;
+        tokio::join!(self.end_local_transaction(following), self.administer(following)).0?;
         match (ending, members) {
             (Ending::CutOver, Some(members)) => Box::pin(self.end_by_cut_over(writers, members)).await,
             (Ending::FailOver, Some(members)) => Box::pin(self.end_by_fail_over(writers, members)).await,
+            (Ending::Standby, _) => Box::pin(self.stay_standby(writers)).await,
             _ => Box::pin(self.end_by_divergence(writers, ending)).await,
         }
     }
@@ -192,7 +195,7 @@ impl Scenario {
         let members = [first, self.start_member(Origin::Target, 1)];
         sleep(self.rng.millis(0..1_000)).await;
         let admin = self.target.admin();
-        retry(PATIENCE, || admin.fail_over_mirror(MIRROR, &[])).await?;
+        retry(PATIENCE, || admin.fail_over_mirror(MIRROR, &[], true)).await?;
         self.event_log.add("the fail-over is complete");
         let writers = self.start_writers(Origin::Target);
         self.wait_for_writes(Origin::Target).await?;
