@@ -104,6 +104,18 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
     let source_start = source.offset(&at, Boundary::LogStart).await?;
     let source_stable = source.offset(&at, Boundary::LastStable).await?;
     let source_end = source.offset(&at, Boundary::LogEnd).await?;
+    let first_missing = copied_to.max(source_start);
+    let missing = (first_missing < awaited && cut.is_none()).then(|| {
+        format!("the source has the offsets {first_missing} to {}, which are not copied yet", awaited.plus(-1))
+    });
+    if is_copied && missing.is_some() {
+        // A comparison would only slow the copy down.
+        return Ok(Outcome {
+            skipped: source_end.distance_from(source_start),
+            difference: missing,
+            ..Outcome::default()
+        });
+    }
     let start = local_start.max(source_start);
     let end = local_end.min(source_stable);
     let mut reader = SourceReader { mirror, connection: source.open(at.leader).await?, at, is_compacted, bytes: 0 };
@@ -130,15 +142,12 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
         from = batches.last().map_or(local_stable, |last| last.header().next_offset().max(from.next()));
         comparison.add_later(batches, aborted);
     }
-    let (compared, mut difference) = comparison.finish();
+    let (compared, difference) = comparison.finish();
+    let mut difference = difference.or(missing);
     if source_end < local_end && cut.is_none() {
         difference.get_or_insert(format!(
             "the source's log ends at offset {source_end}, and this one goes on to {local_end}"
         ));
-    }
-    if copied_to.max(source_start) < awaited && cut.is_none() {
-        let missing = format!("the offsets {} to {}", copied_to.max(source_start), awaited.plus(-1));
-        difference.get_or_insert(format!("the source has {missing}, which are not copied yet"));
     }
     if let Some(cut) = cut.filter(|cut| *cut < source_end) {
         difference.get_or_insert(format!(

@@ -180,7 +180,7 @@ fn notes(mirror: &MirrorStatus) -> Vec<String> {
     let fenced: Vec<&str> =
         mirror.topics.iter().filter(|topic| topic.is_fenced).map(|topic| topic.topic.as_str()).collect();
     if !fenced.is_empty() {
-        lines.push(format!("the source is fenced ({FENCE}) for {}", some_of("topic", &fenced)));
+        lines.push(format!("the cut-over has fenced the source ({FENCE}) for {}", some_of("topic", &fenced)));
     }
     lines
 }

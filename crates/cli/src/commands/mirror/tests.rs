@@ -113,7 +113,7 @@ fn the_status_says_what_is_missing_and_what_to_do() {
         "to keep its records and promote it: highwater mirror fail-over old s",
         "to delete them and copy it again: highwater mirror restart old s",
         "would be lost: 2 offsets",
-        "the source is fenced (Deny User:* Write) for topic p",
+        "the cut-over has fenced the source (Deny User:* Write) for topic p",
     ];
     assert_lines(&format_status(&status, true), &expected);
     assert!(check_none_stopped(&[status]).is_err());

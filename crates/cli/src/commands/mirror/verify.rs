@@ -14,7 +14,7 @@ use super::{join_lines, select_topics};
 use crate::args::ConnectArgs;
 use crate::completion;
 use crate::failure::{Failure, Outcome};
-use crate::output::{OutputArgs, format_bytes, format_rate};
+use crate::output::{OutputArgs, OutputFormat, format_bytes, format_rate};
 
 /// The number of partitions that are compared concurrently.
 const CONCURRENT_PARTITIONS: usize = 4;
@@ -89,11 +89,10 @@ impl Verify {
         let mut progress = Progress::new();
         loop {
             let done = out.partitions + failures.len() as u64;
-            progress.show(
-                done,
-                total,
-                format!("{done} of {} compared, {}", count(total, "partition"), format_bytes(out.bytes)),
-            );
+            if self.output.output == OutputFormat::Table {
+                let text = format!("{done} of {} compared, {}", count(total, "partition"), format_bytes(out.bytes));
+                progress.show(done, total, text);
+            }
             match results.next().await {
                 Some((topic, partition, Ok(verification))) => out.add(topic, partition, verification),
                 Some((_, _, Err(error))) => failures.push(error.into()),
