@@ -119,6 +119,7 @@ fn check_record(
 ) -> Result<TimestampMs, RecordProblem> {
     let layout = RecordLayout::read(cursor)?;
     check_offset(layout.offset_delta, index)?;
+    crate::record::check_header_count(layout.header_count)?;
     layout.headers(cursor.bytes(), |_, _| {})?;
     // The topic's rules are checked last, so that a record which breaks one is known to be well formed.
     check_rules_of_record(header, layout.timestamp_delta, layout.key.is_some(), limits)

@@ -110,6 +110,8 @@ pub enum RecordProblem {
     TimestampNotAllowed { found: TimestampMs, min: TimestampMs, max: TimestampMs },
     #[error("it states {found} headers, which is not valid")]
     HeaderCount { found: i64 },
+    #[error("it has {found} headers, and the limit is {}", crate::HEADERS_MAX)]
+    TooManyHeaders { found: u32 },
     #[error("it has no key, and the topic is compacted (cleanup.policy): give it one, or use another topic")]
     NoKey,
     #[error("it is not a valid control record: {0}")]

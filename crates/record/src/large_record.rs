@@ -113,6 +113,7 @@ impl LargeRecordCheck {
                 // A header has at least two bytes.
                 let headers = u32::try_from(count).ok().filter(|&n| n as usize <= left / 2);
                 self.headers_left = headers.ok_or(RecordProblem::HeaderCount { found: count.into() })?;
+                crate::record::check_header_count(self.headers_left)?;
                 NextField::HeaderName
             }
             NextField::HeaderName => {

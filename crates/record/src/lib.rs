@@ -36,5 +36,5 @@ pub use error::{BatchError, RecordProblem, RejectedRecords};
 pub use header::{Attributes, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC};
 pub use indexed::{IndexedBatch, IndexedRecord};
 pub use murmur::{murmur2, partition_for_key};
-pub use record::{Header, Record, Records};
+pub use record::{HEADERS_MAX, Header, Record, Records};
 pub use validate::{ProduceLimits, Step, Validation, validate_produce};

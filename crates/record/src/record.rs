@@ -1,7 +1,7 @@
 //! Reads the records of a batch.
 //!
-//! **Invariant**: keys, values and headers are slices of the batch. No record can make the reader allocate more
-//! memory than is in proportion to the record's own bytes.
+//! **Invariant**: keys, values and headers are slices of the batch. Only the list of a record's headers is allocated, and
+//! [`HEADERS_MAX`] limits that.
 
 use std::ops::Range;
 
@@ -10,6 +10,16 @@ use highwater_types::{Offset, TimestampMs, TimestampType};
 
 use crate::varint::Cursor;
 use crate::{BatchError, BatchHeader, RecordProblem};
+
+/// The most headers of a record. An empty header takes 2 bytes in a batch, far less if that is compressed, and 64 in a
+/// [`Record`]. Producers can't exceed the limit, and [`Records`] fails at a mirrored record that does.
+pub const HEADERS_MAX: u32 = 1 << 16;
+
+/// Fails if a record has too many headers.
+#[inline]
+pub(crate) fn check_header_count(found: u32) -> Result<(), RecordProblem> {
+    if found <= HEADERS_MAX { Ok(()) } else { Err(RecordProblem::TooManyHeaders { found }) }
+}
 
 /// A record. Its key, value and headers are slices of the batch, or of the buffer into which the batch was
 /// decompressed. They keep all of that buffer in memory.
@@ -119,12 +129,19 @@ pub struct Records {
     position: usize,
     index: u32,
     left: u32,
+    has_headers: bool,
 }
 
 impl Records {
     pub(crate) fn new(header: BatchHeader, body: Bytes) -> Self {
         // The parsed header guarantees that the record count is not negative.
-        Self { header, body, position: 0, index: 0, left: header.record_count as u32 }
+        Self { header, body, position: 0, index: 0, left: header.record_count as u32, has_headers: true }
+    }
+
+    /// Leaves the headers of all records empty. This allocates nothing, and works with any number of headers.
+    #[must_use]
+    pub fn without_headers(self) -> Self {
+        Self { has_headers: false, ..self }
     }
 
     fn read(&mut self) -> Result<Record, RecordProblem> {
@@ -137,9 +154,14 @@ impl Records {
         }
         let timestamp = timestamp(&self.header, layout.timestamp_delta).ok_or(RecordProblem::Timestamp)?;
         let slice = |range: Range<usize>| self.body.slice(range);
-        let mut headers = Vec::with_capacity(layout.header_count.min(8) as usize);
-        layout
-            .headers(&self.body, |name, value| headers.push(Header { name: slice(name), value: value.map(slice) }))?;
+        let mut headers = Vec::new();
+        if self.has_headers {
+            check_header_count(layout.header_count)?;
+            headers.reserve(layout.header_count as usize);
+        }
+        layout.headers(&self.body, |name, value| {
+            headers.extend(self.has_headers.then(|| Header { name: slice(name), value: value.map(slice) }));
+        })?;
         let record = Record {
             offset: self.header.base_offset.plus(delta.into()),
             timestamp,

@@ -57,6 +57,30 @@ fn rejected(bytes: Vec<u8>, code: ErrorCode, says: &str) -> BatchError {
 }
 
 #[test]
+fn too_many_headers_are_rejected_and_a_stored_record_with_them_is_read_without_them() {
+    let limits = ProduceLimits {
+        batch_bytes_max: 1 << 20,
+        record_bytes_max: 1 << 20,
+        decompressed_bytes_max: 1 << 20,
+        ..LIMITS
+    };
+    for compression in [Compression::None, Compression::Zstd] {
+        let with_headers = |count: u32| {
+            let mut builder = BatchBuilder::new(compression, None);
+            builder.append(TimestampMs::new(1), Some(b"k"), None, &vec![("", None); count as usize]).unwrap();
+            builder.build().unwrap()
+        };
+        validate_produce(with_headers(HEADERS_MAX), &limits).unwrap();
+        let too_many = with_headers(HEADERS_MAX + 1);
+        let error = validate_produce(too_many.clone(), &limits).unwrap_err();
+        assert!(error.to_string().contains("65537 headers, and the limit is 65536"), "{error}");
+        let records = Batch::from_bytes(too_many).unwrap().records(1 << 20).unwrap();
+        assert!(records.clone().next().unwrap().is_err());
+        assert_eq!(records.without_headers().next().unwrap().unwrap().key.unwrap(), "k");
+    }
+}
+
+#[test]
 fn empty_and_cut_input_is_rejected() {
     rejected(vec![], ErrorCode::InvalidRequest, "no record batch");
     let good = batch(Compression::None, &[b"one", b"two"]);

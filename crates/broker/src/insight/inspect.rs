@@ -112,7 +112,7 @@ fn most_frequent_key(batches: &[Batch], shows_key: bool) -> Option<HotKey> {
     let mut records: Vec<Record> = Vec::new();
     for batch in batches.iter().filter(|batch| !batch.header().attributes.is_control()) {
         let Ok(of_batch) = batch.records(bytes_left) else { break };
-        for record in of_batch.map_while(Result::ok).take(SAMPLE_RECORDS - records.len()) {
+        for record in of_batch.without_headers().map_while(Result::ok).take(SAMPLE_RECORDS - records.len()) {
             bytes_left =
                 bytes_left.saturating_sub([&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum());
             records.push(record);

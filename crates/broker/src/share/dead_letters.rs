@@ -96,7 +96,9 @@ impl LedSharePartition {
             let offsets = letters.iter().map(|letter| letter.offset);
             let add_copy = |offset, span: Option<&Span>| {
                 let cut = span.and_then(|span| Some(span.batch.as_ref()?.cut(&[offset])));
-                add(cut.and_then(|cut| Batch::from_bytes(cut).ok()?.records(limit_bytes).ok()?.next()?.ok()))
+                let original = cut.and_then(|cut| Batch::from_bytes(cut).ok()?.records(limit_bytes).ok()?.next()?.ok());
+                // A dead letter adds headers, and must stay within the limit.
+                add(original.filter(|original| original.headers.len() <= highwater_record::HEADERS_MAX as usize / 2))
             };
             self.read_each(offsets, IsolationLevel::ReadUncommitted, add_copy).await
         } else {

@@ -74,7 +74,7 @@ impl PassRules {
         if !keys.has_room(header.record_count as usize) {
             return Ok(false);
         }
-        for record in batch.records(DECOMPRESSED_BYTES_MAX)? {
+        for record in batch.records(DECOMPRESSED_BYTES_MAX)?.without_headers() {
             let record = record?;
             if let Some(key) = &record.key {
                 keys.note(key, record.offset);
@@ -199,7 +199,7 @@ impl<'a> BatchFilter<'a> {
         let mut keep = Vec::with_capacity(header.record_count.min(1 << 16) as usize);
         let mut count = 0;
         let mut tombstones = 0;
-        for record in unpacked.records() {
+        for record in unpacked.records().without_headers() {
             let record = record?;
             let kept = stays(&record);
             keep.push(kept);

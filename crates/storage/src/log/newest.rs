@@ -149,7 +149,10 @@ fn newest_by_scan(
 
 fn newest_in_batch(bytes: Bytes, first: Offset, below: Offset) -> Option<TimestampFound> {
     let records = Batch::from_bytes(bytes).and_then(|batch| batch.records(DECOMPRESSED_BYTES_MAX)).ok()?;
-    let visible = records.map_while(Result::ok).filter(|record| record.offset >= first && record.offset < below);
+    let visible = records
+        .without_headers()
+        .map_while(Result::ok)
+        .filter(|record| record.offset >= first && record.offset < below);
     visible
         .map(|record| TimestampFound { offset: record.offset, timestamp: record.timestamp })
         .fold(None, |best, one| newer_of(best, Some(one)))

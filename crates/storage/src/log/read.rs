@@ -396,6 +396,7 @@ pub fn find_in_batch(
     }
     let records = Batch::from_bytes(bytes).and_then(|batch| batch.records(DECOMPRESSED_BYTES_MAX)).ok()?;
     records
+        .without_headers()
         .map_while(Result::ok)
         .find(|record| record.offset >= first && record.timestamp >= timestamp)
         .map(|record| TimestampFound { offset: record.offset, timestamp: record.timestamp })

@@ -237,7 +237,7 @@ pub(crate) fn marker_of(batch: &Batch) -> Option<EndTransactionMarker> {
         return None;
     }
     // A marker is one small record, and never compressed.
-    let record = batch.records(0).ok()?.next()?.ok()?;
+    let record = batch.records(0).ok()?.without_headers().next()?.ok()?;
     EndTransactionMarker::parse(&record).ok().flatten()
 }
 
