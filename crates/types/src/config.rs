@@ -53,6 +53,16 @@ pub enum TimestampType {
     LogAppendTime,
 }
 
+/// Fails if a new value for a topic config is too long. Values are stored as they are given, and every node gets them.
+/// Lists of replicas have Kafka's limit. A number may have any number of leading zeros, so its range is no limit.
+pub fn check_config_length(key: &str, value: &str) -> Result<(), String> {
+    let bytes_max = if key.ends_with(".throttled.replicas") { i16::MAX as usize } else { 100 };
+    if value.len() <= bytes_max {
+        return Ok(());
+    }
+    Err(format!("the value of {key:.100} has {} bytes, and the limit is {bytes_max}", value.len()))
+}
+
 /// The way in which old records are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum CleanupPolicy {

@@ -39,7 +39,7 @@ pub use config::kafka::{
 };
 pub use config::{
     ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability,
-    TOPIC_CONFIG_KEYS, TierConfig, TimestampType, TopicConfig, UncleanElection,
+    TOPIC_CONFIG_KEYS, TierConfig, TimestampType, TopicConfig, UncleanElection, check_config_length,
 };
 pub use epoch::{
     BrokerEpoch, Generation, GroupEpoch, LeaderEpoch, MemberEpoch, MetadataVersion, PartitionEpoch, ProducerEpoch,

@@ -407,6 +407,10 @@ pub(super) fn check_cluster_partitions(image: &ClusterImage, records: &[Record],
 }
 
 fn check_configs(configs: &BTreeMap<String, String>) -> Result<(), CommandError> {
+    configs
+        .iter()
+        .try_for_each(|(key, value)| highwater_types::check_config_length(key, value))
+        .map_err(invalid_config)?;
     let checked = TopicConfig::from_overrides(configs);
     checked.map(|_| ()).map_err(|error| invalid_config(error.to_string()))
 }

@@ -85,3 +85,15 @@ fn the_log_level_reverts_and_other_configs_do_not() {
     assert_eq!([99, 100].map(|now| configs.log_level(TimestampMs::new(now)).unzip().0), [Some("debug"), None]);
     assert_eq!(configs.lasting(), strings(&[("log.roll.ms", "5")]));
 }
+
+#[test]
+fn a_padded_config_is_rejected_before_it_is_stored() {
+    let mut cluster = Cluster::new(1);
+    let padded = format!("{:0>101}", 1);
+    let replicas = || vec![vec![highwater_types::BrokerId::new(1)]];
+    let created = cluster.create("t", replicas(), &[("retention.ms", &padded)]);
+    assert!(created.unwrap_err().to_string().contains("has 101 bytes, and the limit is 100"));
+    cluster.create("t", replicas(), &[]).unwrap();
+    assert!(cluster.alter(&[("retention.ms", &padded)], 0).is_err());
+    cluster.alter(&[("leader.replication.throttled.replicas", &["0:1"; 1000].join(","))], 0).unwrap();
+}

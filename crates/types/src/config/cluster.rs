@@ -61,6 +61,7 @@ pub fn check_key(key: &str) -> Result<(), String> {
 /// Checks a value, and returns it in the spelling that is stored. The error is a message for the user.
 pub fn normalize(key: &str, value: &str) -> Result<String, String> {
     check_key(key)?;
+    super::check_config_length(key, value)?;
     if let Some((_, of_topic)) = TOPIC_DEFAULTS.iter().find(|(known, _)| *known == key) {
         let info = topic_configs_from_kafka([(*of_topic, value)]).and_then(|_| kafka_topic_config(of_topic));
         return info.map(|info| info.config_type.normalize(value)).map_err(|error| format!("{key}: {error}"));
@@ -120,6 +121,7 @@ mod tests {
             assert_eq!(normalize(key, &default), Ok(default));
             assert!(normalize(key, "nonsense").unwrap_err().contains(key));
         }
+        assert!(normalize("log.roll.ms", &format!("{:0>101}", 1)).unwrap_err().contains("the limit is 100"));
         assert!(check_key("segment.ms").unwrap_err().contains("did you mean log.roll.ms?"));
     }
 }
