@@ -25,6 +25,9 @@ use crate::caller::Caller;
 
 /// The most characters of a name that the log line of a denial shows. Whoever is denied can choose long names.
 const REJECTED_NAME_MAX: usize = 300;
+/// The most bytes of one item in a change, and of the resource or the details in one line.
+const ITEM_BYTES_MAX: usize = 1000;
+const FIELD_BYTES_MAX: usize = 4000;
 /// The limit for rejected requests. The subjects are resources.
 const REJECTIONS: LineLimit = LineLimit { interval: Duration::from_secs(10), subjects_max: 256 };
 /// The limit for failed authentications. The subjects are client addresses.
@@ -161,13 +164,15 @@ impl<'a> AdminChange<'a> {
         }
         let Who { principal, address, listener } = Who::new(self.caller);
         let Description { action, resource, details } = &self.description;
-        let resource = resource.as_str();
-        let details = details.as_deref();
-        tracing::info!(
-            target: "audit",
-            principal, address, listener, resource, details, outcome, reason,
-            "{action}"
-        );
+        let reason = reason.map(shorten_item);
+        let reason = reason.as_deref();
+        for (resource, details) in lines(resource, details.as_deref()) {
+            tracing::info!(
+                target: "audit",
+                principal, address, listener, resource, details, outcome, reason,
+                "{action}"
+            );
+        }
     }
 }
 
@@ -210,8 +215,7 @@ impl Description {
                 });
                 let total = (*partitions != 0).then(|| format!("{partitions} partitions"));
                 let placed = (!assignments.is_empty()).then(|| format!("{} partitions more", assignments.len()));
-                let changes: Vec<String> = configs.chain(lists).chain(total).chain(placed).collect();
-                ("alter topic", name.clone(), changes.join(", "))
+                ("alter topic", name.clone(), list(configs.chain(lists).chain(total).chain(placed), ", ", String::from))
             }
             AdminCommand::ElectLeaders { election, partitions } => {
                 let action = match election {
@@ -297,9 +301,43 @@ fn describe_mirror_command(command: &MirrorCommand, image: &ClusterImage) -> (&'
     }
 }
 
-/// Describes each item, with `separator` between them.
+/// Describes each distinct item once, with `separator` between them. Clients choose how often they repeat an item.
 fn list<T>(items: impl IntoIterator<Item = T>, separator: &str, describe: impl Fn(T) -> String) -> String {
-    items.into_iter().map(describe).collect::<Vec<_>>().join(separator)
+    let mut seen = BTreeSet::new();
+    let described = items.into_iter().map(|item| shorten_item(&describe(item)));
+    described.filter(|item| seen.insert(item.clone())).collect::<Vec<_>>().join(separator)
+}
+
+/// Removes the middle of a long text, so that padding hides neither a key nor the end of its value.
+fn shorten_item(text: &str) -> String {
+    if text.len() <= ITEM_BYTES_MAX {
+        return text.to_owned();
+    }
+    let head = text.floor_char_boundary(ITEM_BYTES_MAX / 2);
+    let tail = text.ceil_char_boundary(text.len() - ITEM_BYTES_MAX / 2);
+    format!("{}[{} bytes]{}", &text[..head], tail - head, &text[tail..])
+}
+
+/// Returns the resource and the details for each line of a change. A long list continues in further lines.
+fn lines<'a>(resource: &'a str, details: Option<&'a str>) -> Vec<(&'a str, Option<&'a str>)> {
+    let parts = |mut rest: &'a str| {
+        let mut parts = Vec::new();
+        while rest.len() > FIELD_BYTES_MAX {
+            let head = &rest[..rest.floor_char_boundary(FIELD_BYTES_MAX)];
+            let end = head.rfind("; ").or_else(|| head.rfind(", ")).map_or(head.len(), |separator| separator + 2);
+            parts.push(&rest[..end]);
+            rest = &rest[end..];
+        }
+        parts.into_iter().chain([rest])
+    };
+    match details {
+        None => parts(resource).map(|part| (part, None)).collect(),
+        // A change with details is about one resource, so only a name that is not valid is this long.
+        Some(details) => {
+            let resource = &resource[..resource.floor_char_boundary(FIELD_BYTES_MAX)];
+            parts(details).map(|part| (resource, Some(part))).collect()
+        }
+    }
 }
 
 /// An election without partitions is for all topics.
@@ -431,6 +469,19 @@ mod tests {
         let described = describe(&AdminCommand::AlterGroupConfigs { group, set, unset, validate_only: false });
         let details = "share.ordering=key, share.isolation.level unset".to_owned();
         assert_eq!(described, Some(("alter group configs", "billing".to_owned(), Some(details))));
+    }
+
+    #[test]
+    fn padding_neither_hides_an_item_nor_makes_a_line_long() {
+        let repeated = std::iter::repeat_n("a".to_owned(), 80_000);
+        let padded = format!("retention.ms={}1", "0".repeat(1 << 20));
+        let distinct = (0..2000).map(|number| format!("topic-{number}"));
+        let text = list(repeated.chain([padded]).chain(distinct), "; ", String::from);
+        let lines = lines(&text, None);
+        assert!(lines.len() < 10 && lines.iter().all(|(resource, _)| resource.len() <= FIELD_BYTES_MAX));
+        let items: Vec<&str> = lines.iter().flat_map(|(resource, _)| resource.split_terminator("; ")).collect();
+        assert_eq!((items.len(), items[0], items[2001]), (2002, "a", "topic-1999"));
+        assert!(items[1].starts_with("retention.ms=0") && items[1].ends_with("01"));
     }
 
     #[test]

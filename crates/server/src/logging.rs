@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: no thread that serves requests ever waits for the reader of the log. If nobody reads it, lines are
 //! queued up to a limit. Further lines are dropped and counted. Once the log is read again, it says how many are
-//! missing.
+//! missing. Audit lines have a limit of their own, so no flood of other lines makes room run out for them.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -19,11 +19,14 @@ use highwater_settings::{LogFormat, LogSettings};
 use highwater_types::TimestampMs;
 use tokio::sync::watch;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, reload};
 
-/// The most bytes of lines that are queued.
+/// The most bytes of lines that are queued, unless the next one is an audit line.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
+/// The same, including audit lines. A move of 200,000 partitions has about 6 MiB of them.
+const QUEUED_WITH_AUDIT_BYTES_MAX: usize = 32 << 20;
 /// Time that the process waits at its end for the last log lines to be written.
 const FLUSH_TIME_MAX: Duration = Duration::from_millis(500);
 
@@ -42,9 +45,10 @@ impl LogQueue {
         (Arc::new(Self { lines, bytes: AtomicUsize::new(0), dropped: AtomicU64::new(0) }), waiting)
     }
 
-    fn push(&self, line: &[u8]) {
+    fn push(&self, line: &[u8], is_audit: bool) {
+        let bytes_max = if is_audit { QUEUED_WITH_AUDIT_BYTES_MAX } else { QUEUED_BYTES_MAX };
         let before = self.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        if before + line.len() > QUEUED_BYTES_MAX || self.lines.send(line.to_vec()).is_err() {
+        if before + line.len() > bytes_max || self.lines.send(line.to_vec()).is_err() {
             self.bytes.fetch_sub(line.len(), Ordering::Relaxed);
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -79,11 +83,26 @@ fn write_line(out: &mut impl Write, mut line: &[u8]) {
 }
 
 /// Puts lines into the queue. The formatter hands over each event in one call, so a line is never split.
-struct QueueWriter(Arc<LogQueue>);
+struct QueueWriter {
+    queue: Arc<LogQueue>,
+    is_audit: bool,
+}
+
+impl MakeWriter<'_> for QueueWriter {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self { queue: Arc::clone(&self.queue), is_audit: false }
+    }
+
+    fn make_writer_for(&self, event: &tracing::Metadata<'_>) -> Self {
+        Self { is_audit: event.target() == "audit", ..self.make_writer() }
+    }
+}
 
 impl Write for QueueWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        self.0.push(&as_one_line(event));
+        self.queue.push(&as_one_line(event), self.is_audit);
         Ok(event.len())
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -184,8 +203,7 @@ pub fn start(config: &LogSettings) -> io::Result<(LogGuard, LogLevel)> {
             tracing::warn!(lines, "log lines were dropped, because nobody read the log for a while");
         });
     })?;
-    let lines = Arc::clone(&queue);
-    let logs = tracing_subscriber::fmt::layer().with_writer(move || QueueWriter(Arc::clone(&lines)));
+    let logs = tracing_subscriber::fmt::layer().with_writer(QueueWriter { queue: Arc::clone(&queue), is_audit: false });
     let registry = tracing_subscriber::registry().with(filter);
     match config.format {
         LogFormat::Text => registry.with(logs.with_ansi(console::colors_enabled_stderr())).init(),
@@ -228,10 +246,11 @@ mod tests {
         let (dropped_in, reported) = channel();
         std::thread::spawn(move || writer.write_to(&mut out, &waiting, |dropped| _ = dropped_in.send(dropped)));
         let line = vec![b'x'; 1 << 20];
-        (0..10).for_each(|_| queue.push(&line));
+        (0..10).for_each(|_| queue.push(&line, false));
+        queue.push(b"an audit line", true);
         assert_eq!(queue.dropped.load(Ordering::Relaxed), 6);
         drop(stalled);
-        assert_eq!(reported.recv_timeout(Duration::from_secs(30)), Ok(6));
+        assert_eq!(reported.recv_timeout(Duration::from_secs(30)), Ok(6), "the audit line is not among them");
         drop(LogGuard(queue));
     }
 }
