@@ -199,6 +199,10 @@ def check_reader(server):
     server.expect(200, "reader", [RESET_PREVIEW])
     topic_id = json.loads(server.run("topic describe orders --output json"))["topic_id"]
     server.expect(200, "reader", ["/group/reset"], RESET_FORM | {"topic_id": topic_id})
+    server.run("topic create not-hers")
+    other_id = json.loads(server.run("topic describe not-hers --output json"))["topic_id"]
+    server.expect(400, "reader", ["/group/reset"], RESET_FORM | {"topic_id": other_id})
+    server.run("topic delete not-hers --yes")
     server.run("acl create --deny User:reader --operation read --topic orders")
     server.expect(403, "reader", [*RECORD_PAGES, RESET_PREVIEW])
 
