@@ -195,6 +195,20 @@ pub enum AclError {
 }
 
 impl Acl {
+    /// Returns whether this is a Deny that may apply to a request which `allow` allows. Hosts and operations are not
+    /// compared, because other systems have their own forms of hosts, and some operations imply others.
+    pub fn may_override(&self, allow: &Self) -> bool {
+        let covers = |wide: &Self, narrow: &Self| match wide.pattern_type {
+            PatternType::Literal => wide.name == "*" || wide.name == narrow.name,
+            PatternType::Prefixed => narrow.name.starts_with(&wide.name),
+        };
+        (self.permission, allow.permission) == (Permission::Deny, Permission::Allow)
+            && self.resource_type == allow.resource_type
+            && (self.principal == allow.principal
+                || [self, allow].iter().any(|acl| acl.principal == Principal::everybody()))
+            && (covers(self, allow) || covers(allow, self))
+    }
+
     /// Checks what the types of the fields do not say. A new ACL must pass.
     ///
     /// Three of the checks are stricter than those of Kafka's brokers: the principal must pass [`Principal::check`],

@@ -119,6 +119,10 @@ fn load(path: &Path, known: Option<Loaded>) -> Result<Loaded, String> {
     if bootstrap.is_empty() {
         return Err("bootstrap needs at least one address, such as \"kafka-1:9092\"".to_owned());
     }
+    if tls.is_none() && sasl.as_ref().is_some_and(|sasl| sasl.mechanism == SaslMechanism::Plain) {
+        let file = path.display();
+        tracing::warn!(%file, "the mirror sends its password unencrypted: add the section [tls], or use SCRAM");
+    }
     let net: Arc<dyn Net> = match tls {
         Some(tls) => Arc::new(TlsNet::client(Arc::new(TcpNet), tls).map_err(|error| error.to_string())?),
         None => Arc::new(TcpNet),

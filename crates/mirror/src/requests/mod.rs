@@ -202,10 +202,18 @@ impl MirrorService {
         let before = self.broker.api.image();
         let mut acls = mirror.source.acls().await?;
         let image = self.broker.api.image();
-        let fenced = before.mirror_topics(name).chain(image.mirror_topics(name)).filter(|(_, state)| state.has_fence);
-        let fences: BTreeSet<Acl> = fenced.map(|(topic, _)| fence_acl(&topic.name)).collect();
+        let fenced = before.topics.values().chain(image.topics.values());
+        let fenced = fenced.filter(|topic| topic.mirror.as_ref().is_some_and(|state| state.has_fence));
+        let fences: BTreeSet<Acl> = fenced.map(|topic| fence_acl(&topic.name)).collect();
         let topics: Vec<_> = image.mirror_topics(name).map(|(topic, _)| &topic.name).collect();
-        acls.retain(|acl| is_for_applications(acl, &mirror.patterns, &topics) && !fences.contains(acl));
+        acls.retain(|acl| !fences.contains(acl));
+        let (mut acls, others): (Vec<_>, Vec<_>) =
+            acls.into_iter().partition(|acl| is_for_applications(acl, &mirror.patterns, &topics));
+        // An Allow for all topics or for a prefix also covers this cluster's own topics, so it needs all its exceptions.
+        let is_exception = |deny: &Acl| {
+            deny.resource_type != ResourceType::Cluster && acls.iter().any(|allow| deny.may_override(allow))
+        };
+        acls.extend(Vec::from_iter(others.into_iter().filter(is_exception)));
         acls.sort();
         Ok(acls)
     }

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use highwater_client::{Acl, AclFilter, ResourceType};
+use highwater_client::{Acl, AclFilter, Permission, ResourceType};
 use highwater_types::words::count;
 use serde::Serialize;
 
 use super::{join_lines, join_sections};
 use crate::args::{ConfirmArgs, ConnectArgs};
 use crate::completion;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, OutputFormat, print_line};
 use crate::prompt;
 
@@ -79,18 +79,31 @@ impl CopyAcls {
             admin.create_acls(&plan.missing).await?;
             format!("created {number}")
         };
-        if self.output.output == OutputFormat::Table { print_line(outcome) } else { Ok(()) }
+        if self.output.output == OutputFormat::Table {
+            print_line(outcome)?;
+        }
+        if plan.rejected.iter().any(|rejected| rejected.acl.permission == Permission::Deny) {
+            return Err(Failure::failed(
+                "a Deny of the source can't exist here: check the Allows that it limits, and create narrower ones by hand",
+            ));
+        }
+        Ok(())
     }
 }
 
 impl AclPlan {
     pub fn new(at_source: Vec<Acl>, here: &BTreeSet<Acl>) -> Self {
         let mut plan = Self::default();
+        let invalid: Vec<Acl> = at_source.iter().filter(|acl| acl.check().is_err()).cloned().collect();
         for acl in at_source {
-            match acl.check() {
-                Err(why) => plan.rejected.push(RejectedAcl { reason: why.to_string(), acl }),
-                Ok(()) if here.contains(&acl) => plan.existing += 1,
-                Ok(()) => plan.missing.push(acl),
+            match (acl.check(), invalid.iter().find(|deny| deny.may_override(&acl))) {
+                (Err(why), _) => plan.rejected.push(RejectedAcl { reason: why.to_string(), acl }),
+                (Ok(()), _) if here.contains(&acl) => plan.existing += 1,
+                (Ok(()), Some(deny)) => {
+                    plan.rejected
+                        .push(RejectedAcl { reason: format!("it would allow too much without `{deny}`"), acl });
+                }
+                (Ok(()), None) => plan.missing.push(acl),
             }
         }
         let is_on_cluster = |acl: &Acl| acl.resource_type == ResourceType::Cluster;

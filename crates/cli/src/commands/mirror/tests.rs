@@ -199,6 +199,11 @@ fn an_acl_that_this_cluster_rejects_does_not_keep_the_others_from_being_copied()
     assert_lines(&plan.format(), &expected);
     assert!(plan.format().contains("rejected: Allow User:alice from db1") && !plan.may_lock_out);
 
+    let network = Acl { permission: Permission::Deny, name: "*".to_owned(), ..read("10.0.0.0/8") };
+    let of_bob = Acl { principal: Principal::user("bob"), ..read("*") };
+    let plan = AclPlan::new(vec![read("*"), of_bob, network], &[].into()).format();
+    assert!(plan.contains("rejected: Allow User:alice from *") && plan.contains("missing: Allow User:bob"), "{plan}");
+
     let on_cluster =
         |operation| Acl { resource_type: ResourceType::Cluster, name: CLUSTER_NAME.to_owned(), operation, ..read("*") };
     let may_lock_out =
