@@ -156,6 +156,7 @@ def test_a_group_in_use_on_both_clusters_is_reported_and_can_follow_again(source
     with member(ConfluentMember, source, group, topic) as old:
         until_seen(old, 7)
         mirror.until_listed("group", group, "is reported", lambda it: "still in use at the source" in (it["reason"] or ""))
+        assert f"group {group} may skip or repeat" in mirror.attempt("fail-over", topic).stderr
         assert mirror.attempt("verify").returncode == 4
     committed(source, group, topic, 6)
     cluster.command("group", "delete", group, "--yes")
@@ -201,6 +202,11 @@ def test_a_producer_that_was_left_at_the_source_shows_in_findings_and_metrics(so
     until("the metric counts the records", lambda: broker.metric("highwater_mirror_offsets_after_promotion", mirror=mirror.name) == 3)
     until("explain reports them", lambda: "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout)
     cluster.command("cluster", "health")
+    write(cluster, topic, range(20))
+    delete_records(cluster, topic, 25)
+    broker.kill()
+    broker.start()
+    mirror.until_copied(topic, 10)
     assert "has 3 offsets of the promoted topic" in mirror.rejection("delete", "--yes")
     assert "has 3 offsets of the promoted topic" in mirror.run("delete", "--accept-loss")
 
@@ -221,7 +227,13 @@ def test_all_commands_name_the_state_of_a_streams_application_that_is_left_out(s
     assert left_out in mirror.rejection(*CUT_OVER) and left_out in mirror.rejection(*CUT_OVER, orders)
     failed_over = mirror.attempt("fail-over")
     assert failed_over.returncode != 0 and left_out in failed_over.stderr
+    with member(ConfluentMember, cluster, group, orders):
+        assert changelog in mirror.until_group(group, "waiting")["reason"]
     mirror.run("alter", "--topics", f"{orders}|{group}-.*", "--exclude", lookup)
+    mirror.until_copied(changelog, 3)
+    cluster.command("topic", "delete", changelog, "--yes")
+    assert f"also uses topic {changelog}" in mirror.rejection(*CUT_OVER)
+    mirror.run("restart", changelog, "--yes")
     mirror.until_copied(changelog, 3)
     mirror.run("verify")
     mirror.run(*CUT_OVER)
@@ -241,6 +253,7 @@ def test_an_empty_cleanup_policy_keeps_expired_records_after_the_cut_over(source
 
 def test_a_stopped_topic_is_not_failed_over_or_deleted_without_a_confirmation(source, mirror, topic):
     source.command("topic", "delete", topic, "--yes")
+    assert topic in mirror.rejection("delete", "--delete-topics", "--yes")
     mirror.until_stopped(topic)
     failed_over = mirror.attempt("fail-over")
     assert failed_over.returncode != 0 and f"would be lost: topic {topic} is stopped" in failed_over.stderr

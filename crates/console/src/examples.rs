@@ -120,6 +120,7 @@ pub fn mirrored() -> ClusterReport {
         has_caught_up: true,
         caught_up_at: None,
         missed: None,
+        cut_offsets: Vec::new(),
     }));
     for (partition, state) in orders.iter() {
         let leader = report.brokers.get_mut(&state.leader.unwrap()).unwrap();
@@ -139,6 +140,7 @@ pub fn mirrored() -> ClusterReport {
     (billing.state, billing.members) = (GroupState::Empty, 0);
     let coordinator = report.brokers.get_mut(&billing.coordinator).unwrap();
     coordinator.mirrors.entry("old".to_owned()).or_default().groups.push(MirroredGroup {
+        topics: Vec::new(),
         group: billing.group.clone(),
         has_moved: false,
         has_source_members: true,

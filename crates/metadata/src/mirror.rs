@@ -111,6 +111,9 @@ pub struct TopicMirror {
     /// The last records that the source deleted before they were copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missed: Option<MissedRecords>,
+    /// The cut offset of each partition, once its leader has reported it. A log forgets its own once retention has passed it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cut_offsets: Vec<Option<Offset>>,
 }
 
 /// The stage of a mirrored topic.
@@ -245,6 +248,12 @@ pub enum MirrorUpdate {
     CaughtUp {
         topics: Vec<(TopicId, TimestampMs)>,
     },
+    /// Lowers [`TopicMirror::cut_offsets`], if the topic was promoted in `epoch`.
+    CutOffsets {
+        topic: TopicId,
+        epoch: LeaderEpoch,
+        offsets: Vec<(PartitionId, Offset)>,
+    },
     Missed {
         topic: TopicId,
         missed: MissedRecords,
@@ -264,6 +273,10 @@ impl TopicMirror {
     /// Returns the first leader epoch in which clients write. `None`: the topic is not promoted.
     pub fn promotion_epoch(&self) -> Option<LeaderEpoch> {
         if let MirrorState::Promoted { epoch, .. } = self.state { Some(epoch) } else { None }
+    }
+
+    pub fn cut_offset(&self, partition: PartitionId) -> Option<Offset> {
+        *self.cut_offsets.get(partition.get() as usize)?
     }
 
     pub fn is_promoted(&self) -> bool {

@@ -74,16 +74,16 @@ impl RunningMirror {
         MirrorReport { source_problem: ends.err().map(String::from).or(self.source.problem()), ..self.report() }
     }
 
-    /// Returns the reports of all brokers that respond.
+    /// Returns the reports of all brokers that are not fenced.
     pub async fn reports(&self) -> Vec<(BrokerId, MirrorReport)> {
         let ask = |broker: BrokerId| async move {
             if broker == self.broker.api.partitions.me() {
-                return Some((broker, self.report()));
+                return (broker, self.report());
             }
             let report = timeout(REPORT_TIMEOUT, self.broker.call(broker, &self.name, &NodeCall::Report)).await;
-            Some((broker, report.ok()?.ok()?))
+            (broker, report.ok().and_then(Result::ok).unwrap_or_else(|| missing_report(broker)))
         };
-        join_all(self.broker.running_brokers().into_iter().map(ask)).await.into_iter().flatten().collect()
+        join_all(self.broker.running_brokers().into_iter().map(ask)).await
     }
 
     /// Returns the progress of the partitions whose leaders respond.
@@ -97,6 +97,12 @@ impl RunningMirror {
             .filter(|(broker, one)| image.partition(one.partition).is_some_and(|state| state.leader == Some(*broker)));
         led.map(|(_, one)| (one.partition, one)).collect()
     }
+}
+
+/// Stands in for the report of a broker that does not respond.
+pub(crate) fn missing_report(broker: BrokerId) -> MirrorReport {
+    let problem = format!("broker {broker} does not report on its topics and groups");
+    MirrorReport { problems: vec![problem], ..MirrorReport::default() }
 }
 
 fn to_json(response: &impl Serialize) -> Vec<u8> {

@@ -21,6 +21,7 @@ pub(crate) struct Patterns {
     topics: NamePattern,
     exclude: NamePattern,
     groups: NamePattern,
+    texts: [String; 3],
 }
 
 /// The source's topics that a mirror does not copy, although the operator has not excluded them.
@@ -43,7 +44,12 @@ impl Patterns {
             topics: parse("topics", &mirror.topics)?,
             exclude: parse("excluded topics", &mirror.exclude_pattern)?,
             groups: parse("groups", &mirror.groups)?,
+            texts: [&mirror.topics, &mirror.exclude_pattern, &mirror.groups].map(String::clone),
         })
+    }
+
+    pub fn is_of(&self, mirror: &Mirror) -> bool {
+        self.texts.each_ref() == [&mirror.topics, &mirror.exclude_pattern, &mirror.groups]
     }
 
     /// Returns the names of the source's topics that match.
@@ -64,9 +70,14 @@ impl Patterns {
     }
 
     /// Selects from all topics of the source. Another mirror of this cluster may have copied some of them.
+    /// A topic that matches counts too if it was deleted here.
     pub fn unmatched<'a>(&self, names: impl IntoIterator<Item = &'a String>, image: &ClusterImage) -> Unmatched {
         let is_mirrored = |name: &str| image.topic_by_name(name).is_some_and(|topic| topic.mirror.is_some());
-        let is_unmatched = |name: &&String| !self.is_excluded(name) && !self.topics.matches(name) && !is_mirrored(name);
+        let is_deleted =
+            |name: &str| image.mirrors.values().any(|mirror| self.is_of(mirror) && mirror.excluded.contains(name));
+        let is_unmatched = |name: &&String| {
+            !self.is_excluded(name) && !is_mirrored(name) && (!self.topics.matches(name) || is_deleted(name))
+        };
         Unmatched(names.into_iter().filter(is_unmatched).cloned().collect())
     }
 }

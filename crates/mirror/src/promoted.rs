@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_metadata::{ClusterImage, TopicState, Writer};
-use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
+use highwater_metadata::{ClusterImage, MirrorUpdate, TopicState, Writer};
+use highwater_replica::partition::MirrorHandle;
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::time::sleep;
 
-use crate::service::Broker;
+use crate::service::{Broker, RunningMirror};
 
 const ABORT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -20,6 +21,33 @@ fn led_after_promotion(topic: &TopicState, broker: BrokerId) -> impl Iterator<It
         state.leader == Some(broker) && mirror.writer(state.leader_epoch) == Writer::Clients
     })
     .map(|(_, tp, state)| (tp, state.leader_epoch))
+}
+
+/// Returns the cut offset of a promoted partition that this broker leads.
+pub(crate) fn cut_offset(image: &ClusterImage, partition: &MirrorHandle) -> Option<Offset> {
+    let tp = partition.tp();
+    let stored = image.topic(tp.topic).and_then(|topic| topic.mirror.as_ref()?.cut_offset(tp.partition));
+    partition.cut_offset().map(|in_log| stored.map_or(in_log, |stored| stored.min(in_log)))
+}
+
+/// Stores the cut offsets in the metadata, before retention removes them from the logs.
+pub(crate) async fn store_cut_offsets(mirror: &RunningMirror) {
+    let image = mirror.image();
+    let partitions = &mirror.broker.api.partitions;
+    for (topic, state) in image.mirror_topics(&mirror.name) {
+        let Some(epoch) = state.promotion_epoch() else { continue };
+        let new = led_after_promotion(topic, partitions.me()).filter_map(|(tp, _)| {
+            let cut = cut_offset(&image, &partitions.find(tp).ok()?.for_mirror())?;
+            (state.cut_offset(tp.partition) != Some(cut)).then_some((tp.partition, cut))
+        });
+        let offsets: Vec<_> = new.collect();
+        // After a failure, the next round tries again.
+        if !offsets.is_empty()
+            && mirror.update(MirrorUpdate::CutOffsets { topic: topic.id, epoch, offsets }).await.is_err()
+        {
+            return;
+        }
+    }
 }
 
 /// Aborts the transactions that a fail-over has left open. Each new leader looks for them, because its predecessor may not

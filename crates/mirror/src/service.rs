@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::copy::{self, Progress, Traffic};
 use crate::groups::{self, KnownGroups};
 use crate::patterns::Patterns;
+use crate::promoted::cut_offset;
 use crate::source::{Source, SourceDirectory, quoted};
 use crate::{manager, promoted, source_ends};
 
@@ -43,9 +44,10 @@ pub(crate) struct Broker {
 /// The state that the tasks of one mirror share.
 pub(crate) struct RunningMirror {
     pub name: String,
-    /// The mirror when these tasks began. They begin again if its patterns change.
+    /// The mirror when these tasks began. Its source never changes.
     pub created: Arc<Mirror>,
-    pub patterns: Patterns,
+    /// The patterns that were compiled last.
+    patterns: Mutex<Arc<Patterns>>,
     pub broker: Arc<Broker>,
     pub source: Source,
     /// The partitions that this broker leads.
@@ -128,7 +130,7 @@ impl MirrorService {
         let mirror = Arc::new(RunningMirror {
             name: name.to_owned(),
             created: Arc::clone(created),
-            patterns,
+            patterns: Mutex::new(Arc::new(patterns)),
             broker: Arc::clone(&self.broker),
             source: self.broker.source(name, Some(created.source_cluster_id.clone())),
             progress: Mutex::default(),
@@ -173,9 +175,18 @@ impl Mirrors for MirrorService {
 impl RunningMirror {
     /// Returns whether these tasks fit a mirror of the same name, which may have been deleted and created again.
     fn is_same(&self, other: &Mirror) -> bool {
-        let Mirror { source_cluster_id, topics, exclude_pattern, groups, adopts, .. } = &*self.created;
-        (source_cluster_id, topics, exclude_pattern, groups, adopts)
-            == (&other.source_cluster_id, &other.topics, &other.exclude_pattern, &other.groups, &other.adopts)
+        (&self.created.source_cluster_id, self.created.adopts) == (&other.source_cluster_id, other.adopts)
+    }
+
+    /// Returns the patterns in the newest metadata.
+    pub fn patterns(&self) -> Arc<Patterns> {
+        let image = self.broker.api.image();
+        let mut patterns = self.patterns.lock();
+        let changed = image.mirrors.get(&self.name).filter(|mirror| !patterns.is_of(mirror));
+        if let Some(Ok(new)) = changed.map(|mirror| Patterns::new(mirror)) {
+            *patterns = Arc::new(new);
+        }
+        Arc::clone(&patterns)
     }
 
     /// Returns the metadata that this broker's partitions have applied.
@@ -190,10 +201,9 @@ impl RunningMirror {
 
     /// Returns whether a topic of the source belongs to the mirror, and does not exist here yet.
     pub fn is_to_be_created(&self, image: &ClusterImage, topic: &str) -> bool {
-        let is_wanted = |mirror: &Arc<Mirror>| self.is_same(mirror) && !mirror.excluded.contains(topic);
-        self.patterns.has_topic(topic)
-            && image.mirrors.get(&self.name).is_some_and(is_wanted)
-            && image.topic_by_name(topic).is_none()
+        image.topic_by_name(topic).is_none()
+            && image.mirrors.get(&self.name).is_some_and(|mirror| !mirror.excluded.contains(topic))
+            && self.patterns().has_topic(topic)
     }
 
     /// Returns the most bytes that this broker may fetch in a second.
@@ -201,9 +211,9 @@ impl RunningMirror {
         self.image().mirrors.get(&self.name)?.bytes_per_second_max
     }
 
-    /// Returns the size for a fetch: `wanted`, but no more than the rate limit allows in a quarter of a second.
+    /// Returns the size for a fetch: `wanted`, but no more than the rate limit allows in half a second.
     pub fn fetch_bytes(&self, wanted: usize) -> usize {
-        self.rate_max().map_or(wanted, |rate| wanted.min(usize::try_from(rate / 4).unwrap_or(usize::MAX)).max(1))
+        self.rate_max().map_or(wanted, |rate| wanted.min(usize::try_from(rate / 2).unwrap_or(usize::MAX)).max(1))
     }
 
     /// Counts fetched bytes against the rate limit. A fetch that took long leaves little credit for the next one.
@@ -257,7 +267,7 @@ impl RunningMirror {
         let describe = |tp: TopicPartition| -> Option<MirroredPartition> {
             let partition = self.broker.api.partitions.find(tp).ok()?.for_mirror();
             let high_watermark = partition.leader_positions().ok()?.high_watermark;
-            let copied_to = partition.cut_offset().unwrap_or(high_watermark);
+            let copied_to = cut_offset(&image, &partition).unwrap_or(high_watermark);
             Some(
                 progress
                     .get(&tp)

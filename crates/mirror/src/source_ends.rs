@@ -25,6 +25,7 @@ struct Watched {
 pub(crate) async fn run(mirror: Arc<RunningMirror>) {
     loop {
         sleep(mirror.broker.refresh_interval()).await;
+        crate::promoted::store_cut_offsets(&mirror).await;
         // The source keeps its last error for the mirror's report.
         let _ = refresh(&mirror).await;
     }
@@ -40,11 +41,7 @@ pub(crate) async fn refresh(mirror: &RunningMirror) -> Result<(), SourceError> {
         for (tp, led) in topic.iter().filter(|(_, led)| led.leader == Some(partitions.me())) {
             let shared = Arc::clone(mirror.progress.lock().entry(tp).or_insert_with(|| Progress::shared(now)));
             let writer = state.writer(led.leader_epoch);
-            let promoted = partitions.find(tp).ok().filter(|_| writer == Writer::Clients);
-            let cut = promoted.and_then(|partition| partition.for_mirror().cut_offset());
-            let mut progress = shared.lock();
-            progress.cut = progress.cut.min(cut.unwrap_or(Offset::MAX));
-            if writer == Writer::Clients || !progress.is_recent(now) {
+            if writer == Writer::Clients || !shared.lock().is_recent(now) {
                 let is_copied = writer == Writer::Mirror;
                 watched.push((topic, Watched { tp, progress: Arc::clone(&shared), is_copied }));
             }

@@ -182,6 +182,7 @@ impl TestReplicas {
             has_caught_up: true,
             caught_up_at: Some(TimestampMs::new(0)),
             missed: None,
+            cut_offsets: Vec::new(),
         };
         self.replay(Record::TopicMirrorChanged { topic: tp.topic, mirror });
         self.change(tp, |state| state.leader_epoch = MIRROR_EPOCH).await;

@@ -76,7 +76,7 @@ pub enum MirrorStep {
     FailOver,
     /// Deletes a mirror whose topics are promoted.
     Delete,
-    /// Deletes a mirror with the topics that are not promoted, so the source stays in use.
+    /// Deletes a mirror with the topics that are not promoted, so the source must still have them.
     Abandon,
 }
 
@@ -151,6 +151,8 @@ pub enum MirrorGroupState {
 pub struct MirrorGroupStatus {
     /// The group's id.
     pub group: String,
+    /// The mirrored topics in which the group has offsets at the source.
+    pub topics: Vec<String>,
     /// The group's stage.
     pub state: MirrorGroupState,
     /// The group has members at the source.
@@ -216,7 +218,7 @@ impl MirrorStep {
             MirrorLossKind::RecordsLeftAtSource => matches!(self, Self::Verify | Self::Delete | Self::Abandon),
             MirrorLossKind::GroupOffsets => matches!(self, Self::FailOver | Self::Delete),
             MirrorLossKind::ApplicationState => matches!(self, Self::Verify | Self::CutOver | Self::FailOver),
-            MirrorLossKind::Unknown => !matches!(self, Self::Abandon),
+            MirrorLossKind::Unknown => true,
         }
     }
 }

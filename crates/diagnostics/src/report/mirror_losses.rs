@@ -71,11 +71,15 @@ fn of_topic(topic: &MirrorTopicStatus) -> Option<MirrorLoss> {
 fn of_group(group: &MirrorGroupStatus) -> Option<MirrorLoss> {
     let name = &group.group;
     let description = match (group.state, &group.reason) {
-        (MirrorGroupState::Moved, _) => return None,
+        (MirrorGroupState::Moved, None) if !group.has_source_members => return None,
+        (MirrorGroupState::Moved, reason) => {
+            let why = reason.as_deref().unwrap_or("it has members at the source");
+            format!("group {name} may skip or repeat records: {why}")
+        }
         _ if group.has_source_members => format!("group {name} still has members at the source, so move or stop them"),
         (_, reason) => format!("group {name} may lack its last offsets: {}", reason.as_ref()?),
     };
-    Some(MirrorLoss { kind: MirrorLossKind::GroupOffsets, topics: Vec::new(), description })
+    Some(MirrorLoss { kind: MirrorLossKind::GroupOffsets, topics: group.topics.clone(), description })
 }
 
 fn of_omission(mirror: &str, omission: &Omission) -> MirrorLoss {
@@ -164,7 +168,10 @@ mod tests {
         assert_eq!(stopped_steps(current.clone(), &omissions, &["orders"]), [Verify, CutOver, FailOver]);
         assert_eq!(stopped_steps(current.clone(), &omissions, &["payments"]), []);
         let with_problem = MirrorStatus { problems: vec!["topic x is not mirrored".into()], ..current };
-        assert_eq!(stopped_steps(with_problem.clone(), &[], &[]), [Verify, CutOver, FailOver, Delete]);
+        assert_eq!(
+            stopped_steps(with_problem.clone(), &[], &[]),
+            [Verify, CutOver, FailOver, Delete, MirrorStep::Abandon]
+        );
         assert_eq!(stopped_steps(with_problem, &[], &["orders"]), []);
     }
 }

@@ -61,6 +61,9 @@ pub struct MirroredPartition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirroredGroup {
     pub group: GroupId,
+    /// The mirrored topics in which the group has offsets at the source.
+    #[serde(default)]
+    pub topics: Vec<String>,
     pub has_moved: bool,
     pub has_source_members: bool,
     /// Why members that try to join here are held back.
@@ -189,6 +192,7 @@ fn group_status(group: &MirroredGroup) -> MirrorGroupStatus {
     };
     MirrorGroupStatus {
         group: group.group.to_string(),
+        topics: group.topics.clone(),
         state,
         has_source_members: group.has_source_members,
         reason: group.waits_for.clone().or_else(|| group.problem.clone()),

@@ -27,6 +27,7 @@ pub fn mirror(fixture: &mut Fixture, topic: &str) {
         has_caught_up: true,
         caught_up_at: None,
         missed: None,
+        cut_offsets: Vec::new(),
     }));
     let leaders: Vec<_> = fixture.topic(topic).iter().map(|(tp, state)| (tp, state.leader.unwrap())).collect();
     for (partition, leader) in leaders {
@@ -48,7 +49,14 @@ pub fn mirror(fixture: &mut Fixture, topic: &str) {
 pub fn mirror_billing(fixture: &mut Fixture) -> &mut MirroredGroup {
     let group = group_id("billing");
     let groups = &mut report(fixture, 2).groups;
-    groups.push(MirroredGroup { group, has_moved: false, has_source_members: true, waits_for: None, problem: None });
+    groups.push(MirroredGroup {
+        group,
+        topics: Vec::new(),
+        has_moved: false,
+        has_source_members: true,
+        waits_for: None,
+        problem: None,
+    });
     groups.last_mut().unwrap()
 }
 

@@ -52,6 +52,7 @@ pub(super) fn decide_command(
         }
         MirrorCommand::SetPatterns { topics, exclude, groups } => {
             decision.check_no_cut_over()?;
+            decision.check_not_failed_over()?;
             decision.change_mirror(|mirror| {
                 let Mirror { topics: old_topics, exclude_pattern, groups: old_groups, .. } = mirror;
                 for (pattern, new) in [(old_topics, topics), (exclude_pattern, exclude), (old_groups, groups)] {
@@ -111,6 +112,15 @@ pub(super) fn decide_update(
                 mirror.caught_up_at = mirror.caught_up_at.max(Some(*at));
                 mirror.has_caught_up = true;
             });
+        }),
+        MirrorUpdate::CutOffsets { topic, epoch, offsets } => decision.change_topic(*topic, |mirror| {
+            if mirror.promotion_epoch() == Some(*epoch) {
+                for (partition, offset) in offsets {
+                    let index = partition.get() as usize;
+                    mirror.cut_offsets.resize(mirror.cut_offsets.len().max(index + 1), None);
+                    mirror.cut_offsets[index] = mirror.cut_offsets[index].into_iter().chain([*offset]).min();
+                }
+            }
         }),
         MirrorUpdate::Missed { topic, missed } => decision.change_topic(*topic, |mirror| mirror.missed = Some(*missed)),
     }
@@ -242,6 +252,7 @@ impl MirrorDecision<'_> {
             caught_up_at: None,
             has_caught_up: false,
             missed: None,
+            cut_offsets: Vec::new(),
         })
     }
 
@@ -323,6 +334,13 @@ impl MirrorDecision<'_> {
         }
     }
 
+    fn check_not_failed_over(&self) -> Result<(), CommandError> {
+        if self.mirror()?.is_failed_over {
+            return Err(invalid(format!("mirror {} has failed over, and copies nothing any more", self.name)));
+        }
+        Ok(())
+    }
+
     fn check_no_cut_over(&self) -> Result<(), CommandError> {
         match self.topics(|mirror| mirror.attempt().is_some()).first() {
             Some(topic) => {
@@ -400,9 +418,7 @@ impl MirrorDecision<'_> {
 
     fn restart(&mut self, source: &SourceTopic, at: TimestampMs) -> Result<(), CommandError> {
         let name = &source.name;
-        if self.mirror()?.is_failed_over {
-            return Err(invalid(format!("mirror {} has failed over, and copies nothing any more", self.name)));
-        }
+        self.check_not_failed_over()?;
         let mut source = source.clone();
         if let Some(old) = self.image.topic_by_name(name.as_str()).cloned() {
             let (_, mirror) = self.topic(old.id)?;
@@ -445,7 +461,10 @@ impl MirrorDecision<'_> {
         }
         unpromoted.iter().try_for_each(|topic| self.delete_topic(&topic.name))?;
         for topic in self.topics(|_| true) {
-            self.change_topic(topic.id, |mirror| mirror.mirror = None);
+            self.change_topic(topic.id, |mirror| {
+                mirror.mirror = None;
+                mirror.cut_offsets.clear();
+            });
         }
         self.add([Record::MirrorChanged { name: self.name.to_owned(), mirror: None }]);
         Ok(())

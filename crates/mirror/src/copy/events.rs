@@ -38,11 +38,20 @@ pub(super) enum Event {
         broker: i32,
         connection: Connection,
         sent_at: Instant,
+        /// The fetch has left out partitions that were about to be ready.
+        is_partial: bool,
         tickets: Vec<(TopicPartition, u64)>,
         fetched: Result<Fetched, SourceError>,
     },
     Deleted(TopicPartition),
     Stopped,
+}
+
+/// How many of the source's new records a response had.
+enum Yield {
+    Nothing,
+    Part,
+    All,
 }
 
 impl Copier {
@@ -78,11 +87,15 @@ impl Copier {
                     Ok(())
                 });
             }
-            Event::Fetched { broker, connection, sent_at, tickets, fetched: Ok(fetched) } => {
+            Event::Fetched { broker, connection, sent_at, is_partial, tickets, fetched: Ok(fetched) } => {
                 let throttled_until = Instant::now() + fetched.throttle;
-                let has_appended = self.on_fetched(tickets, fetched);
-                let not_before =
-                    if has_appended { throttled_until } else { throttled_until.max(sent_at + EMPTY_FETCH_INTERVAL) };
+                let interval = match self.on_fetched(tickets, fetched) {
+                    Yield::Nothing => EMPTY_FETCH_INTERVAL,
+                    // A rate limit is to protect the source, so new records are collected for a while.
+                    Yield::All if self.rate_max().is_some() && !is_partial => super::FETCH_WAIT,
+                    Yield::All | Yield::Part => Duration::ZERO,
+                };
+                let not_before = throttled_until.max(sent_at + interval);
                 self.links.insert(broker, Link::Idle { connection, not_before });
             }
             Event::Deleted(tp) => self.cursors.get_mut(&tp).into_iter().for_each(|cursor| cursor.is_deleting = false),
@@ -101,13 +114,13 @@ impl Copier {
         change(cursor).map_err(|failure| self.fail(tp, failure)).ok()
     }
 
-    /// Returns whether the response had records.
-    fn on_fetched(&mut self, tickets: Vec<(TopicPartition, u64)>, fetched: Fetched) -> bool {
+    fn on_fetched(&mut self, tickets: Vec<(TopicPartition, u64)>, fetched: Fetched) -> Yield {
         let image = Arc::clone(&self.image);
         let adopts = self.mirror.created.adopts;
         let now = self.mirror.broker.now();
         let number = self.next_number();
         let mut bytes = 0;
+        let mut has_more = false;
         for ((tp, ticket), result) in tickets.into_iter().zip(fetched.partitions) {
             if result.as_ref().is_ok_and(|fetched| !fetched.has_offsets()) {
                 continue;
@@ -118,7 +131,9 @@ impl Copier {
                     cursor.served_in = number;
                     bytes += fetched.records.len() as u64;
                 }
-                Ok((cursor.on_fetched(&fetched, &image, adopts, now)?, fetched.log_start))
+                let position = cursor.on_fetched(&fetched, &image, adopts, now)?;
+                has_more |= position.log_end < fetched.high_watermark;
+                Ok((position, fetched.log_start))
             });
             if let Some((position, source_start)) = appended {
                 self.follow_log_start(tp, &position, source_start);
@@ -128,7 +143,11 @@ impl Copier {
             self.mirror.traffic.lock().add(bytes, self.mirror.broker.api.clock.now());
         }
         self.mirror.charge(bytes);
-        bytes > 0
+        match (bytes, has_more) {
+            (0, _) => Yield::Nothing,
+            (_, true) => Yield::Part,
+            (_, false) => Yield::All,
+        }
     }
 
     /// Gives each cursor its partition's leader at the source.

@@ -326,7 +326,7 @@ impl Copier {
         self.requests.push(Box::pin(async move {
             let sent_at = Instant::now();
             let fetched = fetch(&connection, &from, options).await;
-            Event::Fetched { broker, connection, sent_at, tickets, fetched }
+            Event::Fetched { broker, connection, sent_at, is_partial, tickets, fetched }
         }));
     }
 

@@ -31,8 +31,6 @@ pub(crate) struct Progress {
     source_stable: Offset,
     /// The source's leader epoch in which the log was found to be a prefix of the source's, and the source's log end then.
     checked: Option<(LeaderEpoch, Offset)>,
-    /// The lowest cut offset that the partition has named. It names its log's start once that has passed the cut.
-    pub cut: Offset,
     pub problem: Option<String>,
 }
 
@@ -51,7 +49,6 @@ impl Progress {
             caught_up_at: None,
             source_stable: Offset::ZERO,
             checked: None,
-            cut: Offset::MAX,
             problem: None,
         }
     }
@@ -152,7 +149,7 @@ impl Progress {
         let is_current = self.is_recent(now) && self.awaited.is_none() && self.problem.is_none();
         MirroredPartition {
             partition,
-            copied_to: copied_to.min(self.cut),
+            copied_to,
             source_start: self.source_start,
             source_end: self.source_end,
             behind: Some(if is_current { Duration::ZERO } else { behind }),

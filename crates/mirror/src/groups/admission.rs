@@ -12,14 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_coordination::group::{CopiedOffset, MirrorTarget, OffsetsCopy};
+use highwater_diagnostics::Omission;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::words::some_of;
 use highwater_types::{ErrorCode, GroupId, RequestError, TopicId, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::offsets::GroupTopics;
 use crate::service::RunningMirror;
-use crate::source::{Boundary, SourceError, SourcePartition, quoted};
+use crate::source::{Boundary, SourceError, SourceOffset, SourcePartition, quoted};
 
 /// The time for which a request to join is held. Some clients retry at once, 1,500 times a second.
 const HOLD: Duration = Duration::from_secs(1);
@@ -55,7 +57,7 @@ enum Obstacle {
 
 /// Returns once a member may join the group. Fails after about [`HOLD`] with an error at which all clients retry.
 pub(crate) async fn admit(mirror: &RunningMirror, group: &GroupId) -> Result<(), RequestError> {
-    if !mirror.patterns.has_group(group.as_str()) || mutation::is_on(Mutation::MirrorAdmitsMembersEarly) {
+    if !mirror.patterns().has_group(group.as_str()) || mutation::is_on(Mutation::MirrorAdmitsMembersEarly) {
         return Ok(());
     }
     let deadline = Instant::now() + HOLD;
@@ -148,8 +150,46 @@ async fn last_offsets(
             quoted(&coming.topic)
         )));
     }
-    let offsets = topics.select(offsets);
-    if found.has_members && !offsets.is_empty() { Err(has_members()) } else { Ok((Some(found.is_queue), offsets)) }
+    let selected = topics.select(offsets.clone());
+    if found.has_members && !selected.is_empty() {
+        return Err(has_members());
+    }
+    if !selected.is_empty() {
+        check_has_its_topics(mirror, topics, group, &offsets).await?;
+    }
+    Ok((Some(found.is_queue), selected))
+}
+
+/// Fails if the group needs topics that the mirror leaves out. If these were added after the move, running members would
+/// get their partitions before the offsets are copied.
+async fn check_has_its_topics(
+    mirror: &RunningMirror,
+    topics: &GroupTopics<'_>,
+    group: &GroupId,
+    offsets: &[SourceOffset],
+) -> Result<(), Obstacle> {
+    let is_of_topics = |omission: &Omission| matches!(omission, Omission::Topics { .. });
+    // The list of all topics can be large, so it is not requested while the last round's answer holds members back.
+    let known = mirror
+        .groups
+        .listed
+        .lock()
+        .get(group)
+        .and_then(|listed| listed.omissions.iter().find(|one| is_of_topics(one)).cloned());
+    let needed = match known {
+        Some(needed) => Some(needed),
+        None => {
+            let metadata = mirror.source.metadata(None).await.map_err(|error| Obstacle::Wait(error.message))?;
+            let unmatched = mirror.patterns().unmatched(metadata.topics.keys(), &mirror.broker.api.image());
+            unmatched.needed_by(group, offsets, |name| topics.is_unpromoted(name))
+        }
+    };
+    let Some(Omission::Topics { left_out, .. }) = needed else { return Ok(()) };
+    Err(Obstacle::Wait(format!(
+        "it also uses {}, which the mirror leaves out: add them to --topics or --exclude with `highwater mirror alter {}`",
+        some_of("topic", &left_out),
+        mirror.name
+    )))
 }
 
 /// Makes the offsets the group's own. Fails unless the records before them are committed here.

@@ -82,7 +82,14 @@ impl KnownGroups {
 }
 
 fn unknown_group(id: &GroupId) -> MirroredGroup {
-    MirroredGroup { group: id.clone(), has_moved: false, has_source_members: false, waits_for: None, problem: None }
+    MirroredGroup {
+        group: id.clone(),
+        topics: Vec::new(),
+        has_moved: false,
+        has_source_members: false,
+        waits_for: None,
+        problem: None,
+    }
 }
 
 impl ListedGroup {
@@ -157,11 +164,15 @@ async fn copy_all(mirror: &RunningMirror, scope: Scope) -> bool {
         if copied.is_ok() && offsets.as_ref().is_ok_and(Vec::is_empty) {
             continue;
         }
+        let names = offsets.iter().flatten().map(|one| topics.topic(one.topic.id).name.to_string());
+        let mut names = BTreeSet::from_iter(names);
+        names.extend(before.iter().filter(|_| offsets.is_err()).flat_map(|before| before.report.topics.clone()));
         let offsets = offsets.into_iter().flatten().map(|one| one.offset).collect();
         let rewind = copied.as_ref().ok().and_then(|copied| copied.rewind.clone());
-        let after = ListedGroup::new(before, &group, offsets, copied.map(|copied| copied.has_moved));
-        let omissions = omissions.remove(&group.id).into_iter().chain(rewind).collect();
-        listed.insert(group.id, ListedGroup { omissions, ..after });
+        let mut after = ListedGroup::new(before, &group, offsets, copied.map(|copied| copied.has_moved));
+        after.omissions = omissions.remove(&group.id).into_iter().chain(rewind).collect();
+        after.report.topics = names.into_iter().collect();
+        listed.insert(group.id, after);
     }
     listed.extend(before.into_iter().filter(|(id, _)| !problems.is_empty() && mirror.coordinates(id)));
     drop(listed);

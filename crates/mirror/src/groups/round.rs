@@ -5,11 +5,12 @@
 //! that, because it asks the source about its own group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use highwater_broker::requests::{Caller, coordinator_of};
 use highwater_coordination::group::CopiedOffset;
 use highwater_diagnostics::Omission;
-use highwater_metadata::NODES_LISTENER;
+use highwater_metadata::{Mirror, NODES_LISTENER};
 use highwater_types::{GROUPS_TOPIC, GroupId};
 use tokio::time::Instant;
 
@@ -39,7 +40,8 @@ pub(super) struct Memory {
     /// When each unrelated group was last read.
     unrelated: BTreeMap<GroupId, Instant>,
     unmatched: Unmatched,
-    topics_listed_at: Option<Instant>,
+    /// When `unmatched` was computed, and from which state of the mirror.
+    topics_listed: Option<(Instant, Arc<Mirror>)>,
 }
 
 /// The groups that have offsets in the mirror's topics, at the source or as copies here.
@@ -110,7 +112,10 @@ impl RunningMirror {
     /// Lists the source's groups that match, and that this broker coordinates. Notes why the list may be incomplete.
     async fn own_groups(&self, memory: &mut Memory, scope: Scope, problems: &mut Vec<String>) -> Vec<SourceGroup> {
         let kept_for = TOPICS_KEPT_FOR * self.broker.refresh_interval();
-        let lists_topics = scope == Scope::All || memory.topics_listed_at.is_none_or(|at| at.elapsed() >= kept_for);
+        let image = self.broker.api.image();
+        let current = image.mirrors.get(&self.name);
+        let is_outdated = |(at, mirror): &(Instant, Arc<Mirror>)| at.elapsed() >= kept_for || Some(mirror) != current;
+        let lists_topics = scope == Scope::All || memory.topics_listed.as_ref().is_none_or(is_outdated);
         let metadata = match self.source.metadata(if lists_topics { None } else { Some(&[]) }).await {
             Ok(metadata) => metadata,
             Err(error) => {
@@ -119,12 +124,12 @@ impl RunningMirror {
             }
         };
         if lists_topics {
-            memory.unmatched = self.patterns.unmatched(metadata.topics.keys(), &self.image());
-            memory.topics_listed_at = Some(Instant::now());
+            memory.unmatched = self.patterns().unmatched(metadata.topics.keys(), &image);
+            memory.topics_listed = current.map(|mirror| (Instant::now(), Arc::clone(mirror)));
         }
         let (mut groups, errors) = self.source.groups(&metadata).await;
         problems.extend(errors.into_iter().map(String::from));
-        groups.retain(|group| self.patterns.has_group(group.id.as_str()));
+        groups.retain(|group| self.patterns().has_group(group.id.as_str()));
         if !groups.is_empty() {
             problems.extend(self.broker.coordinators.create_groups_topic().await.err().map(|error| error.message));
         }
@@ -147,7 +152,7 @@ impl RunningMirror {
     /// Reads a group that the source does not list. It also leaves out those that the mirror has lost the permission to
     /// see. A group that is deleted there, or that does not match any more, has no offsets.
     async fn read_unlisted(&self, id: GroupId) -> Result<GroupOffsets, SourceError> {
-        let found = if self.patterns.has_group(id.as_str()) { self.source.group(&id).await? } else { None };
+        let found = if self.patterns().has_group(id.as_str()) { self.source.group(&id).await? } else { None };
         let Some(group) = found else { return Ok((SourceGroup::unlisted(id, -1), Ok(Vec::new()))) };
         let offsets = self.source.group_offsets(&group, false).await;
         Ok((group, offsets))

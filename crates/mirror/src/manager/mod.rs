@@ -96,14 +96,32 @@ pub(crate) fn conflicts(mirror: &RunningMirror, image: &ClusterImage, metadata: 
         let topic = image.topic_by_name(name)?;
         let Some(state) = topic.in_mirror(&mirror.name) else {
             let problem = format!("topic {name} is not mirrored, because a topic of that name exists here");
-            return mirror.patterns.has_topic(name).then_some(problem);
+            return mirror.patterns().has_topic(name).then_some(problem);
         };
-        let has_grown =
-            metadata.topics[name].as_ref().is_ok_and(|found| found.partitions.len() > topic.partitions.len());
+        let found = metadata.topics[name].as_ref().ok();
+        if state.is_promoted() && found.is_some() && how_deleted(metadata, topic).is_some() {
+            return Some(format!("topic {name} was created again at the source after its promotion"));
+        }
+        let has_grown = found.is_some_and(|found| found.partitions.len() > topic.partitions.len());
         (state.is_promoted() && has_grown)
             .then(|| format!("topic {name} has got partitions at the source after its promotion"))
     };
     metadata.topics.keys().map(String::as_str).filter_map(conflict).collect()
+}
+
+/// Describes the source's topics that match, and that the manager has yet to create or to stop. `metadata` has all topics.
+pub(crate) fn pending_changes(mirror: &RunningMirror, image: &ClusterImage, metadata: &Metadata) -> Vec<String> {
+    let new = metadata.topics.keys().filter(|name| mirror.is_to_be_created(image, name));
+    let new = new.map(|name| format!("topic {} is new at the source, and not mirrored yet", quoted(name)));
+    let gone =
+        image.mirror_topics(&mirror.name).filter(|(topic, state)| state.is_copied() && is_missing(metadata, topic));
+    new.chain(gone.map(|(topic, _)| format!("the source does not show the same topic {} any more", topic.name)))
+        .collect()
+}
+
+/// Returns whether a topic may be deleted. The list of `all` topics also omits those that the mirror may not describe.
+fn is_missing(all: &Metadata, topic: &TopicState) -> bool {
+    !all.topics.contains_key(topic.name.as_str()) || how_deleted(all, topic).is_some()
 }
 
 /// Creates these topics, or gives them the source's partitions and configs. Returns what has failed.
@@ -119,6 +137,10 @@ async fn follow(mirror: &RunningMirror, metadata: &Metadata, names: &[&str]) -> 
             let topic = source_topic(metadata, name)?;
             let image = mirror.broker.api.image();
             let known = image.topic_by_name(name);
+            // The patterns may have changed before the config epoch was read.
+            if known.is_none() && !mirror.is_to_be_created(&image, name) {
+                return Ok(());
+            }
             // New partitions do not wait for configs that can't be read or applied.
             if known.is_some_and(|known| known.partitions.len() < topic.partitions as usize) {
                 send(mirror, topic.clone(), config_epoch).await?;
@@ -177,11 +199,10 @@ async fn stop_deleted(
     all: &Metadata,
     before: &BTreeSet<TopicId>,
 ) -> BTreeSet<TopicId> {
-    // The list of all topics also omits those that the mirror may not describe.
-    let is_suspect =
-        |topic: &TopicState| !all.topics.contains_key(topic.name.as_str()) || how_deleted(all, topic).is_some();
-    let suspects: Vec<_> =
-        image.mirror_topics(&mirror.name).filter(|(topic, state)| state.is_copied() && is_suspect(topic)).collect();
+    let suspects: Vec<_> = image
+        .mirror_topics(&mirror.name)
+        .filter(|(topic, state)| state.is_copied() && is_missing(all, topic))
+        .collect();
     let mut deleted = BTreeSet::new();
     if suspects.is_empty() {
         return deleted;

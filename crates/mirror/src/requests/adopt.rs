@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use highwater_kafka_client::Metadata;
 use highwater_metadata::TopicState;
-use highwater_types::{BrokerId, LeaderEpoch, Offset, RequestError, TopicPartition};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, RequestError, TopicPartition, words};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -66,10 +66,12 @@ impl MirrorService {
         }
         obstacles.sort();
         if obstacles.is_empty() {
-            Ok(warnings)
-        } else {
-            Err(RequestError::invalid(listed("topics can't be adopted", &obstacles)))
+            return Ok(warnings);
         }
+        let heading = "these topics can't be adopted; to copy one again, save the records that only this cluster has, and \
+                       delete it here";
+        let partitions = |rest: &[String]| words::join(rest.iter().filter_map(|obstacle| obstacle.split(':').next()));
+        Err(RequestError::invalid(listed(heading, &obstacles, partitions)))
     }
 }
 
@@ -93,11 +95,7 @@ pub(crate) async fn check_adoption(
                     adoption.warnings.extend(warning);
                     continue;
                 }
-                Err(Failure::Retry(why)) => why,
-                Err(Failure::Stop(why)) => format!(
-                    "{why}; this cluster may have the only copy of some records or markers: save what you need, and \
-                     delete the topic here to copy it again"
-                ),
+                Err(Failure::Retry(why) | Failure::Stop(why)) => why,
             };
             adoption.obstacles.push(format!("{}-{}: {why}", topic.name, tp.partition));
             break;

@@ -1,7 +1,7 @@
 //! Creates a mirror. Each kind of request that the mirror will send is tried first, so that a wrong address, password or
 //! permission is reported to the operator and not to a log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -10,13 +10,13 @@ use highwater_broker::requests::Caller;
 use highwater_diagnostics::{Omission, mirror_losses};
 use highwater_kafka_client::Metadata;
 use highwater_metadata::{Mirror, MirrorCommand, SourceTopic, check_mirror_name};
-use highwater_security::Operation;
+use highwater_security::{Acl, Operation, ResourceType};
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::words::some_of;
 use highwater_types::{PUBLISHER_PREFIX, PartitionId, RequestError, TopicConfig, units, words};
 use highwater_views::{MirrorPlan, MirrorStatus, PlannedMirrorTopic};
 
-use super::is_for_applications;
+use super::{applies_to, is_for_applications};
 use crate::copy::{Failure, ONE_BATCH, next_batch};
 use crate::nodes::NodeCall;
 use crate::patterns::{Patterns, Unmatched, or_all};
@@ -271,7 +271,22 @@ impl<'a> Survey<'a> {
 
     async fn look_at_acls(&mut self) {
         let topics: Vec<_> = self.topics.iter().map(|topic| &topic.name).collect();
-        let warning = match self.source.acls().await {
+        let acls = self.source.acls().await;
+        // The source hides topics, and the offsets in them, from a user without Describe. But their ACLs give them away.
+        let is_hidden = |acl: &&Acl| {
+            acl.resource_type == ResourceType::Topic
+                && self.plan.groups.iter().any(|group| acl.name.starts_with(group))
+                && !self.metadata.topics.keys().any(|name| applies_to(acl, ResourceType::Topic, name))
+        };
+        let hidden = BTreeSet::from_iter(acls.iter().flatten().filter(is_hidden).map(|acl| quoted(&acl.name)));
+        if !hidden.is_empty() {
+            self.plan.warnings.push(format!(
+                "the source has ACLs for {}, which may have the state of Kafka Streams and which the mirror can't see: \
+                 give its user Describe on all topics",
+                some_of("topic", &Vec::from_iter(hidden))
+            ));
+        }
+        let warning = match acls {
             Ok(acls) => match acls.iter().filter(|acl| is_for_applications(acl, self.patterns, &topics)).count() {
                 0 => return,
                 count => format!(

@@ -1,30 +1,38 @@
 //! Gathers current facts for the final steps of a move, and stops these steps at a loss. The periodic reports may be some
 //! rounds old. [`mirror_losses`] judges the facts.
 
+use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_diagnostics::{MirrorReport, Omission, mirror_losses, mirror_status};
 use highwater_types::RequestError;
 use highwater_views::{MirrorLoss, MirrorStatus};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::manager::conflicts;
-use crate::nodes::NodeCall;
+use crate::manager::{conflicts, pending_changes};
+use crate::nodes::{NodeCall, missing_report};
 use crate::service::RunningMirror;
-use crate::source::{SourceError, quoted};
+use crate::source::SourceError;
 
-/// The number of entries that an error lists.
-const LISTED_MAX: usize = 50;
+/// The most bytes of a list in an error, whose message is cut at 1,500.
+const LISTED_BYTES_MAX: usize = 1250;
 /// The time for which a source may fail to list its groups, as it does while a coordinator moves.
 const SURVEY_PATIENCE: Duration = Duration::from_secs(10);
 const SURVEY_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns a message with a heading, and a line for each entry.
-pub(super) fn listed(heading: &str, entries: &[impl AsRef<str>]) -> String {
-    let lines = entries.iter().take(LISTED_MAX).map(|entry| format!("\n- {}", entry.as_ref()));
-    let more = (entries.len() > LISTED_MAX).then(|| format!("\n- {} more", entries.len() - LISTED_MAX));
-    format!("{heading}:{}", lines.chain(more).collect::<String>())
+/// Returns a message with a heading, and a line for each entry that fits. `rest` describes the others.
+pub(super) fn listed<T: Display>(heading: &str, entries: &[T], rest: impl FnOnce(&[T]) -> String) -> String {
+    let mut message = format!("{heading}:");
+    for (index, entry) in entries.iter().enumerate() {
+        let line = format!("\n- {entry}");
+        if index > 0 && message.len() + line.len() > LISTED_BYTES_MAX {
+            return format!("{message}\n- {} more: {}", entries.len() - index, rest(&entries[index..]));
+        }
+        message.push_str(&line);
+    }
+    message
 }
 
 /// Fails if there are losses that the operator has not accepted by `option`.
@@ -34,7 +42,7 @@ pub(super) fn check_accepted(losses: &[MirrorLoss], is_accepted: bool, option: &
     }
     let descriptions: Vec<&String> = losses.iter().map(|loss| &loss.description).collect();
     let heading = format!("nothing was changed; resolve these losses, or confirm them with {option}");
-    Err(RequestError::invalid(listed(&heading, &descriptions)))
+    Err(RequestError::invalid(listed(&heading, &descriptions, |_| "`highwater mirror status` shows them".to_owned())))
 }
 
 impl RunningMirror {
@@ -42,13 +50,16 @@ impl RunningMirror {
     pub(super) async fn refreshed_status(&self) -> MirrorStatus {
         let refresh = |broker| async move {
             let report = self.broker.call(broker, &self.name, &NodeCall::Refresh).await;
-            let failed = |error: RequestError| MirrorReport {
-                problems: vec![format!("broker {broker} does not report on its topics and groups: {}", error.message)],
-                ..MirrorReport::default()
-            };
-            (broker, report.unwrap_or_else(failed))
+            (broker, report.unwrap_or_else(|_| missing_report(broker)))
         };
-        let reports = join_all(self.broker.running_brokers().into_iter().map(refresh)).await;
+        let all = join_all(self.broker.running_brokers().into_iter().map(refresh));
+        let (mut reports, metadata) = tokio::join!(all, self.source.metadata(None));
+        let image = self.broker.api.image();
+        let problems = match metadata {
+            Ok(metadata) => [pending_changes(self, &image, &metadata), conflicts(self, &image, &metadata)].concat(),
+            Err(error) => vec![error.message],
+        };
+        reports.push((self.broker.api.partitions.me(), MirrorReport { problems, ..MirrorReport::default() }));
         let reports: Vec<_> = reports.iter().map(|(broker, report)| (*broker, report)).collect();
         mirror_status(&self.broker.api.image(), &self.name, &reports, self.broker.now()).unwrap_or_default()
     }
@@ -71,13 +82,28 @@ impl RunningMirror {
         Ok(MirrorStatus { losses: mirror_losses(&status, &omissions), ..status })
     }
 
+    /// Waits for a while until the manager has created the source's new topics, and has stopped the deleted ones.
+    pub(super) async fn wait_for_manager(&self) -> Result<(), SourceError> {
+        let metadata = self.source.metadata(None).await?;
+        let mut images = self.broker.api.link.subscribe();
+        let is_current = async {
+            loop {
+                let image = Arc::clone(&images.borrow_and_update());
+                let is_done = !self.is_active(&image) || pending_changes(self, &image, &metadata).is_empty();
+                if is_done || images.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        // After that time, the manager has reported why it can't.
+        let _ = timeout(3 * self.broker.refresh_interval(), is_current).await;
+        Ok(())
+    }
+
     async fn survey(&self) -> Result<(Vec<String>, Vec<Omission>), SourceError> {
         let metadata = self.source.metadata(None).await?;
         let image = self.broker.api.image();
-        let new = metadata.topics.keys().filter(|name| self.is_to_be_created(&image, name));
-        let mut problems: Vec<_> =
-            new.map(|name| format!("topic {} is new at the source, and not mirrored yet", quoted(name))).collect();
-        problems.extend(conflicts(self, &image, &metadata));
+        let problems = [pending_changes(self, &image, &metadata), conflicts(self, &image, &metadata)].concat();
         let copied = image.mirror_topics(&self.name).filter(|(_, state)| state.is_copied());
         let mut names: Vec<&str> = copied.map(|(topic, _)| topic.name.as_str()).collect();
         names.sort_unstable();
@@ -90,8 +116,8 @@ impl RunningMirror {
         }
         let (mut groups, errors) = self.source.groups(&metadata).await;
         errors.into_iter().next().map_or(Ok(()), Err)?;
-        groups.retain(|group| self.patterns.has_group(group.id.as_str()));
-        let unmatched = self.patterns.unmatched(metadata.topics.keys(), &image);
+        groups.retain(|group| self.patterns().has_group(group.id.as_str()));
+        let unmatched = self.patterns().unmatched(metadata.topics.keys(), &image);
         for (group, offsets) in self.source.offsets_of(groups, usize::MAX).await {
             omissions.extend(unmatched.needed_by(&group.id, &offsets?, |name| names.binary_search(&name).is_ok()));
         }

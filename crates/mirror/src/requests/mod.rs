@@ -158,7 +158,7 @@ impl MirrorService {
         }
         let image = self.broker.api.image();
         let is_mirrored = |topic: &str| image.topic_by_name(topic).is_some_and(|topic| topic.in_mirror(name).is_some());
-        if let Some(other) = topics.iter().find(|topic| !mirror.patterns.has_topic(topic) && !is_mirrored(topic)) {
+        if let Some(other) = topics.iter().find(|topic| !mirror.patterns().has_topic(topic) && !is_mirrored(topic)) {
             return Err(RequestError::invalid(format!("topic {other:?} does not match the pattern of mirror {name}")));
         }
         let metadata = mirror.source.metadata(Some(topics)).await?;
@@ -184,13 +184,21 @@ impl MirrorService {
         accepts_loss: bool,
     ) -> Result<Vec<MirrorLoss>, RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
-        let is_promoted = self.broker.api.image().mirror_topics(name).all(|(_, state)| state.is_promoted());
-        let losses = match (is_promoted, deletes_topics) {
-            (true, _) => Box::pin(mirror.refreshed_status()).await.losses_of(MirrorStep::Delete, &[]),
-            (false, true) => mirror.status().await.unwrap_or_default().losses_of(MirrorStep::Abandon, &[]),
-            // The controller rejects this.
-            (false, false) => Vec::new(),
-        };
+        let image = self.broker.api.image();
+        let (promoted, others): (Vec<_>, Vec<_>) =
+            image.mirror_topics(name).partition(|(_, state)| state.is_promoted());
+        let mut losses = Vec::new();
+        // Otherwise the controller rejects the command.
+        if others.is_empty() || deletes_topics {
+            let status = Box::pin(mirror.refreshed_status()).await;
+            let promoted: Vec<String> = promoted.iter().map(|(topic, _)| topic.name.to_string()).collect();
+            losses = status.losses_of(if others.is_empty() { MirrorStep::Delete } else { MirrorStep::Abandon }, &[]);
+            if !promoted.is_empty() {
+                losses.extend(status.losses_of(MirrorStep::Delete, &promoted));
+            }
+            losses.sort();
+            losses.dedup();
+        }
         check_accepted(&losses, accepts_loss, "--accept-loss")?;
         self.execute(caller, name, MirrorCommand::Delete { deletes_topics }).await.map(|()| losses)
     }
@@ -208,7 +216,7 @@ impl MirrorService {
         let topics: Vec<_> = image.mirror_topics(name).map(|(topic, _)| &topic.name).collect();
         acls.retain(|acl| !fences.contains(acl));
         let (mut acls, others): (Vec<_>, Vec<_>) =
-            acls.into_iter().partition(|acl| is_for_applications(acl, &mirror.patterns, &topics));
+            acls.into_iter().partition(|acl| is_for_applications(acl, &mirror.patterns(), &topics));
         // An Allow for all topics or for a prefix also covers this cluster's own topics, so it needs all its exceptions.
         let is_exception = |deny: &Acl| {
             deny.resource_type != ResourceType::Cluster && acls.iter().any(|allow| deny.may_override(allow))
@@ -241,7 +249,7 @@ impl MirrorService {
 
     /// Has all coordinators compare the offsets of their groups with the source's.
     pub async fn verify_groups(&self, caller: &Caller, name: &str) -> Result<MirrorVerification, RequestError> {
-        self.authorized(caller, Operation::Alter, name).await?;
+        self.authorized(caller, Operation::Alter, name).await?.wait_for_manager().await?;
         let mut all = MirrorVerification::default();
         for outcome in self.broker.call_all::<Outcome>(name, &NodeCall::VerifyGroups).await? {
             all.compared += outcome.compared;

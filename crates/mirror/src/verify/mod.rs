@@ -98,7 +98,7 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
     let is_copied = topic.mirror.as_ref().is_some_and(|state| state.is_copied());
     let copied_to = wait_until_copied(mirror, &local, if is_copied { awaited } else { Offset::ZERO }).await?;
     // The local offsets come first. The source has had each of them, so it can't be behind unless it has lost records.
-    let cut = local.cut_offset();
+    let cut = crate::promoted::cut_offset(&image, &local);
     let local_start = offset(OffsetAt::Earliest, IsolationLevel::ReadCommitted).await?;
     let local_end = offset(OffsetAt::Latest, IsolationLevel::ReadCommitted).await?.min(cut.unwrap_or(Offset::MAX));
     let source_start = source.offset(&at, Boundary::LogStart).await?;

@@ -12696,6 +12696,9 @@ pub struct MirrorGroupStatus {
     /// Why members wait, or why the offsets can't be copied.
     #[prost(string, optional, tag = "4")]
     pub reason: ::core::option::Option<::prost::alloc::string::String>,
+    /// The mirrored topics in which the group has offsets at the source.
+    #[prost(string, repeated, tag = "5")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetMirrorRateRequest {

@@ -177,15 +177,21 @@ impl From<v1::MirrorGroupState> for MirrorGroupState {
 
 impl From<MirrorGroupStatus> for v1::MirrorGroupStatus {
     fn from(status: MirrorGroupStatus) -> Self {
-        let MirrorGroupStatus { group, state, has_source_members, reason } = status;
-        Self { group_id: group, state: v1::MirrorGroupState::from(state).into(), has_source_members, reason }
+        let MirrorGroupStatus { group, topics, state, has_source_members, reason } = status;
+        Self { group_id: group, topics, state: v1::MirrorGroupState::from(state).into(), has_source_members, reason }
     }
 }
 
 impl From<v1::MirrorGroupStatus> for MirrorGroupStatus {
     fn from(wire: v1::MirrorGroupStatus) -> Self {
         let state = wire.state().into();
-        Self { group: wire.group_id, state, has_source_members: wire.has_source_members, reason: wire.reason }
+        Self {
+            group: wire.group_id,
+            topics: wire.topics,
+            state,
+            has_source_members: wire.has_source_members,
+            reason: wire.reason,
+        }
     }
 }
 

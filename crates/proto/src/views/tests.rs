@@ -243,6 +243,7 @@ fn the_status_of_a_mirror_keeps_its_json() {
     };
     let group = v1::MirrorGroupStatus {
         group_id: "g".into(),
+        topics: vec!["t".into()],
         state: v1::MirrorGroupState::Waiting.into(),
         has_source_members: true,
         reason: Some("r".into()),
@@ -273,7 +274,7 @@ fn the_status_of_a_mirror_keeps_its_json() {
         r#""missed_records":"m","source_written_ms_ago":6,"partitions":["#,
         r#"{"partition":1,"copied_to":3,"source_start":2,"source_end":4,"behind_ms":1005},"#,
         r#"{"partition":0,"copied_to":null,"source_start":null,"source_end":null,"behind_ms":null}]}],"#,
-        r#""groups":[{"group":"g","state":"waiting","has_source_members":true,"reason":"r"}],"#,
+        r#""groups":[{"group":"g","topics":["t"],"state":"waiting","has_source_members":true,"reason":"r"}],"#,
         r#""losses":[{"kind":"topic_stopped","topics":["t"],"description":"d"}]}"#,
     );
     assert_eq!(json_of::<MirrorStatus, _>(message), expected);

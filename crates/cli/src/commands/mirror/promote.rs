@@ -89,6 +89,10 @@ impl CutOver {
             .force(self.force)
             .accept_loss(self.accept_loss)
             .timeout(Some(self.give_up_after));
+        let accepted = before.losses_of(MirrorStep::CutOver, &self.topics);
+        if self.accept_loss && !accepted.is_empty() {
+            print_message(join_lines(describe_losses("accepted", &accepted)));
+        }
         let began = Instant::now();
         let cut_over = async { Ok(admin.cut_over_mirror(&self.name, options).await?) };
         let after =

@@ -37,7 +37,7 @@ fn mirror(topics: Vec<MirrorTopicStatus>) -> MirrorStatus {
 }
 
 fn group(state: MirrorGroupState) -> MirrorGroupStatus {
-    MirrorGroupStatus { group: "billing".to_owned(), state, has_source_members: true, reason: None }
+    MirrorGroupStatus { group: "billing".to_owned(), topics: Vec::new(), state, has_source_members: true, reason: None }
 }
 
 fn loss(kind: MirrorLossKind, description: &str) -> MirrorLoss {

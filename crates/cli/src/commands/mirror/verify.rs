@@ -101,15 +101,22 @@ impl Verify {
         }
         out.elapsed_ms = began.elapsed().as_millis() as u64;
         out.groups = admin.verify_mirror_groups(name).await.map_err(|error| failures.push(error.into())).ok();
-        let losses = admin.describe_mirror(name).await?.losses_of(MirrorStep::Verify, &self.topics);
-        out.losses = losses.into_iter().map(|loss| loss.description).collect();
+        let after = admin.describe_mirror(name).await?;
+        out.losses =
+            after.losses_of(MirrorStep::Verify, &self.topics).into_iter().map(|loss| loss.description).collect();
+        let is_new = |name: &&String| self.topics.is_empty() && mirror.topics.iter().all(|known| known.topic != **name);
+        let new = after.topics.iter().map(|topic| &topic.topic).filter(is_new);
+        failures.extend(new.map(|topic| Failure::verification(format!("topic {topic} is new, and was not compared"))));
         out.failures = failures.len();
         drop(progress);
 
         self.output.print(&out, VerificationOut::format)?;
         // The first failure decides the exit code.
         if out.has_difference() {
-            failures.insert(0, Failure::verification(format!("mirror {name} differs from its source")));
+            failures.insert(
+                0,
+                Failure::verification(format!("mirror {name} does not have all that its source has, or can't tell")),
+            );
         }
         Failure::join_similar(failures)
     }
