@@ -211,9 +211,9 @@ impl Acl {
 
     /// Checks what the types of the fields do not say. A new ACL must pass.
     ///
-    /// Three of the checks are stricter than those of Kafka's brokers: the principal must pass [`Principal::check`],
-    /// the host must be an address, and the operation must exist for the type of the resource. An ACL that fails them
-    /// would never apply to a request. That is dangerous if it was meant to deny something.
+    /// Two of the checks are stricter than those of Kafka's brokers: the principal must pass [`Principal::check`], and
+    /// the host must be an address. An ACL that fails them would never apply to a request. That is dangerous if it was
+    /// meant to deny something.
     pub fn check(&self) -> Result<(), AclError> {
         if self.name.is_empty() {
             return Err(AclError::NoName);
@@ -233,10 +233,20 @@ impl Acl {
         if self.host != WILDCARD && self.host.parse::<IpAddr>().is_err() {
             return Err(AclError::Host(self.host.clone()));
         }
-        if self.operation != Operation::All && !self.resource_type.operations().contains(&self.operation) {
-            return Err(AclError::Operation { operation: self.operation, resource_type: self.resource_type });
-        }
         Ok(())
+    }
+
+    /// Does the same as [`check`](Self::check), and also rejects an operation that no request needs on the resource,
+    /// such as `Write` on a group. This is for ACLs that a person enters. The cluster stores such pairs, as Kafka does,
+    /// because provisioning tools create them.
+    pub fn check_has_effect(&self) -> Result<(), AclError> {
+        self.check()?;
+        let Self { operation, resource_type, .. } = *self;
+        if effective_operations(resource_type).any(|effective| effective == operation) {
+            Ok(())
+        } else {
+            Err(AclError::Operation { operation, resource_type })
+        }
     }
 }
 
@@ -263,9 +273,15 @@ impl ResourceType {
     }
 }
 
+/// Returns the operations with which an ACL has an effect. `Delete` on the cluster allows the deletion of all topics,
+/// although Kafka does not list it among the cluster's operations.
+fn effective_operations(resource_type: ResourceType) -> impl Iterator<Item = Operation> {
+    let unlisted = (resource_type == ResourceType::Cluster).then_some(Operation::Delete);
+    resource_type.operations().iter().copied().chain(unlisted).chain([Operation::All])
+}
+
 fn list(resource_type: ResourceType) -> String {
-    let operations = resource_type.operations().iter().map(ToString::to_string);
-    operations.chain([Operation::All.to_string()]).collect::<Vec<_>>().join(", ")
+    effective_operations(resource_type).map(|operation| operation.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Finds ACLs. `None` fits every value.
@@ -384,10 +400,19 @@ mod tests {
         assert_eq!(long.check(), Err(AclError::TooLong { what: "resource name", length: 1025 }));
         let cluster = acl(ResourceType::Cluster, PatternType::Literal, "*");
         assert_eq!(cluster.check(), Err(AclError::ClusterName("*".into())));
-        assert_eq!(Acl { name: CLUSTER_NAME.into(), ..cluster }.check(), Ok(()));
-        let error = Acl { operation: Operation::ClusterAction, ..topic.clone() }.check().unwrap_err();
+        let deletion = Acl { name: CLUSTER_NAME.into(), operation: Operation::Delete, ..cluster };
+        assert_eq!(deletion.check_has_effect(), Ok(()));
+        let error = Acl { operation: Operation::ClusterAction, ..topic.clone() }.check_has_effect().unwrap_err();
         assert!(error.to_string().starts_with("the operation ClusterAction does not exist for a Topic"), "{error}");
-        assert_eq!(Acl { operation: Operation::All, ..topic }.check(), Ok(()));
+        assert_eq!(Acl { operation: Operation::All, ..topic }.check_has_effect(), Ok(()));
+    }
+
+    #[test]
+    fn every_pair_of_operation_and_resource_can_be_stored() {
+        let cluster = acl(ResourceType::Cluster, PatternType::Literal, CLUSTER_NAME);
+        assert_eq!(Acl { operation: Operation::Delete, ..cluster }.check(), Ok(()));
+        let group = acl(ResourceType::Group, PatternType::Literal, "g");
+        assert_eq!(Acl { operation: Operation::Write, ..group }.check(), Ok(()));
     }
 
     #[test]

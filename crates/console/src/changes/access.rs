@@ -184,7 +184,7 @@ impl Change for CreateAcl {
 
     fn parse(form: &Params) -> Result<Self, Problem> {
         let acl = parse_acl(form)?;
-        acl.check().map_err(|why| Problem::bad_entry(format!("{why}.")))?;
+        acl.check_has_effect().map_err(|why| Problem::bad_entry(format!("{why}.")))?;
         Ok(Self(acl))
     }
 

@@ -139,7 +139,7 @@ impl RuleArgs {
                 }
             }
         }
-        acls.iter().try_for_each(|acl| acl.check().map_err(|error| format!("{acl}: {error}")))?;
+        acls.iter().try_for_each(|acl| acl.check_has_effect().map_err(|error| format!("{acl}: {error}")))?;
         Ok(acls.into_iter().collect())
     }
 
