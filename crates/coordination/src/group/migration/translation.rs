@@ -252,11 +252,11 @@ impl GroupShard {
                     self.timers.set(id, Timer::PromisedId(member.clone()), None);
                     Ok(None)
                 }
+                // Administrators remove members of both protocols with this request.
                 (Some(member), instance) => {
-                    before.classic_member(id, member, instance.as_ref()).map(|_| Some(member.clone()))
+                    before.find_member(id, member, instance.as_ref()).map(|_| Some(member.clone()))
                 }
                 (None, Some(instance)) => {
-                    // Only administrators leave out the member id. They may remove static members of both protocols.
                     let is_it = |member: &Member| member.instance.as_ref() == Some(instance);
                     let found = before.members.iter().find(|(_, member)| is_it(member)).map(|(id, _)| Some(id.clone()));
                     found.ok_or_else(|| Error::UnknownInstance { group: id.clone(), instance: instance.clone() })

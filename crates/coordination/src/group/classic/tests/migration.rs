@@ -277,7 +277,7 @@ fn a_classic_member_that_joins_and_does_not_sync_is_removed_after_its_rebalance_
 }
 
 #[test]
-fn classic_members_of_a_kip_848_group_get_ids_and_leave_by_their_own_protocol_only() {
+fn classic_members_of_a_kip_848_group_get_ids_and_send_heartbeats_by_their_own_protocol_only() {
     let mut world = World::new();
     assert_eq!(world.other(0, &[]).unwrap().1.len(), 4);
     let first = world.join(JoinRequest { require_known_member: true, ..consumer("a", &[]) });
@@ -293,9 +293,8 @@ fn classic_members_of_a_kip_848_group_get_ids_and_leave_by_their_own_protocol_on
         "partitions are free for the member now"
     );
     assert_eq!(world.rejoin("a", &[]), (2, vec![2, 3]));
-    // Neither member can be reached with requests of the other protocol.
+    // Neither member can be reached with heartbeats of the other protocol.
     assert_eq!(world.beat(&member("other"), 2), Err(ErrorCode::UnknownMemberId));
-    assert_eq!(world.leave(Some(&member("other")), None), Err(ErrorCode::UnknownMemberId));
     let beat = Request::Heartbeat(Heartbeat { member: member("a"), ..other_beat(2) });
     assert_eq!(codes(world.ask(beat)), ErrorCode::InconsistentGroupProtocol);
     // An id is promised and never used.
@@ -311,6 +310,15 @@ fn classic_members_of_a_kip_848_group_get_ids_and_leave_by_their_own_protocol_on
     assert_eq!(world.leave(Some(&member("a")), None), Ok(()));
     assert_eq!(world.other(2, &[0, 1]).unwrap().1.len(), 4);
     assert_eq!(world.described().members.len(), 1);
+}
+
+#[test]
+fn an_administrator_removes_a_kip_848_member_by_its_member_id() {
+    let mut world = World::new();
+    world.other(0, &[]).unwrap();
+    assert_eq!(world.leave(Some(&member("stranger")), None), Err(ErrorCode::UnknownMemberId));
+    assert_eq!(world.leave(Some(&member("other")), None), Ok(()));
+    assert_eq!(world.other(1, &[0, 1, 2, 3]).unwrap_err(), ErrorCode::UnknownMemberId);
 }
 
 #[test]
