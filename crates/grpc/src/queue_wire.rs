@@ -69,6 +69,7 @@ fn share_fetch(id: u64, fetch: v1::AcquireRecords, limits: &Limits) -> Result<Sh
         max_bytes: if fetch.max_bytes == 0 { MAX_BYTES_DEFAULT } else { fetch.max_bytes as usize },
         max_wait: Duration::from_millis(fetch.max_wait_ms.min(limits.wait_ms_max).into()),
         blocks_other_brokers: false,
+        prefetches: false,
     })
 }
 

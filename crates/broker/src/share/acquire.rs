@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_coordination::Now;
@@ -65,6 +66,7 @@ impl LedSharePartition {
         self: &Arc<Self>,
         session: &Arc<SessionState>,
         held: &[Offset],
+        lock_duration: Duration,
         room: &mut ResponseRoom,
     ) -> Result<Option<Acquisition>, RequestError> {
         let _turn = self.read_turn.lock().await;
@@ -73,7 +75,7 @@ impl LedSharePartition {
         for reads in 0..READS_MAX {
             let step = self.serve(|loaded, now| {
                 if loaded.admit(session, held, now) {
-                    loaded.step(session, room, reads == 0, now)
+                    loaded.step(session, lock_duration, room, reads == 0, now)
                 } else {
                     Step::Nothing
                 }
@@ -175,7 +177,14 @@ impl Loaded {
 
     /// Acquires what is possible with the batches in memory, or says where to read. While records are ready, it reads
     /// ahead only if `may_read_ahead`.
-    fn step(&mut self, session: &SessionState, room: &mut ResponseRoom, may_read_ahead: bool, now: Now) -> Step {
+    fn step(
+        &mut self,
+        session: &SessionState,
+        lock_duration: Duration,
+        room: &mut ResponseRoom,
+        may_read_ahead: bool,
+        now: Now,
+    ) -> Step {
         let isolation = self.queue.config().isolation;
         room.records = room.records.min(session.fetch_limit.lock().records());
         loop {
@@ -198,7 +207,7 @@ impl Loaded {
                 return Step::Nothing;
             }
             offered.truncate(picked.iter().map(|(_, offsets)| offsets.len()).sum());
-            let (lock, ranges, save) = self.queue.acquire(&session.member, offered);
+            let (lock, ranges, save) = self.queue.acquire(&session.member, offered, lock_duration);
             return Step::Acquired { lock, ranges, save, picked };
         }
     }

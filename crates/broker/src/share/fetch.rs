@@ -123,13 +123,14 @@ impl ShareSession {
         mut room: ResponseRoom,
     ) -> Attempt {
         let mut attempt = Attempt::default();
+        let lock_duration = self.lock_duration_of(fetch);
         let count = found.len();
         let first = if count > 1 { self.shares.entropy.below(count as u64) as usize } else { 0 };
         for index in (first..count).chain(0..first) {
             let from = &fetch.partitions[index];
             let acquired = match &found[index] {
                 Ok(_) if room.records == 0 || (room.bytes == 0 && !room.is_empty) => continue,
-                Ok(led) => led.acquire(&self.state, &from.held, &mut room).await,
+                Ok(led) => led.acquire(&self.state, &from.held, lock_duration, &mut room).await,
                 Err(error) => Err(error.clone()),
             };
             match acquired {

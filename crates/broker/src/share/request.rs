@@ -21,6 +21,9 @@ pub struct ShareFetch {
     /// The client asks no other broker while this request waits, as librdkafka does. So the request waits only briefly
     /// if other brokers lead partitions of its topics.
     pub blocks_other_brokers: bool,
+    /// The client fetches from all brokers at once, and the records wait in its buffer even after their locks have
+    /// expired. So an ordered group gives it longer locks.
+    pub prefetches: bool,
 }
 
 /// One partition of a [`ShareFetch`].

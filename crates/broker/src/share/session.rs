@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::led::{LedSharePartition, Loaded, reloading, unloaded};
-use super::{AcknowledgeResults, PartitionAcknowledgements, SAVE_TIMEOUT, ShareRequests};
+use super::{AcknowledgeResults, PartitionAcknowledgements, SAVE_TIMEOUT, ShareFetch, ShareRequests};
 use crate::access::Caller;
 
 /// The length of a UUID as text. The member id is stored with each lock.
@@ -144,6 +144,13 @@ impl ShareSession {
     /// Returns the time for which a new or renewed lock lasts.
     pub fn lock_duration(&self) -> Duration {
         self.shares.partitions().image().share_config(self.group()).lock_duration
+    }
+
+    /// Returns the time for which the locks of `fetch` last. That is longer than the client is told if it prefetches.
+    pub fn lock_duration_of(&self, fetch: &ShareFetch) -> Duration {
+        let image = self.shares.partitions().image();
+        let config = image.share_config(self.group());
+        if fetch.prefetches { config.prefetch_lock_duration(image.brokers.len()) } else { config.lock_duration }
     }
 
     /// Checks what applies to a request as a whole.

@@ -121,7 +121,7 @@ impl SharePartition {
         if offsets.is_empty() {
             return;
         }
-        let lock = self.locks.create(member.clone(), offsets.clone());
+        let lock = self.locks.create(member.clone(), offsets.clone(), self.config.lock_duration);
         // The member renews by the duration that it was told, also if the config is lower by now.
         let mut duration = self.config.lock_duration;
         for offset in offsets {

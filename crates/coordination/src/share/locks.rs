@@ -33,18 +33,19 @@ pub(super) struct Locks {
 
 impl Locks {
     /// Creates a lock on at least one offset. It does not expire before [`start`](Self::start) is called.
-    pub fn create(&mut self, member: MemberId, offsets: Vec<Offset>) -> LockId {
+    pub fn create(&mut self, member: MemberId, offsets: Vec<Offset>, duration: Duration) -> LockId {
         debug_assert!(!offsets.is_empty());
         let id = LockId(self.next_id);
         self.next_id += 1;
-        self.by_id
-            .insert(id, Lock { member, expires: None, duration: Duration::ZERO, covered: offsets.len(), offsets });
+        self.by_id.insert(id, Lock { member, expires: None, duration, covered: offsets.len(), offsets });
         id
     }
 
-    pub fn start(&mut self, id: LockId, now: Duration, duration: Duration) {
+    /// Starts the time of a lock. It lasts for the duration with which it was created, and at least `duration_min`.
+    pub fn start(&mut self, id: LockId, now: Duration, duration_min: Duration) {
         if let Some(lock) = self.by_id.get_mut(&id) {
             debug_assert!(lock.expires.is_none());
+            let duration = lock.duration.max(duration_min);
             (lock.expires, lock.duration) = (Some(now + duration), duration);
             self.by_expiry.insert((now + duration, id));
         }

@@ -118,8 +118,8 @@ impl SharePartition {
             this.window.put(offset, Entry { key: record.key, delivery_count: record.delivery_count, due, status });
         }
         for ((member, duration), offsets) in held {
-            let lock = this.locks.create(member, offsets.clone());
-            this.locks.start(lock, now.elapsed, duration);
+            let lock = this.locks.create(member, offsets.clone(), duration);
+            this.locks.start(lock, now.elapsed, this.config.lock_duration);
             for offset in offsets {
                 this.window.put(offset, Entry { status: Status::Locked(lock), ..this.entry(offset) });
             }
@@ -278,8 +278,14 @@ impl SharePartition {
 
     /// Locks some of the records that [`offer`](Self::offer) has just returned, at least one. The caller then calls
     /// [`hand_out`](Self::hand_out) or [`take_back`](Self::take_back), once the returned save is committed.
-    pub fn acquire(&mut self, member: &MemberId, offsets: Vec<Offset>) -> (LockId, Vec<AcquiredRange>, SaveNumber) {
-        let lock = self.locks.create(member.clone(), offsets.clone());
+    /// The lock will last for `duration`, and at least as long as the config says.
+    pub fn acquire(
+        &mut self,
+        member: &MemberId,
+        offsets: Vec<Offset>,
+        duration: Duration,
+    ) -> (LockId, Vec<AcquiredRange>, SaveNumber) {
+        let lock = self.locks.create(member.clone(), offsets.clone(), duration);
         let mut ranges: Vec<AcquiredRange> = Vec::new();
         for offset in offsets {
             debug_assert!(self.window.ready().contains(&offset), "offset {offset} is not ready");

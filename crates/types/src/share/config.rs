@@ -55,6 +55,21 @@ pub enum ShareOrdering {
 }
 
 impl ShareConfig {
+    /// Returns the duration of the locks of a client that prefetches from all `brokers`, as Java's does by default.
+    ///
+    /// Such a client processes a record even if its lock has expired in the client's buffer, which would break the
+    /// order of its key (Q4). So an ordered group's lock also covers that wait. The client fetches when its buffer is
+    /// empty, and responses to its previous fetches may arrive at that moment. So the buffer has at most two responses
+    /// of each broker, and each of them is one poll at most.
+    ///
+    /// Example: with 3 brokers and locks of 30 s, a record waits for at most 5 polls of 30 s. Its lock lasts 180 s.
+    pub fn prefetch_lock_duration(&self, brokers: usize) -> Duration {
+        match self.ordering {
+            ShareOrdering::None => self.lock_duration,
+            ShareOrdering::Key => self.lock_duration.saturating_mul(u32::try_from(2 * brokers).unwrap_or(u32::MAX)),
+        }
+    }
+
     /// Returns the session timeout and the heartbeat interval of the group's members, given those of consumer groups.
     /// If the group sets only one of the two, the other gives way so that three heartbeats fit into a session.
     pub fn member_timing(&self, session_timeout: Duration, heartbeat_interval: Duration) -> (Duration, Duration) {

@@ -79,7 +79,7 @@ impl Queue {
         if offered.is_empty() {
             return Vec::new();
         }
-        let (lock, ranges, save) = self.leader.acquire(&member(number), offered);
+        let (lock, ranges, save) = self.leader.acquire(&member(number), offered, Duration::ZERO);
         if save > self.leader.committed_save() {
             self.save();
         }
@@ -163,6 +163,26 @@ fn a_renewed_lock_keeps_its_duration_when_the_config_is_lowered() {
     queue.fail_over(Offset::new(1));
     queue.pass(20_000);
     assert_eq!(queue.fetch(1, 1), [], "at the next leader");
+}
+
+#[test]
+fn a_prefetched_record_is_not_overtaken_while_it_waits_for_the_jobs_of_other_brokers() {
+    for fails_over in [false, true] {
+        let mut queue = Queue::new(ordered(), [1, 1]);
+        let duration = ordered().prefetch_lock_duration(3);
+        let (lock, ..) = queue.leader.acquire(&member(0), vec![Offset::ZERO], duration);
+        queue.save();
+        assert!(queue.leader.hand_out(lock, queue.now));
+        if fails_over {
+            queue.fail_over(Offset::new(2));
+        }
+        // Each of six polls takes almost a whole lock of 30 s.
+        queue.pass(6 * 29_999);
+        assert_eq!(queue.fetch(1, 1), []);
+        queue.pass(6);
+        assert_eq!(queue.fetch(1, 1), [(0, 2)]);
+    }
+    assert_eq!(ShareConfig::default().prefetch_lock_duration(3), Duration::from_secs(30), "without order");
 }
 
 #[test]

@@ -178,7 +178,7 @@ impl Model {
             Step::Fetch { member, max_records } => self.fetch(member, max_records),
             Step::AbandonFetch => {
                 if let Some(offset) = self.queue.leader.first_ready() {
-                    let (lock, ..) = self.queue.leader.acquire(&member(0), vec![offset]);
+                    let (lock, ..) = self.queue.leader.acquire(&member(0), vec![offset], Duration::ZERO);
                     self.queue.leader.take_back(lock);
                 }
             }

@@ -112,9 +112,6 @@ async fn serve(
     }
     // The memory share of the records ends here. The connection takes its own for the encoded response.
     for (partition, result) in fetched.transpose()?.into_iter().flat_map(|reply| reply.partitions) {
-        if let Ok(records) = &result {
-            session.note_delivered(partition, &records.ranges);
-        }
         response.add_fetched(call, key_of(partition), result);
     }
     Ok(())
@@ -162,8 +159,16 @@ async fn acquire(
         max_bytes: fields.max_bytes,
         max_wait: fields.max_wait.min(wait_max),
         blocks_other_brokers: fields.blocks_other_brokers,
+        prefetches: !fields.blocks_other_brokers,
     };
-    session.locks.fetch(&call.caller(), fetch, &call.client.memory).await
+    let lock_duration = session.locks.lock_duration_of(&fetch);
+    let reply = session.locks.fetch(&call.caller(), fetch, &call.client.memory).await?;
+    for (partition, result) in &reply.partitions {
+        if let Ok(records) = result {
+            session.note_delivered(*partition, &records.ranges, lock_duration);
+        }
+    }
+    Ok(reply)
 }
 
 /// Waits for `time`, but no longer than `limits.wait_ms_max`, and only until the broker stops.

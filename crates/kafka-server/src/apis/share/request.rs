@@ -68,7 +68,7 @@ pub(super) struct FetchFields {
     pub max_bytes: usize,
     pub max_records: usize,
     /// The client asks one broker at a time. librdkafka does, which sends version 1, and so does Java in the mode
-    /// `record_limit`.
+    /// `record_limit`. Otherwise the client prefetches from all brokers.
     pub blocks_other_brokers: bool,
     /// The partitions to remove from the session.
     pub forgotten: Vec<PartitionKey>,

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use highwater_broker::requests::names;
 use highwater_broker::share::{PartitionAcknowledgements, ShareFetchFrom, ShareSession};
@@ -92,9 +93,9 @@ impl KafkaShareSession {
         progress.partitions.iter().map(with_held).collect()
     }
 
-    pub fn note_delivered(&self, partition: TopicPartition, ranges: &[AcquiredRange]) {
+    pub fn note_delivered(&self, partition: TopicPartition, ranges: &[AcquiredRange], lock_duration: Duration) {
         let mut progress = self.progress.lock();
-        progress.locked_until = progress.locked_until.max(Some(Instant::now() + self.locks.lock_duration()));
+        progress.locked_until = progress.locked_until.max(Some(Instant::now() + lock_duration));
         for offset in ranges.iter().flat_map(|range| range.first.get()..=range.last.get()) {
             if progress.held.len() >= HELD_RECORDS_MAX {
                 progress.held.pop_first();
@@ -107,7 +108,7 @@ impl KafkaShareSession {
     pub fn note_acknowledged(&self, of: &PartitionAcknowledgements) {
         for range in &of.ranges {
             if range.kind == AcknowledgeType::Renew {
-                self.note_delivered(of.partition, &[]);
+                self.note_delivered(of.partition, &[], self.locks.lock_duration());
             } else {
                 let finished = (of.partition, range.first)..=(of.partition, range.last);
                 self.progress.lock().held.extract_if(finished, |_| true).for_each(drop);
