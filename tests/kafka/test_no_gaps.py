@@ -127,8 +127,22 @@ def test_a_consumer_reads_a_topic_that_was_created_again_from_its_start(cluster,
     reader.consumer.close()
 
 
+def test_a_commit_with_leader_epoch_0_counts_in_a_topic_that_was_created_again(cluster, new_topic):
+    topic = new_topic()
+    create_again(cluster, topic)
+    write(cluster, topic, values(15))
+    partition = kafka.TopicPartition(topic, 0)
+    config = {"bootstrap_servers": cluster.kafka.split(","), "group_id": topic, "enable_auto_commit": False}
+    with contextlib.closing(kafka.KafkaConsumer(**config)) as first:
+        first.commit({partition: kafka.OffsetAndMetadata(10, "", 0)})
+    with contextlib.closing(kafka.KafkaConsumer(**config, auto_offset_reset="earliest")) as second:
+        second.assign([partition])
+        assert take(5, lambda: [it.value for batch in second.poll(200).values() for it in batch]) == values(5, 10)
+
+
 def test_a_late_commit_for_a_deleted_topic_is_rejected(cluster, new_topic):
     topic = new_topic()
+    change_leader(cluster, topic)
     write(cluster, topic, values(20))
     with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": topic})) as consumer:
         consumer.assign([confluent_kafka.TopicPartition(topic, 0, 0)])

@@ -106,12 +106,21 @@ impl OffsetsToCommit {
         topic: &TopicName,
         partitions: impl Iterator<Item = RequestedOffset<'a>>,
     ) {
-        let software = call.client.software.get().map(|(name, version)| (&**name, &**version));
         let add = |it: RequestedOffset<'_>| {
             let partition = find_partition(call, image, Operation::Read, topic, it.index).and_then(|tp| {
                 let commit = it.to_commit(tp);
                 let first_epoch = image.partition(tp).map_or(LeaderEpoch::FIRST, |state| state.first_epoch);
-                if is_in_deleted_topic((commit.offset, commit.leader_epoch), first_epoch, software) {
+                if is_in_deleted_topic((commit.offset, commit.leader_epoch), first_epoch) {
+                    if let Some(held_back) = call.listener.client_warnings.admit() {
+                        tracing::warn!(
+                            topic = topic.as_str(),
+                            partition = it.index,
+                            leader_epoch = it.leader_epoch,
+                            client_id = call.client_id.as_deref(),
+                            held_back,
+                            "rejected a commit whose leader epoch is that of a deleted topic with this name"
+                        );
+                    }
                     return Err(self.late_error);
                 }
                 self.offsets.push(commit);
