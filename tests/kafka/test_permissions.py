@@ -7,13 +7,13 @@ import aiokafka
 import confluent_kafka
 import kafka
 import pytest
-from confluent_kafka.admin import AclOperation, ResourceType
+from confluent_kafka.admin import AclBindingFilter, AclOperation, ResourceType
 
 from clients import Confluent, Record
 from cluster import SOON_S, until
 from jvm import JARS
 from test_queues import configure
-from test_security import python_settings, run_java, secured, topic  # noqa: F401 (fixtures)
+from test_security import ACL_FIELDS, python_settings, run_java, secured, topic  # noqa: F401 (fixtures)
 
 TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
 
@@ -149,3 +149,21 @@ def test_a_share_consumer_needs_the_permission_to_read_its_topic(secured, topic)
         assert until("an error", poll) == confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED
         secured.allow(ResourceType.TOPIC, topic, AclOperation.READ)
         until("the record", lambda: poll() == b"value")
+
+
+def test_delete_on_the_cluster_allows_the_deletion_of_topics(secured, topic):
+    alice = confluent_kafka.admin.AdminClient(secured.by_certificate("alice"))
+
+    def deletion_error(name):
+        failure = alice.delete_topics([name])[name].exception(SOON_S)
+        return failure and failure.args[0].name()
+
+    secured.allow(ResourceType.TOPIC, "missing", AclOperation.DESCRIBE)
+    assert [deletion_error(name) for name in (topic, "secret")] == ["TOPIC_AUTHORIZATION_FAILED"] * 2
+    assert deletion_error("missing") == "UNKNOWN_TOPIC_OR_PART"
+    # Provisioning tools also create ACLs that have no effect.
+    secured.allow(ResourceType.GROUP, topic, AclOperation.WRITE, AclOperation.CREATE)
+    [acl] = secured.allow(ResourceType.BROKER, "kafka-cluster", AclOperation.DELETE)
+    assert deletion_error(topic) is None
+    [deleted] = secured.admin.delete_acls([AclBindingFilter(*(getattr(acl, name) for name in ACL_FIELDS))]).values()
+    deleted.result(SOON_S)

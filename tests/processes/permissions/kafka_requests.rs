@@ -254,6 +254,10 @@ fn groups() -> Vec<Row> {
         kafka(5, join).needs(&[read]),
         kafka(3, |_| message!(SyncGroupRequest { group_id: group(), member_id: text("m") })).needs(&[read]),
         kafka(3, |_| message!(HeartbeatRequest { group_id: group(), member_id: text("m") })).needs(&[read]),
+        // The missing permission takes precedence over the missing member id.
+        kafka(3, |_| message!(SyncGroupRequest { group_id: group() })).needs(&[read]),
+        kafka(3, |_| message!(HeartbeatRequest { group_id: group() })).needs(&[read]),
+        kafka(1, |_| message!(ConsumerGroupHeartbeatRequest { group_id: group() })).needs(&[read]),
         kafka(2, |_| message!(LeaveGroupRequest { group_id: group(), member_id: text("m") })).needs(&[read]),
         kafka(1, heartbeat).needs(&[read, Requirement::topic(Describe)]),
         kafka(5, |_| message!(DescribeGroupsRequest { groups: vec![group()] })).needs(&[describe]),

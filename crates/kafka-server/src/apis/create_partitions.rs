@@ -69,6 +69,10 @@ fn to_broker_request(topic: &CreatePartitionsTopic, validate_only: bool) -> Resu
         Ok(partitions) if partitions > 0 => partitions,
         _ => return reject(format!("the number of partitions must be at least 1; it is {count}")),
     };
+    if topic.assignments.as_ref().is_some_and(Vec::is_empty) {
+        let message = "the list of assignments is empty; state one for each new partition, or null";
+        return Err(ItemError::new(ResponseError::InvalidReplicaAssignment, message));
+    }
     let new_partitions = topic.assignments.iter().flatten();
     let new_partitions = new_partitions.map(|one| replicas(&one.broker_ids)).collect::<Result<_, _>>()?;
     Ok(AlterTopic { name, partitions, must_grow: true, new_partitions, validate_only, ..Default::default() })
@@ -88,7 +92,8 @@ mod tests {
         let error = |topic: &CreatePartitionsTopic| to_broker_request(topic, false).unwrap_err().error;
         assert_eq!(error(&topic.clone().with_count(0)), ResponseError::InvalidPartitions);
         assert_eq!(error(&topic.clone().with_count(-1)), ResponseError::InvalidPartitions);
-        let grown = to_broker_request(&topic, true).unwrap();
+        assert_eq!(error(&topic.clone().with_assignments(Some(Vec::new()))), ResponseError::InvalidReplicaAssignment);
+        let grown = to_broker_request(&topic.clone().with_assignments(None), true).unwrap();
         assert!(grown.partitions == 3 && grown.must_grow && grown.validate_only && grown.new_partitions.is_empty());
         let one = CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(2), BrokerId(1)]);
         let grown = to_broker_request(&topic.with_assignments(Some(vec![one])), false).unwrap();

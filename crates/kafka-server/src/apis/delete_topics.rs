@@ -1,6 +1,7 @@
 //! DeleteTopics: deletes topics by name, or in version 6 also by id.
 
 use highwater_broker::requests::{PartitionQuota, TopicToDelete};
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{ApiKey, DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
@@ -96,7 +97,14 @@ async fn delete(
         Some(name) => image.topic_by_name(name),
         None => image.topic(topic_id(topic.topic_id)),
     };
-    let deleted = deadline.wait_for(quota.delete_topic(&call.caller(), to_delete)).await?;
+    let deleted = deadline.wait_for(quota.delete_topic(&call.caller(), to_delete)).await;
+    let deleted = deleted.map_err(|error| match (&topic.name, error.error, known) {
+        // As in Kafka, `Describe` is enough to learn that there is nothing to delete.
+        (Some(name), ResponseError::TopicAuthorizationFailed, None) if call.may_describe(name) => {
+            ItemError::unknown_topic(name)
+        }
+        _ => error,
+    })?;
     let known = known.filter(|known| call.may_describe(known.name.as_str()));
     let known_name = || known.map(|known| TopicName(StrBytes::from_string(known.name.as_str().to_owned())));
     let name = topic.name.clone().or_else(known_name);

@@ -73,12 +73,13 @@ async fn find_offset(
     isolation: IsolationLevel,
     deadline: SearchDeadline,
 ) -> ListOffsetsPartitionResponse {
-    let at = match request.timestamp {
-        LATEST => Ok(OffsetAt::Latest),
+    // Each special value is valid from the version that has introduced it.
+    let at = match (request.timestamp, call.version) {
+        (LATEST, _) => Ok(OffsetAt::Latest),
         // For the offsets of a tier, the look-up checks that this broker leads, in the epoch that the client knows.
-        EARLIEST | EARLIEST_LOCAL | LATEST_TIERED => Ok(OffsetAt::Earliest),
-        MAX_TIMESTAMP => Ok(OffsetAt::MaxTimestamp),
-        time if time >= 0 => Ok(OffsetAt::Timestamp(TimestampMs::new(time))),
+        (EARLIEST, _) | (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..) => Ok(OffsetAt::Earliest),
+        (MAX_TIMESTAMP, 7..) => Ok(OffsetAt::MaxTimestamp),
+        (time @ 0.., _) => Ok(OffsetAt::Timestamp(TimestampMs::new(time))),
         _ => Err(ResponseError::UnsupportedVersion),
     };
     let response = ListOffsetsPartitionResponse::default().with_partition_index(request.partition_index);

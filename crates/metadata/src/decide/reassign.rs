@@ -55,7 +55,10 @@ pub(super) fn reassign_partitions(
                         check_plan(image, old, target, basis)
                             .map_err(|why| CommandError::OutdatedPlan { partition, why })?;
                     }
-                    check_target(image, old, target, allow_replication_factor_change).map_err(reject)?;
+                    check_target(image, target).map_err(reject)?;
+                    if !allow_replication_factor_change {
+                        check_same_replication_factor(partition, old, target)?;
+                    }
                     let reason = basis.map_or(MoveReason::Requested, |basis| basis.reason);
                     let next = begin_move(image, old, target, reason);
                     room.take(&next.replicas, &old.replicas).map_err(reject)?;
@@ -89,12 +92,7 @@ fn find_partition(
 
 /// Checks the replicas that a partition should have. Returns why they are rejected. Brokers that are down are allowed:
 /// the move waits for them.
-fn check_target(
-    image: &ClusterImage,
-    old: &PartitionState,
-    target: &[BrokerId],
-    allow_replication_factor_change: bool,
-) -> Result<(), String> {
+fn check_target(image: &ClusterImage, target: &[BrokerId]) -> Result<(), String> {
     if target.is_empty() || target.len() > REPLICATION_FACTOR_MAX as usize {
         return Err(format!("a partition has 1 to {REPLICATION_FACTOR_MAX} replicas, not {}", target.len()));
     }
@@ -105,14 +103,21 @@ fn check_target(
     if let Some(unknown) = target.iter().find(|b| image.broker(**b).is_none()) {
         return Err(format!("broker {unknown} is not registered"));
     }
-    let current = old.target_replicas().len();
-    if target.len() != current && !allow_replication_factor_change {
-        let asked = target.len();
-        return Err(format!(
-            "{asked} replicas are given, the partition has {current}, and the request does not allow another number"
-        ));
-    }
     Ok(())
+}
+
+fn check_same_replication_factor(
+    partition: TopicPartition,
+    old: &PartitionState,
+    target: &[BrokerId],
+) -> Result<(), CommandError> {
+    let (asked, current) = (target.len(), old.target_replicas().len());
+    if asked == current {
+        return Ok(());
+    }
+    let message =
+        format!("{asked} replicas are given, {partition} has {current}, and the request does not allow another number");
+    Err(CommandError::InvalidReplicationFactor { message })
 }
 
 /// Checks that a planned move still fits the cluster. Returns what has changed since the plan was made. A move that has

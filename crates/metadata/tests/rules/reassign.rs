@@ -391,7 +391,7 @@ fn replicas_that_make_no_sense_are_rejected() {
         assert!(matches!(reassign(&mut cluster, Some(target)).unwrap_err(), CommandError::InvalidReplicas { .. }));
     }
     let rejected = reassign_with(&mut cluster, Some(&[1, 2, 3]), false).unwrap_err();
-    assert_eq!(rejected.code(), ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(rejected.code(), ErrorCode::InvalidReplicationFactor);
     assert!(!cluster.partition().is_moving());
     reassign_with(&mut cluster, Some(&[3, 1]), false).unwrap();
     // The replication factor is the number of target replicas, not the number of replicas during the move.

@@ -19,7 +19,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::{Call, CloseConnection, Handler};
-use super::{client_id, error_code, milliseconds, str_bytes, string_or_empty};
+use super::{client_id, error_code, milliseconds, readable_group, str_bytes, string_or_empty};
 use crate::error;
 use crate::layout::{Layout, array, blob, int32, text as string};
 
@@ -164,7 +164,7 @@ async fn sync(call: &Call, request: SyncGroupRequest) -> Result<group::SyncReply
         Ok::<_, RequestError>((names::joined_member_id(&assignment.member_id)?, assignment.assignment))
     };
     let sync = group::SyncRequest {
-        group: names::group_id(&request.group_id)?,
+        group: readable_group(call, &request.group_id)?,
         member: names::joined_member_id(&request.member_id)?,
         generation: Generation::new(request.generation_id),
         instance: names::instance_id(&string_or_empty(request.group_instance_id.as_ref()))?,
@@ -194,7 +194,7 @@ impl Handler for Heartbeat {
 }
 
 async fn heartbeat(call: &Call, request: &HeartbeatRequest) -> Result<(), RequestError> {
-    let group = names::group_id(&request.group_id)?;
+    let group = readable_group(call, &request.group_id)?;
     let member = names::joined_member_id(&request.member_id)?;
     let generation = Generation::new(request.generation_id);
     let instance = names::instance_id(&string_or_empty(request.group_instance_id.as_ref()))?;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::super::topics::{topic_id, uuid_of};
 use super::super::{Call, CloseConnection, Handler};
-use super::{client_id, indexes_by_topic, milliseconds, str_bytes, string_or_empty, to_milliseconds};
+use super::{client_id, indexes_by_topic, milliseconds, readable_group, str_bytes, string_or_empty, to_milliseconds};
 use crate::error;
 use crate::layout::{Layout, array, int32, int32s, text as string, texts, uuid};
 
@@ -88,6 +88,9 @@ async fn hold_heartbeat(call: &Call, mut heartbeat: Heartbeat) -> Result<Heartbe
 }
 
 fn heartbeat(call: &Call, request: ConsumerGroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
+    // This API has no error of its own for an invalid group id.
+    names::group_id(&request.group_id).map_err(|error| RequestError::invalid(error.message))?;
+    let group = readable_group(call, &request.group_id)?;
     let invalid = |why: &str| Err(RequestError::invalid(why));
     let is_joining = request.member_epoch == JOIN_EPOCH;
     let member_id = match request.member_id.to_string() {
@@ -112,8 +115,7 @@ fn heartbeat(call: &Call, request: ConsumerGroupHeartbeatRequest) -> Result<Hear
     }
     let optional = |text: Option<&StrBytes>| text.map(|text| text.to_string()).filter(|text| !text.is_empty());
     Ok(Heartbeat {
-        // This API has no error of its own for an invalid group id.
-        group: names::group_id(&request.group_id).map_err(|error| RequestError::invalid(error.message))?,
+        group,
         member: names::member_id(&member_id)?,
         epoch: MemberEpoch::new(request.member_epoch),
         number: 0,

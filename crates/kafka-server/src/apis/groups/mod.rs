@@ -9,12 +9,21 @@ pub(super) mod offsets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use highwater_broker::requests::names;
 use highwater_coordination::group::Error;
-use highwater_types::{TopicId, TopicPartition};
+use highwater_security::Operation;
+use highwater_types::{GroupId, RequestError, TopicId, TopicPartition};
 use kafka_protocol::protocol::StrBytes;
 
 use super::Call;
 use crate::error::{self, Responder};
+
+/// Returns the id of a group of which the client may be a member. As in Kafka, a client without that permission is told
+/// so, even if the rest of its request is invalid.
+fn readable_group(call: &Call, id: &str) -> Result<GroupId, RequestError> {
+    let group = names::group_id(id)?;
+    call.access().check_group(&call.caller(), Operation::Read, group.as_str()).map(|()| group)
+}
 
 /// Returns the error code for one member or group of a request.
 fn error_code(result: &Result<(), Error>) -> i16 {

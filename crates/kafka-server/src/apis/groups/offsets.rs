@@ -446,10 +446,11 @@ impl Handler for OffsetDelete {
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let indexes: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
-            let partitions: Vec<_> = indexes
-                .iter()
-                .map(|index| find_partition(call, &image, Operation::Read, &topic.name, *index))
-                .collect();
+            let find = |index: &i32| {
+                let tp = find_partition(call, &image, Operation::Read, &topic.name, *index)?;
+                image.partition(tp).map(|_| tp).ok_or(ResponseError::UnknownTopicOrPartition)
+            };
+            let partitions: Vec<_> = indexes.iter().map(find).collect();
             let existing: Vec<_> = partitions.iter().filter_map(|partition| partition.ok()).collect();
             let deleted = async {
                 let group = names::group_id(&request.group_id)?;

@@ -497,7 +497,7 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
     assert_eq!(cancelled.partitions[0].error, None);
     let name = format!("{}-0", moves[0].topic);
     for (target, expected) in
-        [(None, ErrorCode::NoReassignmentInProgress), (Some(vec![1, 2]), ErrorCode::InvalidReplicaAssignment)]
+        [(None, ErrorCode::NoReassignmentInProgress), (Some(vec![1, 2]), ErrorCode::InvalidReplicationFactor)]
     {
         let rejected = within(change(target)).await.unwrap().into_inner().partitions[0].error.clone().unwrap();
         assert!(rejected.error_code() == expected && rejected.message.contains(&name), "{rejected:?}");
