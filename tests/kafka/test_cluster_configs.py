@@ -1,11 +1,13 @@
 """Configs that change while a cluster runs, and limits that need a restart."""
 
+import contextlib
+
 import confluent_kafka
 import pytest
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ConfigSource, NewTopic
 
 from backups import attempt, committed, create, values
-from clients import Confluent, Record
+from clients import Confluent, Record, take
 from cluster import SOON_S, Cluster, until
 
 
@@ -109,3 +111,46 @@ def test_a_dead_letter_topic_does_not_get_the_short_defaults_of_the_cluster(clus
     create(cluster, "jobs")
     cluster.command("queue", "create", "jobs", "--topic", "jobs")
     assert configs_from(ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG, admin, "dlq.jobs") == {}
+
+
+def test_new_topics_and_queues_follow_the_defaults_of_the_cluster(cluster, admin):
+    set_for_brokers(admin, "num.partitions", "4")
+    set_for_brokers(admin, "group.share.record.lock.duration.ms", "7000")
+    result(admin.create_topics([NewTopic("jobs")]))
+    assert len(admin.list_topics("jobs", SOON_S).topics["jobs"].partitions) == 4
+    cluster.command("queue", "create", "jobs", "--topic", "jobs")
+    described = result(admin.describe_configs([ConfigResource("group", "jobs")]))
+    assert described["share.record.lock.duration.ms"].value == "7000"
+    assert "7s" in cluster.command("queue", "describe", "jobs").replace(" ", "")
+    cluster.command("cluster", "config", "set", "default.replication.factor=2")
+    with pytest.raises(confluent_kafka.KafkaException, match="INVALID_REPLICATION_FACTOR"):
+        result(admin.create_topics([NewTopic("replicated")]))
+
+
+def test_a_restart_with_a_lower_minimum_admits_a_short_session_timeout(cluster):
+    def first_message():
+        config = {"group.id": "g", "auto.offset.reset": "earliest"}
+        config |= {"session.timeout.ms": 3000, "heartbeat.interval.ms": 200}
+        with contextlib.closing(Confluent(cluster.kafka).consumer(**config)) as consumer:
+            consumer.subscribe(["t"])
+            return take(1, lambda: consumer.consume(1, 0.1))[0]
+
+    create(cluster, "t")
+    cluster.command("produce", "t", "--value", "a")
+    assert first_message().error().code() == confluent_kafka.KafkaError.INVALID_SESSION_TIMEOUT
+    cluster.end()
+    cluster.brokers[1].configure("broker", group_classic_session_timeout_min_ms=1000)
+    cluster.start()
+    assert first_message().value() == b"a"
+
+
+def test_groups_outlast_one_of_two_brokers_if_one_in_sync_replica_is_enough(binary, tmp_path):
+    with Cluster(binary, tmp_path, 2, ["controller.default_replication_factor=2"]) as pair:
+        for broker in pair.brokers.values():
+            broker.configure("broker", internal_topics_replication_factor=2, offsets_topic_partitions=1)
+        pair.start()
+        pair.command("cluster", "config", "set", "min.insync.replicas=1")
+        pair.command("topic", "create", "t")
+        assert committed(pair, "g", "t", 1) == 1
+        pair.brokers[2].stop()
+        assert committed(pair, "g", "t", 2) == 2

@@ -10,7 +10,7 @@ use highwater_broker::share::ShareRequests;
 use highwater_broker::{BrokerApi, BrokerParts};
 use highwater_proto::queue::queue_partition;
 use highwater_proto::{Inbound, PartitionKey, status_from_error, topic_id_bytes, v1, vectored};
-use highwater_types::share::{Intervention, describe_group_configs};
+use highwater_types::share::Intervention;
 use highwater_types::{Offset, RequestError, TopicPartition};
 use highwater_views::ConfigEntry;
 use tonic::body::Body;
@@ -193,12 +193,12 @@ impl QueuesService {
         caller: Caller,
         request: v1::DescribeGroupConfigsRequest,
     ) -> Result<v1::DescribeGroupConfigsResponse, RequestError> {
-        let set = self.admin.group_configs(&caller, &names::group_id(&request.group_id)?).await?;
-        let configs = describe_group_configs(&set).into_iter().map(|(info, value)| ConfigEntry {
-            key: info.key.to_owned(),
-            value,
-            overridden: set.contains_key(info.key),
-            help: info.help.to_owned(),
+        let configs = self.admin.group_configs(&caller, &names::group_id(&request.group_id)?).await?;
+        let configs = configs.into_iter().map(|config| ConfigEntry {
+            key: config.key.to_owned(),
+            value: config.value,
+            overridden: config.overridden,
+            help: config.documentation.to_owned(),
         });
         Ok(v1::DescribeGroupConfigsResponse { configs: configs.map(Into::into).collect() })
     }

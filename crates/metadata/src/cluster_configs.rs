@@ -8,8 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY};
-use highwater_types::{TOPIC_CONFIG_KEYS, TimestampMs, TopicName, is_internal_topic};
+use highwater_types::cluster_config::{
+    self, AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY, PARTITIONS_KEY, REPLICATION_FACTOR_KEY,
+};
+use highwater_types::{GROUPS_TOPIC, TOPIC_CONFIG_KEYS, TimestampMs, TopicName, is_internal_topic};
 use serde::{Deserialize, Serialize};
 
 use crate::image::TopicState;
@@ -47,6 +49,16 @@ impl ClusterConfigs {
     /// Returns whether topics are created on their first use, at a broker whose own setting is `of_broker`.
     pub fn auto_creates_topics(&self, of_broker: bool) -> bool {
         self.values.get(AUTO_CREATE_KEY).map_or(of_broker, |value| value == "true")
+    }
+
+    /// See [`PARTITIONS_KEY`].
+    pub fn default_partitions(&self) -> Option<u32> {
+        self.values.get(PARTITIONS_KEY)?.parse().ok()
+    }
+
+    /// See [`REPLICATION_FACTOR_KEY`].
+    pub fn default_replication_factor(&self) -> Option<u32> {
+        self.values.get(REPLICATION_FACTOR_KEY)?.parse().ok()
     }
 
     /// See [`DELETION_PAUSED_KEY`].
@@ -97,11 +109,15 @@ impl TopicState {
         configs
     }
 
-    /// Gives the topic the configs `own`, and the cluster's `defaults` for all others. Internal topics get no defaults.
+    /// Gives the topic the configs `own`, and the cluster's `defaults` for all others.
+    ///
+    /// Internal topics get no defaults, with one exception that Kafka has too: `min.insync.replicas` of the groups.
     pub(crate) fn set_configs(&mut self, own: BTreeMap<String, String>, defaults: &BTreeMap<String, String>) {
         (self.configs, self.defaulted) = (own, BTreeSet::new());
+        let name = self.name.as_str();
         for (key, value) in defaults {
-            if !is_internal_topic(self.name.as_str()) && !self.configs.contains_key(key) {
+            let applies = !is_internal_topic(name) || (name == GROUPS_TOPIC && key == "min.insync.replicas");
+            if applies && !self.configs.contains_key(key) {
                 self.configs.insert(key.clone(), value.clone());
                 self.defaulted.insert(key.clone());
             }

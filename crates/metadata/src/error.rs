@@ -92,8 +92,8 @@ pub enum CommandError {
     #[error("{message}")]
     InvalidTopicName { message: String },
     #[error(
-        "topic {name:?} is internal: clients can read it and set its unclean.leader.election, but can't create, delete \
-         or otherwise change it"
+        "topic {name:?} is internal: clients can read it and set its min.insync.replicas and unclean.leader.election, \
+         but can't create, delete or otherwise change it"
     )]
     InternalTopic { name: String },
     #[error("{message}")]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_types::GroupId;
-use highwater_types::share::ShareConfig;
+use highwater_types::share::{ShareConfig, describe_group_configs};
+use highwater_types::{DescribedConfig, GroupId};
 use serde::{Deserialize, Serialize};
 
 use crate::image::ClusterImage;
@@ -67,8 +67,14 @@ impl GroupConfigs {
 }
 
 impl ClusterImage {
-    /// Returns the effective configs of a share group, which need not exist. Parses and allocates nothing.
+    /// Returns the effective configs of a share group, which need not exist. Allocates nothing.
     pub fn share_config(&self, group: &GroupId) -> ShareConfig {
-        self.group_configs.by_group.get(group).map(|configured| configured.parsed.clone()).unwrap_or_default()
+        let own = self.group_configs.by_group.get(group).map(|configured| configured.parsed.clone());
+        own.unwrap_or_default().with_cluster_defaults(self.group_configs.of_group(group), &self.cluster_configs.values)
+    }
+
+    /// Returns all configs of a share group, which need not exist.
+    pub fn describe_group_configs(&self, group: &GroupId) -> Vec<DescribedConfig> {
+        describe_group_configs(self.group_configs.of_group(group), &self.cluster_configs.values)
     }
 }

@@ -262,6 +262,16 @@ settings! {
         /// delay.
         group_initial_rebalance_delay_ms: u64 = 3_000;
 
+        /// Minimum session.timeout.ms that a member of a classic group can request.
+        group_classic_session_timeout_min_ms: u64 = 6_000, allowed 1..;
+
+        /// Maximum session.timeout.ms that a member of a classic group can request.
+        group_classic_session_timeout_max_ms: u64 = 1_800_000, allowed 1..;
+
+        /// Maximum size of the metadata that a client can commit with an offset. At least 4096, which publishers with
+        /// an id need, and at most 32767, which is the longest string in Kafka's protocol.
+        offset_metadata_bytes_max: usize = 4096, allowed 4096..=32_767;
+
         /// Maximum number of members of one consumer group.
         group_members_max: usize = 10_000, allowed 1..;
 

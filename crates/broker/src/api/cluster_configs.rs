@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_metadata::{AdminCommand, AffectedTopic, ClusterConfigChange, CommandResponse};
 use highwater_security::{ClientIdentity, Operation};
-use highwater_types::cluster_config::{self, LOG_LEVEL_KEY};
+use highwater_types::cluster_config::{self, LOG_LEVEL_KEY, OverriddenSettings};
 use highwater_types::{DescribedConfig, RequestError, TimestampMs};
 
 use super::BrokerApi;
@@ -50,7 +50,14 @@ impl BrokerApi {
         let mut set = image.cluster_configs.lasting();
         set.extend(level.map(|level| (LOG_LEVEL_KEY.to_owned(), level.to_owned())));
         let own_level = self.config.changed_settings.get(LOG_LEVEL_KEY).map_or("info", String::as_str);
-        Ok((cluster_config::describe(&set, self.config.kafka.auto_create_topics, own_level), until))
+        let of_controllers = self.link.status().borrow().topic_defaults;
+        let settings = OverriddenSettings {
+            auto_create: self.config.kafka.auto_create_topics,
+            log_level: own_level,
+            partitions: of_controllers.map(|defaults| defaults.partitions),
+            replication_factor: of_controllers.map(|defaults| defaults.replication_factor),
+        };
+        Ok((cluster_config::describe(&set, &settings), until))
     }
 
     /// Changes cluster configs, and returns the topics that get other defaults. Needs `AlterConfigs` on the cluster.

@@ -96,6 +96,9 @@ impl Coordinators {
             heartbeat_interval: Duration::from_millis(settings.group_heartbeat_interval_ms),
             heartbeat_hold: Duration::from_millis(settings.group_heartbeat_hold_ms),
             classic_initial_delay: Duration::from_millis(settings.group_initial_rebalance_delay_ms),
+            classic_session_timeout_min: Duration::from_millis(settings.group_classic_session_timeout_min_ms),
+            classic_session_timeout_max: Duration::from_millis(settings.group_classic_session_timeout_max_ms),
+            metadata_bytes_max: settings.offset_metadata_bytes_max,
             members_max: settings.group_members_max,
             groups_max: broker.limits.groups_per_coordinator_max,
             offsets_retention: Duration::from_millis(settings.offsets_retention_ms),
@@ -218,7 +221,6 @@ impl Coordinators {
 fn internal_configs(segment_bytes: u64) -> BTreeMap<String, String> {
     let segment_bytes = segment_bytes.to_string();
     let configs = BTreeMap::from([
-        ("min.insync.replicas", "2"),
         ("retention.ms", "-1"),
         ("cleanup.policy", "compact"),
         ("segment.bytes", segment_bytes.as_str()),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_metadata::AdminCommand;
 use highwater_security::Operation;
 use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, GroupConfigError, group_config, normalize_group_config};
-use highwater_types::{ErrorCode, GroupId, RequestError};
+use highwater_types::{DescribedConfig, ErrorCode, GroupId, RequestError};
 
 use super::{AdminRequests, Caller};
 
@@ -25,15 +25,11 @@ fn invalid_config(error: GroupConfigError) -> RequestError {
 }
 
 impl AdminRequests {
-    /// Returns the configs that are set on a group, without defaults.
-    pub async fn group_configs(
-        &self,
-        caller: &Caller,
-        group: &GroupId,
-    ) -> Result<BTreeMap<String, String>, RequestError> {
+    /// Returns all configs of a group.
+    pub async fn group_configs(&self, caller: &Caller, group: &GroupId) -> Result<Vec<DescribedConfig>, RequestError> {
         let image = self.link.known_image().await?;
         self.access.check_group(caller, Operation::DescribeConfigs, group.as_str())?;
-        Ok(image.group_configs.of_group(group).clone())
+        Ok(image.describe_group_configs(group))
     }
 
     /// Sets and unsets configs of a group, all or none. Returns once all unfenced brokers know them.

@@ -205,7 +205,11 @@ impl ControllerService for ControllerCalls {
         let settings = &self.config.settings;
         let command = match command {
             Command::Admin(command) => {
-                command.with_defaults(settings.default_partitions, self.default_replication_factor()).into()
+                let configs = &self.applied.image().cluster_configs;
+                let partitions = configs.default_partitions().unwrap_or(settings.default_partitions);
+                let replicas =
+                    configs.default_replication_factor().unwrap_or_else(|| self.default_replication_factor());
+                command.with_defaults(partitions, replicas).into()
             }
             Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
             Command::Node(

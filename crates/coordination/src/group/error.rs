@@ -69,7 +69,10 @@ pub enum Error {
     IllegalGeneration { group: GroupId, current: Generation, found: Generation },
     #[error("group {0:?} is rebalancing: join again")]
     RebalanceInProgress(GroupId),
-    #[error("the session timeout of {found:?} is not allowed: it must be between {min:?} and {max:?}")]
+    #[error(
+        "the session timeout of {found:?} is not allowed: it must be between {min:?} and {max:?} \
+         (broker.group_classic_session_timeout_min_ms and broker.group_classic_session_timeout_max_ms)"
+    )]
     InvalidSessionTimeout { min: Duration, max: Duration, found: Duration },
     #[error("the request needs a record or batch of {found} bytes for group {group:?}, and at most {max} are allowed")]
     TooLarge { group: GroupId, found: usize, max: usize },

@@ -55,11 +55,12 @@ impl ConfigChanges<'_> {
     /// Returns whether an internal topic may have all these changes. There may be none.
     ///
     /// Tools note on a topic which of its replicas they move, and they also move those of internal topics. The policy for
-    /// unclean elections is the only way to give up corrupt records, without which a coordinator can't load.
+    /// unclean elections is the only way to give up corrupt records, without which a coordinator can't load. With two
+    /// replicas, a broker can only be stopped without an outage if `min.insync.replicas` is 1.
     fn suit_internal_topics(&self) -> bool {
         let lists = self.lists.iter().map(|change| &change.key);
         let mut keys = self.set.keys().chain(self.unset).chain(lists);
-        keys.all(|key| topic_config_is_noted(key) || key == "unclean.leader.election")
+        keys.all(|key| topic_config_is_noted(key) || key == "unclean.leader.election" || key == "min.insync.replicas")
     }
 
     /// Applies the changes to the topic's own configs. `defaults` are those of the cluster.

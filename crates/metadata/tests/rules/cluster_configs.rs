@@ -1,7 +1,7 @@
 //! Cluster configs, and the defaults that topics get from them.
 
 use highwater_metadata::*;
-use highwater_types::{GROUPS_TOPIC, TimestampMs};
+use highwater_types::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs};
 
 use crate::cluster::{Cluster, strings};
 
@@ -84,6 +84,32 @@ fn the_log_level_reverts_and_other_configs_do_not() {
     let configs = &cluster.image.cluster_configs;
     assert_eq!([99, 100].map(|now| configs.log_level(TimestampMs::new(now)).unzip().0), [Some("debug"), None]);
     assert_eq!(configs.lasting(), strings(&[("log.roll.ms", "5")]));
+}
+
+#[test]
+fn the_minimum_of_in_sync_replicas_can_be_set_for_internal_topics() {
+    let mut cluster = Cluster::with_topic(2, &[]);
+    let names = [GROUPS_TOPIC, TRANSACTIONS_TOPIC];
+    for name in names {
+        cluster.place(name, 1, 2).unwrap();
+    }
+    let minimums =
+        |cluster: &Cluster| names.map(|name| cluster.image.topic_by_name(name).unwrap().config().min_insync_replicas);
+    cluster.run(&change("min.insync.replicas", Some("1"), false)).unwrap();
+    assert_eq!(minimums(&cluster), [1, 2], "as in Kafka, only the groups follow the cluster's default");
+    let set_on_topic = AdminCommand::AlterTopic {
+        name: TRANSACTIONS_TOPIC.to_owned(),
+        set_configs: strings(&[("min.insync.replicas", "1")]),
+        unset_configs: Default::default(),
+        list_changes: Vec::new(),
+        partitions: 0,
+        must_grow: false,
+        assignments: Vec::new(),
+        validate_only: false,
+    };
+    cluster.run(&set_on_topic).unwrap();
+    cluster.run(&change("min.insync.replicas", None, false)).unwrap();
+    assert_eq!(minimums(&cluster), [2, 1]);
 }
 
 #[test]

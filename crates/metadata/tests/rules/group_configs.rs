@@ -5,6 +5,7 @@ use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig, ShareOrdering};
 use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, GroupId};
 
 use crate::cluster::{Cluster, ids, strings};
+use crate::cluster_configs::change;
 
 const ORDERED: (&str, &str) = ("share.ordering", "key");
 const BACKOFF: &str = "share.redelivery.backoff.ms";
@@ -97,4 +98,20 @@ fn validating_a_config_or_unsetting_a_missing_one_stores_nothing() {
     let snapshot = String::from_utf8(cluster.image.to_json()).unwrap();
     assert!(!snapshot.contains("group_configs"));
     assert_eq!(ClusterImage::from_json(snapshot.as_bytes()).unwrap(), cluster.image);
+}
+
+#[test]
+fn a_default_of_the_cluster_applies_unless_the_group_sets_or_contradicts_it() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&change("group.share.delivery.count.limit", Some("8"), false)).unwrap();
+    cluster.run(&change("group.share.heartbeat.interval.ms", Some("5000"), false)).unwrap();
+    cluster.run(&alter("own", &[("share.delivery.count.limit", "2")], &[])).unwrap();
+    cluster.run(&alter("brief", &[("share.session.timeout.ms", "900")], &[])).unwrap();
+    let values = |cluster: &Cluster| {
+        let configs = ["plain", "own", "brief"].map(|name| cluster.image.share_config(&group(name)));
+        configs.map(|config| (config.delivery_count_limit, config.heartbeat_interval.map(|time| time.as_secs())))
+    };
+    assert_eq!(values(&cluster), [(8, Some(5)), (2, Some(5)), (8, None)]);
+    cluster.run(&change("group.share.delivery.count.limit", None, false)).unwrap();
+    assert_eq!(values(&cluster), [(5, Some(5)), (2, Some(5)), (5, None)]);
 }

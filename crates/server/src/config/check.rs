@@ -341,6 +341,13 @@ fn check_broker(config: &Config, mistakes: &mut Vec<SettingMistake>) {
             wrong("broker.data_dirs", format!("has {}, which overlaps {}", dir.display(), other.display()));
         }
     }
+    let (min, max) = (it.group_classic_session_timeout_min_ms, it.group_classic_session_timeout_max_ms);
+    if min > max {
+        wrong(
+            "broker.group_classic_session_timeout_max_ms",
+            format!("must be at least broker.group_classic_session_timeout_min_ms ({min}), not {max}"),
+        );
+    }
     let limits = &config.limits;
     // A client keeps up to 100 streams open on one connection, and needs room for other calls beside them.
     if (1..128).contains(&limits.streams_per_connection_max) {

@@ -10,6 +10,7 @@ use highwater_kafka_server::setting_of_broker_config;
 use highwater_settings::{BrokerSettings, Config, Listeners, RawValue, SETTINGS, Setting, SettingValue as _};
 use highwater_types::HostPort;
 use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, TOPIC_DEFAULTS};
+use highwater_types::share::GROUP_DEFAULTS;
 
 use super::{ALL_ADDRESSES, LOOPBACK};
 use crate::config::{GivenSetting, Origin};
@@ -70,7 +71,8 @@ pub(super) fn kafka_data_warning(directory: &str) -> Option<String> {
 #[derive(Default)]
 pub(super) struct Translation {
     pub settings: Vec<GivenSetting>,
-    pub topic_defaults: BTreeMap<String, String>,
+    /// The cluster configs that are defaults for topics and share groups.
+    pub defaults: BTreeMap<String, String>,
     /// Set if the variables ask for an authorizer that allows everyone.
     pub super_user: Option<&'static str>,
     pub warnings: Vec<String>,
@@ -137,9 +139,9 @@ impl Translation {
             "log.dirs" | "log.dir" => self.set_directories(variable),
             "offsets.retention.minutes" => self.set("broker.offsets_retention_ms", format!("{value}m"), variable),
             AUTO_CREATE_KEY => self.set("kafka.auto_create_topics", value.to_ascii_lowercase(), variable),
-            _ if TOPIC_DEFAULTS.iter().any(|(known, _)| *known == key) => {
+            _ if TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).any(|(known, _)| *known == key) => {
                 let value = cluster_config::normalize(key, value).map_err(|what| variable.error(&what))?;
-                self.topic_defaults.insert(key.to_owned(), value);
+                self.defaults.insert(key.to_owned(), value);
             }
             _ => match setting_of_broker_config(key) {
                 Some(setting) if accepts(setting, value) => self.set(&setting.name, value, variable),
@@ -262,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_variables_of_one_kafka_node_become_settings_defaults_and_a_warning() {
-        let Translation { settings, topic_defaults, warnings, .. } = translate(
+        let Translation { settings, defaults, warnings, .. } = translate(
             "NODE_ID=0 PROCESS_ROLES=broker,controller CONTROLLER_QUORUM_VOTERS=0@kafka:9093 CONTROLLER_LISTENER_NAMES=RAFT
              LISTENERS=HOST://:9092,RAFT://:9093,DOCKER://kafka:29092 ADVERTISED_LISTENERS=HOST://localhost:19092,DOCKER://kafka:29092
              LISTENER_SECURITY_PROTOCOL_MAP=HOST:PLAINTEXT,RAFT:PLAINTEXT,DOCKER:PLAINTEXT,SSL:SSL NUM_PARTITIONS=3
@@ -283,8 +285,23 @@ mod tests {
             assert_eq!(changed[name], value, "{name}");
         }
         assert!(!config.kafka.auto_create_topics);
-        assert_eq!(topic_defaults, [("log.retention.ms".to_owned(), "60000".to_owned())].into());
+        assert_eq!(defaults, [("log.retention.ms".to_owned(), "60000".to_owned())].into());
         assert_eq!(warnings, ["these environment variables have no effect: KAFKA_HEAP_OPTS, KAFKA_MAX_CONNECTIONS"]);
+    }
+
+    #[test]
+    fn the_variables_of_groups_are_applied() {
+        let Translation { settings, defaults, warnings, .. } = translate(
+            "GROUP_MIN_SESSION_TIMEOUT_MS=100 GROUP_MAX_SESSION_TIMEOUT_MS=3600000 OFFSET_METADATA_MAX_BYTES=8192
+             GROUP_SHARE_RECORD_LOCK_DURATION_MS=15000",
+        )
+        .unwrap();
+        assert_eq!(warnings, [""; 0]);
+        let broker = load_over(super::super::defaults(true), None, &SettingFlags(settings)).unwrap().broker;
+        assert_eq!(broker.group_classic_session_timeout_min_ms, 100);
+        assert_eq!(broker.group_classic_session_timeout_max_ms, 3_600_000);
+        assert_eq!(broker.offset_metadata_bytes_max, 8192);
+        assert_eq!(defaults, [("group.share.record.lock.duration.ms".to_owned(), "15000".to_owned())].into());
     }
 
     #[test]

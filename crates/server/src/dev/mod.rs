@@ -35,7 +35,7 @@ type Configs = BTreeMap<String, String>;
 pub struct DevNode {
     warnings: Vec<String>,
     /// The cluster configs from Kafka's variables.
-    topic_defaults: Configs,
+    cluster_configs: Configs,
     /// Kafka's variables are read, and name no authorizer. Kafka would then ignore its ACLs.
     lacks_authorizer: bool,
     net: Option<Arc<ContainerNet>>,
@@ -48,7 +48,7 @@ impl DevNode {
         // Outside of the image, variables such as KAFKA_SASL_USERNAME are meant for clients.
         let variables = std::env::vars_os().filter(|_| is_container);
         let variables = variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let Translation { settings, topic_defaults, super_user, mut warnings } = Translation::of(variables)?;
+        let Translation { settings, defaults: cluster_configs, super_user, mut warnings } = Translation::of(variables)?;
         let mut given = [flags.0.clone(), settings].concat();
         given.sort_by_key(|given| matches!(given.origin, Origin::Flag { .. }));
         let mut config =
@@ -71,7 +71,7 @@ impl DevNode {
         }
         let net = is_container.then(|| ContainerNet::add_listener(&mut config)).flatten().map(Arc::new);
         let lacks_authorizer = is_container && super_user.is_none();
-        Ok((config, Self { warnings, topic_defaults, lacks_authorizer, net }))
+        Ok((config, Self { warnings, cluster_configs, lacks_authorizer, net }))
     }
 
     pub(crate) fn log_warnings(&self) {
@@ -93,23 +93,23 @@ impl DevNode {
                  KAFKA_AUTHORIZER_CLASS_NAME=StandardAuthorizer and KAFKA_SUPER_USERS=User:ANONYMOUS"
             );
         }
-        self.set_topic_defaults(broker).await;
+        self.set_cluster_configs(broker).await;
     }
 
-    async fn set_topic_defaults(&self, broker: &BrokerApi) {
+    async fn set_cluster_configs(&self, broker: &BrokerApi) {
         let file = broker.config.settings.data_dirs[0].join(LAST_DEFAULTS_FILE);
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let last = text.lines().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into()));
         let values =
-            follow_variables(&broker.link.image().cluster_configs.lasting(), &last.collect(), &self.topic_defaults);
+            follow_variables(&broker.link.image().cluster_configs.lasting(), &last.collect(), &self.cluster_configs);
         if values.is_empty() {
             return;
         }
         let change = ClusterConfigChange { values, accept_deletion: true, validate_only: false };
-        let lines: String = self.topic_defaults.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+        let lines: String = self.cluster_configs.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
         let applied = broker.alter_cluster_configs(&Caller::local(), change, None).await.map_err(|error| error.message);
         if let Err(error) = applied.and_then(|_| std::fs::write(file, lines).map_err(|error| error.to_string())) {
-            warn!(error, "the defaults for topics in Kafka's variables can't be stored");
+            warn!(error, "the defaults for topics and groups in Kafka's variables can't be stored");
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::kafka::{ConfigType, DescribedConfig, describe_topic_configs, kafka_topic_config, topic_configs_from_kafka};
+use crate::share::{GROUP_DEFAULTS, group_config, normalize_group_config};
 
 /// Overrides the setting `kafka.auto_create_topics` of all brokers.
 pub const AUTO_CREATE_KEY: &str = "auto.create.topics.enable";
@@ -11,6 +12,10 @@ pub const AUTO_CREATE_KEY: &str = "auto.create.topics.enable";
 pub const DELETION_PAUSED_KEY: &str = "log.deletion.paused";
 /// Overrides the setting `log.level` of all nodes, for a limited time.
 pub const LOG_LEVEL_KEY: &str = "log.level";
+/// Overrides the setting `controller.default_partitions` of all controllers.
+pub const PARTITIONS_KEY: &str = "num.partitions";
+/// Overrides the setting `controller.default_replication_factor` of all controllers.
+pub const REPLICATION_FACTOR_KEY: &str = "default.replication.factor";
 
 /// The cluster configs that are defaults for topics, each with its topic config.
 pub const TOPIC_DEFAULTS: &[(&str, &str)] = &[
@@ -40,7 +45,10 @@ type Configs = BTreeMap<String, String>;
 
 /// Returns the names of all cluster configs.
 pub fn keys() -> impl Iterator<Item = &'static str> {
-    [AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY].into_iter().chain(TOPIC_DEFAULTS.iter().map(|(key, _)| *key))
+    let defaults = TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).map(|(key, _)| *key);
+    [AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY, PARTITIONS_KEY, REPLICATION_FACTOR_KEY]
+        .into_iter()
+        .chain(defaults)
 }
 
 /// Fails, with a message for the user, if there is no cluster config `key`.
@@ -48,8 +56,8 @@ pub fn check_key(key: &str) -> Result<(), String> {
     if keys().any(|known| known == key) {
         return Ok(());
     }
-    let of_topic_config = TOPIC_DEFAULTS.iter().find(|(_, of_topic)| *of_topic == key).map(|(known, _)| *known);
-    Err(match of_topic_config.or_else(|| crate::words::find_similar(key, keys())) {
+    let its_default = TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).find(|(_, of)| *of == key).map(|(known, _)| *known);
+    Err(match its_default.or_else(|| crate::words::find_similar(key, keys())) {
         Some(known) => format!("there is no cluster config {key:?}; did you mean {known}?"),
         None => format!(
             "there is no cluster config {key:?}; `highwater cluster config get` lists them. All other settings are in \
@@ -65,6 +73,13 @@ pub fn normalize(key: &str, value: &str) -> Result<String, String> {
     if let Some((_, of_topic)) = TOPIC_DEFAULTS.iter().find(|(known, _)| *known == key) {
         let info = topic_configs_from_kafka([(*of_topic, value)]).and_then(|_| kafka_topic_config(of_topic));
         return info.map(|info| info.config_type.normalize(value)).map_err(|error| format!("{key}: {error}"));
+    }
+    if let Some((_, of_group)) = GROUP_DEFAULTS.iter().find(|(known, _)| *known == key) {
+        return normalize_group_config(of_group, value).map_err(|error| format!("{key}: {error}"));
+    }
+    if key == PARTITIONS_KEY || key == REPLICATION_FACTOR_KEY {
+        let count = value.trim().parse::<i32>().ok().filter(|count| *count > 0).map(|count| count.to_string());
+        return count.ok_or_else(|| format!("{key} must be a whole number from 1 on, not {value:?}"));
     }
     let allowed: &[&str] =
         if key == LOG_LEVEL_KEY { &["error", "warn", "info", "debug", "trace"] } else { &["true", "false"] };
@@ -82,8 +97,24 @@ pub fn topic_defaults(set: &Configs) -> Configs {
     given.flat_map(|config| topic_configs_from_kafka([config])).flatten().collect()
 }
 
-/// Returns all cluster configs by name. `auto_create` and `log_level` are the settings of the broker that responds.
-pub fn describe(set: &Configs, auto_create: bool, log_level: &str) -> Vec<DescribedConfig> {
+/// The settings that cluster configs override, as the broker that responds knows them.
+#[derive(Debug, Clone, Copy)]
+pub struct OverriddenSettings<'a> {
+    pub auto_create: bool,
+    pub log_level: &'a str,
+    /// `None` until a controller has told the broker. The same holds for `replication_factor`.
+    pub partitions: Option<u32>,
+    pub replication_factor: Option<u32>,
+}
+
+/// Returns all cluster configs by name.
+pub fn describe(set: &Configs, settings: &OverriddenSettings<'_>) -> Vec<DescribedConfig> {
+    let OverriddenSettings { auto_create, log_level, partitions, replication_factor } = *settings;
+    let number = |count: Option<u32>| count.map(|count| count.to_string()).unwrap_or_default();
+    let of_groups = GROUP_DEFAULTS.iter().filter_map(|(key, of_group)| {
+        let info = group_config(of_group).ok()?;
+        Some((*key, info.default.to_owned(), info.config_type, info.help))
+    });
     let of_topics = describe_topic_configs(&Configs::new());
     let defaults = TOPIC_DEFAULTS.iter().filter_map(|(key, of_topic)| {
         let config = of_topics.iter().find(|config| config.key == *of_topic)?;
@@ -93,15 +124,23 @@ pub fn describe(set: &Configs, auto_create: bool, log_level: &str) -> Vec<Descri
         (AUTO_CREATE_KEY, auto_create.to_string(), ConfigType::Boolean, "whether a topic is created on its first use"),
         (DELETION_PAUSED_KEY, "false".to_owned(), ConfigType::Boolean, "whether retention and compaction are paused"),
         (LOG_LEVEL_KEY, log_level.to_owned(), ConfigType::String, "the log level of all nodes; reverts after a time"),
+        (PARTITIONS_KEY, number(partitions), ConfigType::Int, "default partition count of a new topic"),
+        (
+            REPLICATION_FACTOR_KEY,
+            number(replication_factor),
+            ConfigType::Int,
+            "default replication factor of a new topic",
+        ),
     ];
-    let described = defaults.chain(others).map(|(key, default, config_type, documentation)| DescribedConfig {
-        key,
-        value: set.get(key).unwrap_or(&default).clone(),
-        default,
-        overridden: set.contains_key(key),
-        config_type,
-        documentation,
-    });
+    let described =
+        defaults.chain(of_groups).chain(others).map(|(key, default, config_type, documentation)| DescribedConfig {
+            key,
+            value: set.get(key).unwrap_or(&default).clone(),
+            default,
+            overridden: set.contains_key(key),
+            config_type,
+            documentation,
+        });
     let mut all: Vec<_> = described.collect();
     all.sort_by_key(|config| config.key);
     all
@@ -114,7 +153,13 @@ mod tests {
     #[test]
     fn each_config_is_documented_takes_its_default_and_rejects_nonsense() {
         let page = include_str!("../../../../docs/reference/cluster-configs.md");
-        let all = describe(&Configs::new(), false, "info");
+        let settings = OverriddenSettings {
+            auto_create: false,
+            log_level: "info",
+            partitions: Some(1),
+            replication_factor: Some(3),
+        };
+        let all = describe(&Configs::new(), &settings);
         assert_eq!(all.len(), keys().count());
         for DescribedConfig { key, default, .. } in all {
             assert!(page.contains(&format!("| `{key}` |")), "{key}");

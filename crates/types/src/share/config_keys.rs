@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::config::{ShareConfig, ShareOrdering, ShareStart};
 use super::dead_letter;
 use super::iso_duration::parse_iso_duration;
-use crate::{ConfigType, IsolationLevel, TopicName};
+use crate::{ConfigType, DescribedConfig, IsolationLevel, TopicName};
 
 /// The group config that names the topic for dead letters.
 pub const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
@@ -24,6 +24,16 @@ const BACKOFF: &str = "share.redelivery.backoff.ms";
 /// The group config that allows renewals. The error of a renewal names it if the lock itself is still valid.
 pub const RENEWAL_KEY: &str = "share.renew.acknowledge.enable";
 const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
+
+/// The cluster configs that are defaults for share groups, each with its group config. They have the names of Kafka's
+/// broker configs. If two of them contradict each other, the earlier one applies.
+pub const GROUP_DEFAULTS: &[(&str, &str)] = &[
+    ("group.share.delivery.count.limit", DELIVERY_COUNT_LIMIT),
+    ("group.share.partition.max.record.locks", LOCKS_MAX),
+    ("group.share.record.lock.duration.ms", LOCK_DURATION),
+    ("group.share.session.timeout.ms", SESSION_TIMEOUT),
+    ("group.share.heartbeat.interval.ms", HEARTBEAT_INTERVAL),
+];
 
 const HOUR_MS: u32 = 3_600_000;
 /// The longest value of any group config. Each broker has all values in memory.
@@ -124,15 +134,36 @@ pub fn normalize_group_config(key: &str, value: &str) -> Result<String, GroupCon
     Ok(value)
 }
 
-/// Returns the value that each config has in a group on which `set` is set, in the order of the table.
-pub fn describe_group_configs(set: &BTreeMap<String, String>) -> Vec<(&'static GroupConfigInfo, String)> {
-    let config = ShareConfig::parse_lenient(set);
-    let value = |info: &GroupConfigInfo| match info.key {
-        LOCKS_MAX => config.locks_max.to_string(),
-        BACKOFF_MAX => config.backoff_max.as_millis().to_string(),
-        key => set.get(key).map_or(info.default, String::as_str).to_owned(),
+/// Returns all configs of a group on which `set` is set, in the order of the table. `of_cluster` are the cluster
+/// configs.
+pub fn describe_group_configs(
+    set: &BTreeMap<String, String>,
+    of_cluster: &BTreeMap<String, String>,
+) -> Vec<DescribedConfig> {
+    let config = ShareConfig::parse_lenient(set).with_cluster_defaults(set, of_cluster);
+    let millis = |time: Duration| time.as_millis().to_string();
+    let describe = |info: &GroupConfigInfo| {
+        let value = match info.key {
+            BACKOFF_MAX => millis(config.backoff_max),
+            DELIVERY_COUNT_LIMIT => config.delivery_count_limit.to_string(),
+            HEARTBEAT_INTERVAL => config.heartbeat_interval.map(millis).unwrap_or_default(),
+            LOCK_DURATION => millis(config.lock_duration),
+            LOCKS_MAX => config.locks_max.to_string(),
+            SESSION_TIMEOUT => config.session_timeout.map(millis).unwrap_or_default(),
+            key => set.get(key).map_or(info.default, String::as_str).to_owned(),
+        };
+        let overridden = set.contains_key(info.key);
+        DescribedConfig {
+            key: info.key,
+            // Some defaults depend on the configs that are set.
+            default: if overridden { info.default.to_owned() } else { value.clone() },
+            value,
+            overridden,
+            config_type: info.config_type,
+            documentation: info.help,
+        }
     };
-    GROUP_CONFIG_KEYS.iter().map(|info| (info, value(info))).collect()
+    GROUP_CONFIG_KEYS.iter().map(describe).collect()
 }
 
 impl ShareConfig {
@@ -147,21 +178,39 @@ impl ShareConfig {
             config.set(key, value)?;
         }
         config.adapt_defaults(set);
-        let conflict = |key, relation, other| {
-            let value_of = |key: &str| set.get(key).cloned().unwrap_or_default();
-            Err(GroupConfigError::Conflict { key, value: value_of(key), relation, other, other_value: value_of(other) })
-        };
-        if config.heartbeat_interval.zip(config.session_timeout).is_some_and(|(interval, timeout)| interval >= timeout)
-        {
-            return conflict(HEARTBEAT_INTERVAL, "less than", SESSION_TIMEOUT);
+        let Some((key, relation, other)) = config.conflict() else { return Ok(config) };
+        let value_of = |key: &str| set.get(key).cloned().unwrap_or_default();
+        Err(GroupConfigError::Conflict { key, value: value_of(key), relation, other, other_value: value_of(other) })
+    }
+
+    /// Returns two configs whose values contradict each other, and between them the relation that must hold.
+    fn conflict(&self) -> Option<(&'static str, &'static str, &'static str)> {
+        if self.heartbeat_interval.zip(self.session_timeout).is_some_and(|(interval, timeout)| interval >= timeout) {
+            Some((HEARTBEAT_INTERVAL, "less than", SESSION_TIMEOUT))
+        } else if self.backoff > self.backoff_max {
+            Some((BACKOFF, "at most", BACKOFF_MAX))
+        } else {
+            (self.locks_max > self.pending_max).then_some((LOCKS_MAX, "at most", PENDING_MAX))
         }
-        if config.backoff > config.backoff_max {
-            return conflict(BACKOFF, "at most", BACKOFF_MAX);
+    }
+
+    /// Applies the [`GROUP_DEFAULTS`] among the cluster configs to a group on which `set` is set. A default is left out
+    /// if the group sets that config itself, or if it would contradict another config.
+    #[must_use]
+    pub fn with_cluster_defaults(
+        mut self,
+        set: &BTreeMap<String, String>,
+        of_cluster: &BTreeMap<String, String>,
+    ) -> Self {
+        for (cluster_key, key) in GROUP_DEFAULTS {
+            if let Some(value) = of_cluster.get(*cluster_key).filter(|_| !set.contains_key(*key)) {
+                let mut changed = self.clone();
+                if changed.set_known(key, value).is_some() && changed.conflict().is_none() {
+                    self = changed;
+                }
+            }
         }
-        if config.locks_max > config.pending_max {
-            return conflict(LOCKS_MAX, "at most", PENDING_MAX);
-        }
-        Ok(config)
+        self
     }
 
     /// Parses configs that a controller has accepted. Ignores the keys and values that only a later release knows.
@@ -322,10 +371,21 @@ mod tests {
         let set = set(&[(PENDING_MAX, "50"), (BACKOFF, "300000")]);
         let config = ShareConfig::parse(&set).unwrap();
         assert_eq!((config.locks_max, config.backoff_max), (50, Duration::from_secs(300)));
-        let described: BTreeMap<_, _> =
-            describe_group_configs(&set).into_iter().map(|(info, value)| (info.key, value)).collect();
+        let described: BTreeMap<_, _> = describe_group_configs(&set, &BTreeMap::new())
+            .into_iter()
+            .map(|config| (config.key, config.value))
+            .collect();
         let values = [LOCKS_MAX, BACKOFF_MAX, PENDING_MAX, ORDERING].map(|key| described[key].as_str());
         assert_eq!(values, ["50", "300000", "50", "none"]);
+    }
+
+    #[test]
+    fn each_default_of_the_cluster_is_described_as_the_default_of_a_group() {
+        for (cluster_key, key) in GROUP_DEFAULTS {
+            let all = describe_group_configs(&set(&[]), &set(&[(cluster_key, "1234")]));
+            let config = all.iter().find(|config| config.key == *key).unwrap();
+            assert_eq!((&*config.value, &*config.default, config.overridden), ("1234", "1234", false), "{key}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Admin, AdminError, Client, ErrorCode, GroupAlteration, NewTopic, TopicName};
+use highwater_client::{Admin, AdminError, Client, ConfigEntry, ErrorCode, GroupAlteration, NewTopic, TopicName};
 use highwater_types::share::dead_letter::{TOPIC_PREFIX, default_topic};
 use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig};
 use highwater_types::words::count;
@@ -220,8 +220,15 @@ fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -
 
 /// Returns the configs that are set on a group.
 pub async fn fetch_configs(admin: &Admin, queue: &str) -> Result<Configs, AdminError> {
+    Ok(fetch_configs_and_rules(admin, queue).await?.0)
+}
+
+/// Returns the configs that are set on a group, and those in force, which include the defaults of the cluster.
+pub async fn fetch_configs_and_rules(admin: &Admin, queue: &str) -> Result<(Configs, ShareConfig), AdminError> {
     let all = admin.describe_group_configs(queue).await?;
-    Ok(all.into_iter().filter(|config| config.overridden).map(|config| (config.key, config.value)).collect())
+    let pair = |config: &ConfigEntry| (config.key.clone(), config.value.clone());
+    let set = all.iter().filter(|config| config.overridden).map(pair).collect();
+    Ok((set, ShareConfig::parse_lenient(&all.iter().map(pair).collect())))
 }
 
 /// The result of `create` and `alter`.

@@ -13,7 +13,7 @@ use highwater_types::utc;
 use highwater_types::words::{count, printable};
 use serde::Serialize;
 
-use super::configs::Configs;
+use super::configs::{Configs, fetch_configs_and_rules};
 use super::list::{QueueTotals, RecordCounts};
 use super::require_queue;
 use crate::args::ConnectArgs;
@@ -171,16 +171,15 @@ impl Describe {
 pub async fn print_description(admin: &Admin, description: GroupDescription, output: OutputArgs) -> Outcome {
     let queue = description.group.group_id;
     let partitions = admin.describe_queue(&queue).await?;
-    let configs = match super::fetch_configs(admin, &queue).await {
-        Ok(configs) => Some(configs),
+    let (configs, rules) = match fetch_configs_and_rules(admin, &queue).await {
+        Ok((configs, rules)) => (Some(configs), Some(rules)),
         // Workers need another permission to see the configs. The rest is shown without it.
         Err(error) if error.code == ErrorCode::GroupNotAuthorized => {
             print_message(format!("note: {error}"));
-            None
+            (None, None)
         }
         Err(error) => return Err(error.into()),
     };
-    let rules = configs.as_ref().map(ShareConfig::parse_lenient);
     let dead_letters = match rules.as_ref().and_then(|rules| rules.dead_letter_topic.as_ref()) {
         Some(topic) => Box::pin(dead_letters_to_redrive(admin, &queue, topic.as_str())).await.ok(),
         None => None,

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::command::{CommandError, RunningCommand, check_program};
-use super::configs::fetch_configs;
+use super::configs::fetch_configs_and_rules;
 use super::list::QueueTotals;
 use super::require_queue;
 use crate::args::{ConnectArgs, parse_seconds, report_connection_loss, run_until_signal};
@@ -114,12 +114,12 @@ impl Work {
         let mut end = EndSignal::new()?;
         let slots = if self.command.is_empty() && !prints_to_pipe() { PRINT_PREFETCH } else { self.workers };
         // The configs only improve messages, so the worker needs no permission to see them.
-        let configs = run_until_signal(async { Ok(fetch_configs(&client.admin(), &self.queue).await.ok()) }).await?;
+        let configs =
+            run_until_signal(async { Ok(fetch_configs_and_rules(&client.admin(), &self.queue).await.ok()) }).await?;
         let config = QueueConfig::new(&self.queue, &topics).prefetch(slots as usize).credit(Some(0));
         let worker =
             client.queue_worker(config.client_id("highwater queue work".to_owned())).map_err(Failure::usage)?;
-        let mut run =
-            WorkRun::new(&self, &worker, u64::from(slots), configs.map(|set| ShareConfig::parse_lenient(&set)));
+        let mut run = WorkRun::new(&self, &worker, u64::from(slots), configs.map(|(_, rules)| rules));
         let emptied = async {
             if self.until_empty {
                 wait_until_empty(&client, &self.queue, &topics).await

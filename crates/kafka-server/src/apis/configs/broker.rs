@@ -1,7 +1,6 @@
 //! Lists a broker's settings under Kafka's names, for Kafka's tools. The settings are read from a file when the broker
 //! starts, and can't be changed at run time.
 
-use highwater_broker::controller_link::TopicDefaults;
 use highwater_broker::{BrokerConfig, ListenerConfig};
 use highwater_settings::{KafkaSettings, Setting};
 use highwater_types::{ConfigType, HostPort};
@@ -39,7 +38,13 @@ const SETTINGS: &[(&str, ConfigType, &str, Get)] = {
         ("group.initial.rebalance.delay.ms", Int, "broker.group_initial_rebalance_delay_ms", |broker, _| {
             broker.settings.group_initial_rebalance_delay_ms.to_string()
         }),
+        ("group.max.session.timeout.ms", Int, "broker.group_classic_session_timeout_max_ms", |broker, _| {
+            broker.settings.group_classic_session_timeout_max_ms.to_string()
+        }),
         ("group.max.size", Int, "broker.group_members_max", |broker, _| broker.settings.group_members_max.to_string()),
+        ("group.min.session.timeout.ms", Int, "broker.group_classic_session_timeout_min_ms", |broker, _| {
+            broker.settings.group_classic_session_timeout_min_ms.to_string()
+        }),
         ("listeners", List, "kafka.listeners", |broker, _| listeners(broker, |it| &it.listen)),
         ("log.dirs", List, "broker.data_dirs", |broker, _| {
             let dirs = broker.settings.data_dirs.iter().map(|dir| dir.display().to_string());
@@ -53,6 +58,9 @@ const SETTINGS: &[(&str, ConfigType, &str, Get)] = {
             broker.limits.connections_per_address_max.to_string()
         }),
         ("node.id", Int, "broker.id", |broker, _| broker.settings.id.to_string()),
+        ("offset.metadata.max.bytes", Int, "broker.offset_metadata_bytes_max", |broker, _| {
+            broker.settings.offset_metadata_bytes_max.to_string()
+        }),
         ("offsets.retention.minutes", Int, "broker.offsets_retention_ms", |broker, _| {
             (broker.settings.offsets_retention_ms / 60_000).to_string()
         }),
@@ -98,22 +106,8 @@ fn listeners(broker: &BrokerConfig, at: fn(&ListenerConfig) -> &HostPort) -> Str
     formatted.collect::<Vec<_>>().join(",")
 }
 
-fn topic_size_settings(defaults: TopicDefaults) -> [BrokerSetting; 2] {
-    let setting = |(key, documentation), value: u32| {
-        let value = value.to_string();
-        let config_type = ConfigType::Int;
-        BrokerSetting { key, value, is_default: false, config_type, documentation }
-    };
-    [setting(REPLICATION_FACTOR, defaults.replication_factor), setting(PARTITIONS, defaults.partitions)]
-}
-
-/// Returns all settings that Kafka has a name for, sorted by name. `defaults` is `None` until a controller has sent
-/// them to this broker.
-pub(super) fn describe(
-    broker: &BrokerConfig,
-    kafka: &KafkaSettings,
-    defaults: Option<TopicDefaults>,
-) -> Vec<BrokerSetting> {
+/// Returns all settings of a broker that Kafka has a name for, sorted by name.
+pub(super) fn describe(broker: &BrokerConfig, kafka: &KafkaSettings) -> Vec<BrokerSetting> {
     let broker_default = BrokerConfig::default();
     let kafka_default = KafkaSettings::default();
     let own = SETTINGS.iter().map(|&(key, config_type, documentation, get)| {
@@ -122,9 +116,7 @@ pub(super) fn describe(
         let is_default = !key.ends_with(".id") && value == get(&broker_default, &kafka_default);
         BrokerSetting { key, value, is_default, config_type, documentation }
     });
-    let mut all: Vec<_> = own.chain(defaults.into_iter().flat_map(topic_size_settings)).collect();
-    all.sort_by_key(|setting| setting.key);
-    all
+    own.collect()
 }
 
 #[cfg(test)]
@@ -146,9 +138,8 @@ mod tests {
             listeners: vec![listener("A", None), listener("B", Some(HostPort::new("b.example", 1)))],
             ..BrokerConfig::default()
         };
-        let defaults = TopicDefaults { partitions: 6, replication_factor: 3 };
         let kafka = KafkaSettings::default();
-        let settings = describe(&broker, &kafka, Some(defaults));
+        let settings = describe(&broker, &kafka);
         let setting = |key: &str| {
             settings
                 .iter()
@@ -159,10 +150,8 @@ mod tests {
         assert_eq!(setting("listeners"), Some(("A://0.0.0.0:9094,B://0.0.0.0:9094", false)));
         assert_eq!(setting("advertised.listeners"), Some(("A://0.0.0.0:9094,B://b.example:1", false)));
         assert_eq!(setting("replica.lag.time.max.ms"), Some(("10000", true)));
-        assert_eq!(setting("num.partitions"), Some(("6", false)));
-        assert_eq!(setting("default.replication.factor"), Some(("3", false)));
+        assert_eq!(setting("group.min.session.timeout.ms"), Some(("6000", true)));
         assert_eq!(setting("connections.max.idle.ms"), Some(("600000", true)));
-        assert_eq!(settings.len(), SETTINGS.len() + 2);
         assert!(settings.is_sorted_by(|one, next| one.key < next.key));
     }
 }

@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::{
     ALL_BROKERS_SOURCE, BROKER, BROKER_FILE_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE, GROUP, GROUP_CONFIG_SOURCE, TOPIC,
-    broker, config_source, find_topic, group, type_code, unsupported_resource_type,
+    broker, config_source, find_topic, type_code, unsupported_resource_type,
 };
 use crate::apis::admin_items::{ItemError, code_and_message};
 use crate::apis::{Call, CloseConnection, Handler};
@@ -74,7 +74,7 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
         GROUP => {
             let image = call.listener.api.link.image();
             call.access().check_group(&call.caller(), Operation::DescribeConfigs, &resource.resource_name)?;
-            let configs = group::describe(image.group_configs.of_group(&names::group_id(&resource.resource_name)?));
+            let configs = image.describe_group_configs(&names::group_id(&resource.resource_name)?);
             Ok(configs.into_iter().map(|config| dynamic_config(config, GROUP_CONFIG_SOURCE)).collect())
         }
         BROKER => {
@@ -93,8 +93,7 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
                     "this is broker {me}, which only knows its own configs: send the request to broker {requested:?}"
                 )));
             }
-            let defaults = call.listener.api.link.status().borrow().topic_defaults;
-            let settings = broker::describe(&call.listener.api.config, &call.listener.config, defaults);
+            let settings = broker::describe(&call.listener.api.config, &call.listener.config);
             let settings = settings.into_iter().map(broker_config);
             Ok(settings.chain(of_cluster).chain(throttle_configs(&image.throttles, Some(me))).collect())
         }

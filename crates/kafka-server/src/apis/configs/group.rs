@@ -3,31 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_broker::requests::{AlterGroupConfigs, names};
-use highwater_types::DescribedConfig;
-use highwater_types::share::{GROUP_CONFIG_KEYS, describe_group_configs};
+use highwater_types::share::GROUP_CONFIG_KEYS;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_request::AlterableConfig;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig as Change;
 
 use super::alter::{APPEND, DELETE, SET, SUBTRACT, check_unique, value_of};
 use crate::apis::admin_items::ItemError;
-
-/// Returns all configs of a group on which `set` is set.
-pub(super) fn describe(set: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
-    let described = describe_group_configs(set).into_iter().map(|(info, value)| {
-        let overridden = set.contains_key(info.key);
-        DescribedConfig {
-            key: info.key,
-            // Some defaults depend on the configs that are set.
-            default: if overridden { info.default.to_owned() } else { value.clone() },
-            value,
-            overridden,
-            config_type: info.config_type,
-            documentation: info.help,
-        }
-    });
-    described.collect()
-}
 
 /// Returns a change that sets these configs, and sets all others of the group back to their defaults.
 pub(super) fn replacement(
