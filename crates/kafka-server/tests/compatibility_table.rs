@@ -16,7 +16,8 @@ fn the_documented_apis_and_versions_are_those_that_are_served() {
         let (first, last) = versions.split_once('-').unwrap_or((versions, versions));
         Some((key, first.parse().ok()?, last.parse().ok()?))
     };
-    let documented: Vec<_> = text.lines().filter_map(row).collect();
+    let section = text.split("\n## ").find(|section| section.starts_with("APIs\n")).unwrap();
+    let documented: Vec<_> = section.lines().filter_map(row).collect();
     let served: Vec<_> = SUPPORTED.iter().map(|api| (api.key, api.first, api.last)).collect();
     assert_eq!(documented, served);
 }
