@@ -118,6 +118,7 @@ impl Replicas {
         tasks.spawn(checkpoint::run(partitions(), millis(settings.checkpoint_interval_ms)));
         for dir in self.partitions.data_dirs() {
             tasks.spawn(free_journal::run(partitions(), Arc::clone(dir.journal())));
+            tasks.tracker.spawn(free_journal::erase(partitions(), Arc::clone(dir.journal()), tasks.stopping.clone()));
             if let Some(schedule) = ScrubSchedule::of(settings) {
                 let dir = Arc::clone(dir);
                 let clock = clock.clone();

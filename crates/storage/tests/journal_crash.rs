@@ -43,6 +43,8 @@ enum Op {
     Write(usize),
     Checkpoint,
     FlushOverdue,
+    /// Lets older entries expire, and erases those that no log pins.
+    Erase,
     Flush,
     CreateFiles,
     /// Deletes the log, and creates an empty one with a placeholder.
@@ -67,6 +69,7 @@ fn op() -> impl Strategy<Value = Op> {
         24 => bytes().prop_map(Op::Write),
         2 => Just(Op::Checkpoint),
         3 => Just(Op::FlushOverdue),
+        5 => Just(Op::Erase),
         1 => Just(Op::Flush),
         1 => Just(Op::CreateFiles),
         4 => Just(Op::Recreate),
@@ -260,6 +263,13 @@ impl World {
                     self.sync(index)?;
                 }
             }
+            Op::Erase => {
+                self.dir.journal().expire_entries();
+                while block_on(self.dir.journal().erase_expired()) {}
+                if let Some(why) = self.dir.status().offline_reason() {
+                    return Err(why.to_string().into());
+                }
+            }
             Op::Flush => {
                 log.request_flush();
                 self.begin_sync(index);
@@ -361,11 +371,15 @@ proptest! {
         steps in prop::collection::vec((0..LOGS, op(), crash(), 0..200u64), 1..150),
     ) {
         let mut world = World::new(seed);
+        let mut may_doubt = false;
         for (index, op, crash, calls) in steps.into_iter().chain([(0, Op::Crash, Crash::Power, 0)]) {
             if let Err(error) = world.apply(index, &op) {
                 assert!(matches!(op, Op::Crash | Op::Stop) || world.hardware.is_run_over(), "{error}");
                 world.crash(crash, calls);
                 world.check(false);
+                // A deletion that was interrupted can leave a part of a log.
+                may_doubt |= matches!(op, Op::Recreate);
+                assert!(may_doubt || world.replicas.iter().all(|replica| replica.log.doubt().is_none()));
             }
         }
     }

@@ -104,6 +104,16 @@ pub struct EntryHeader {
     pub previous_epoch: LeaderEpoch,
 }
 
+impl EntryHeader {
+    /// Belongs to no log, because no topic has the nil id. A group needs at least one entry.
+    pub(super) const OF_NO_LOG: Self = Self {
+        partition: TopicPartition::new(TopicId::NIL, PartitionId::new(0)),
+        origin: LogOrigin { run: BrokerEpoch::NONE, leader_epoch: LeaderEpoch::NONE },
+        segment: Offset::ZERO,
+        previous_epoch: LeaderEpoch::NONE,
+    };
+}
+
 /// Appends an entry to `entries`. `batches` has whole batches.
 pub(super) fn encode_entry(entries: &mut Vec<u8>, header: &EntryHeader, batches: &[Bytes]) {
     entries.put_slice(header.partition.topic.as_bytes());

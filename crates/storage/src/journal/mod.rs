@@ -27,6 +27,8 @@
 //!   one that the replica once had.
 //! - J7. A log's synced checkpoint or placeholder names the journal before the log's first entry, and until the log is closed
 //!   or recovered. So a log that meets another journal or none is in doubt: its directory was moved, or the file was replaced.
+//! - J8. Expired pages are overwritten with zeroes, so that no copy of a deleted record stays in a quiet journal. A
+//!   page is erased only after a synced group has said that no log needs it. Recovery would take it for corrupt before.
 //!
 //! A journal is never continued. Once no log names it any more, it is replaced by an empty one with another id.
 
@@ -132,7 +134,7 @@ impl Journal {
         self.filling.notified().await;
     }
 
-    /// Returns the logs that pin more than half of the journal, the oldest pin first. Call
+    /// Returns the logs that pin expired entries or more than half of the journal, the oldest pin first. Call
     /// [`Log::request_flush`](crate::Log::request_flush) for them, or the journal becomes full.
     pub fn overdue(&self) -> Vec<TopicPartition> {
         self.with_ring(|ring| ring.overdue().collect()).unwrap_or_default()
@@ -151,6 +153,36 @@ impl Journal {
             }
             unpinned.await;
         }
+    }
+
+    /// Lets the entries expire that were written before the previous call. Call this regularly, then flush the
+    /// [`overdue`](Self::overdue) logs, and then [erase](Self::erase_expired).
+    pub fn expire_entries(&self) {
+        self.with_ring(Ring::expire);
+    }
+
+    /// Durably erases some of the expired entries that no log pins (J8), and returns whether there were any. An error
+    /// takes the data dir offline. Do not cancel this: an interrupted group counts as a failed one (J5).
+    pub async fn erase_expired(&self) -> bool {
+        if self.status.offline_reason().is_some() {
+            return false;
+        }
+        let erased = self.erase_next_pages().await;
+        erased.inspect_err(|error| self.status.take_offline(&format!("erasing old records: {error}"))).unwrap_or(false)
+    }
+
+    async fn erase_next_pages(&self) -> io::Result<bool> {
+        if let Some(group) = self.with_ring(Ring::release_expired).flatten() {
+            self.commit(group).await?;
+        }
+        // The lock keeps new groups from taking the place of these pages meanwhile.
+        let _writing = self.writing.lock().await;
+        let next = self.with_ring(|ring| ring.pages_to_erase()).flatten();
+        let (Some(file), Some((pages, position))) = (self.file(), next) else { return Ok(false) };
+        write_zeroes(&*file, position, (pages.end - pages.start) * PAGE_BYTES as u64).map_err(in_journal)?;
+        file.sync().await.map_err(in_journal)?;
+        self.with_ring(|ring| ring.on_erased(pages.end));
+        Ok(true)
     }
 
     fn with_ring<T>(&self, work: impl FnOnce(&mut Ring) -> T) -> Option<T> {
@@ -247,7 +279,6 @@ impl Journal {
             let sealed = ring.seal().ok_or_else(|| io::Error::other("an earlier write to the journal has failed"))?;
             (Arc::clone(file), sealed)
         };
-        let in_journal = |error: io::Error| io::Error::other(format!("in the journal: {error}"));
         self.write(file, &sealed).await.map_err(in_journal)?;
         if self.with_ring(Ring::on_synced) == Some(true) {
             self.filling.notify_one();
@@ -293,11 +324,7 @@ impl Journal {
             return Ok(());
         }
         let start = pages.start * PAGE_BYTES as u64;
-        let write = |done: u64| {
-            let zeroes = &ZEROES[..ZEROES.len().min((bytes - done) as usize)];
-            file.write_at(start + done, &[IoSlice::new(zeroes)])
-        };
-        match (0..bytes).step_by(ZEROES.len()).try_for_each(write) {
+        match write_zeroes(file, start, bytes) {
             // The logs need the space that a part of the zeroes has taken.
             Err(error) if disk::is_disk_full(&error) => return file.truncate(start),
             written => written?,
@@ -306,4 +333,15 @@ impl Journal {
         self.with_ring(|ring| ring.on_allocated(pages.end));
         Ok(())
     }
+}
+
+fn write_zeroes(file: &dyn DiskFile, start: u64, bytes: u64) -> io::Result<()> {
+    (0..bytes).step_by(ZEROES.len()).try_for_each(|done| {
+        let zeroes = &ZEROES[..ZEROES.len().min((bytes - done) as usize)];
+        file.write_at(start + done, &[IoSlice::new(zeroes)])
+    })
+}
+
+fn in_journal(error: io::Error) -> io::Error {
+    io::Error::other(format!("in the journal: {error}"))
 }

@@ -14,6 +14,8 @@ pub(crate) const PAGES_MIN: u64 = 16;
 const GROUP_PAGES_MAX: u64 = 1024;
 /// The most pages by which the file grows at a time: 1 MiB. They delay the fdatasync of one group.
 const GROWTH_PAGES_MAX: u64 = 256;
+/// The most pages that are erased at a time: 1 MiB. They delay one group.
+const ERASED_PAGES_MAX: u64 = 256;
 /// The number of checks for overdue logs in one round through the ring.
 const CHECKS_PER_ROUND: u64 = 16;
 
@@ -44,6 +46,14 @@ pub(super) struct Ring {
     /// The oldest page that each log needs, and the same ordered by page.
     pins: BTreeMap<TopicPartition, u64>,
     pins_by_page: BTreeSet<(u64, TopicPartition)>,
+    /// The newest sealed group says that no earlier page is needed.
+    released_to: u64,
+    /// The page after the newest group that may have records, and that page at the last [`expire`](Self::expire).
+    records_end: u64,
+    aged_to: u64,
+    /// The pages `erased_to..expired_to` have to be erased, unless later pages have overwritten them.
+    erased_to: u64,
+    expired_to: u64,
 }
 
 impl Ring {
@@ -59,6 +69,11 @@ impl Ring {
             gathered: Vec::new(),
             pins: BTreeMap::new(),
             pins_by_page: BTreeSet::new(),
+            released_to: 0,
+            records_end: 0,
+            aged_to: 0,
+            erased_to: 0,
+            expired_to: 0,
         }
     }
 
@@ -117,7 +132,7 @@ impl Ring {
     }
 
     fn is_old(&self, page: u64) -> bool {
-        self.next - page >= self.capacity / 2
+        page < self.expired_to || self.next - page >= self.capacity / 2
     }
 
     pub(super) fn is_synced(&self, group: GroupId) -> bool {
@@ -138,6 +153,10 @@ impl Ring {
             "pages {first_page}..{} are written, and {needed_from} is needed",
             self.next
         );
+        self.released_to = needed_from;
+        if entries.len() > ENTRY_HEADER_BYTES {
+            self.records_end = self.next;
+        }
         let index = first_page % self.capacity;
         Some(SealedGroup {
             header: GroupHeader { journal: self.id, first_page, needed_from, entry_bytes: entries.len() as u32 },
@@ -164,5 +183,28 @@ impl Ring {
 
     pub(super) fn on_allocated(&mut self, pages: u64) {
         self.allocated = pages;
+    }
+
+    /// Lets the pages expire that were written before the previous call.
+    pub(super) fn expire(&mut self) {
+        self.expired_to = std::mem::replace(&mut self.aged_to, self.records_end);
+    }
+
+    /// Adds an entry of no log, if expired pages are unpinned and no group says so yet. Returns its group.
+    pub(super) fn release_expired(&mut self) -> Option<GroupId> {
+        let is_due = self.released_to < self.expired_to.min(self.needed_from());
+        is_due.then(|| self.add(&EntryHeader::OF_NO_LOG, &[]))?
+    }
+
+    /// Returns the next expired pages that recovery would not read, and their position. They are adjacent in the file.
+    pub(super) fn pages_to_erase(&self) -> Option<(Range<u64>, u64)> {
+        let start = self.erased_to.max(self.next.saturating_sub(self.capacity));
+        let index = start % self.capacity;
+        let end = self.expired_to.min(self.released_to).min(start + ERASED_PAGES_MAX.min(self.capacity - index));
+        (self.synced_to == self.next && start < end).then_some((start..end, index * PAGE_BYTES as u64))
+    }
+
+    pub(super) fn on_erased(&mut self, end: u64) {
+        self.erased_to = end;
     }
 }

@@ -100,6 +100,22 @@ impl Fixture {
         self.logs.iter().map(|log| log.doubt().is_some()).collect()
     }
 
+    fn flush_overdue(&mut self) {
+        for overdue in self.dir.journal().overdue() {
+            let log = &mut self.logs[overdue.partition.get() as usize];
+            log.request_flush();
+            sync(log);
+        }
+    }
+
+    /// Erases all that can be erased, and returns the number of small records that the file still has.
+    fn erase(&self) -> usize {
+        while block_on(self.dir.journal().erase_expired()) {}
+        let file = self.hardware.mount().open(Path::new(JOURNAL), OpenMode::Read).unwrap();
+        let bytes = file.read_at(0, self.journal_bytes as usize).unwrap();
+        bytes.windows(100).filter(|window| *window == [b'x'; 100]).count()
+    }
+
     fn counters(&self) -> &JournalCounters {
         self.dir.journal().counters()
     }
@@ -186,6 +202,40 @@ fn a_full_journal_overwrites_nothing_that_is_pinned_and_continues_after_the_flus
     f.write(1, 8);
     assert_eq!(f.counters().groups.get(), groups + 8);
     assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [2, 88]);
+}
+
+#[test]
+fn expired_entries_are_erased_once_their_log_is_flushed_and_newer_ones_stay() {
+    let mut f = Fixture::new(2, 4 << 20);
+    f.write(0, 300);
+    f.dir.journal().expire_entries();
+    f.write(1, 2);
+    f.dir.journal().expire_entries();
+    assert_eq!((f.erase(), f.dir.journal().overdue()), (302, vec![partition(0)]));
+    f.flush_overdue();
+    assert_eq!(f.erase(), 2);
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (vec![300, 2], vec![false; 2]));
+}
+
+#[test]
+fn a_journal_that_has_wrapped_is_erased_and_then_left_alone() {
+    let mut f = Fixture::new(1, 64 << 10);
+    for _ in 0..37 {
+        f.write(0, 1);
+        f.flush_overdue();
+    }
+    let pass_period = |f: &mut Fixture| {
+        f.dir.journal().expire_entries();
+        f.flush_overdue();
+        (f.erase(), f.hardware.sync_count())
+    };
+    assert_eq!(pass_period(&mut f).0, 16);
+    let (records, syncs) = pass_period(&mut f);
+    assert_eq!(records, 0);
+    assert_eq!([pass_period(&mut f), pass_period(&mut f)], [(0, syncs); 2]);
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (vec![37], vec![false]));
 }
 
 #[test]
