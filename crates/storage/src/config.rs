@@ -51,7 +51,7 @@ impl LogConfig {
     /// Replaces the settings of the topic by those in `topic`, and keeps those of the process.
     #[must_use]
     pub fn with_topic(mut self, topic: &TopicConfig) -> Self {
-        self.segment_bytes = topic.segment_bytes;
+        self.segment_bytes = topic.segment_bytes_effective();
         self.segment_ms = topic.segment_ms_effective();
         self.index_interval_bytes = topic.index_interval_bytes;
         self.fsyncs_appends = topic.durability == Durability::Sync;

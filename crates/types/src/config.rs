@@ -418,6 +418,13 @@ impl TopicConfig {
         self.segment_ms.min(lag.unwrap_or(u64::MAX))
     }
 
+    /// Returns the size at which a new segment begins. Only whole segments leave the disk, so `local.retention.bytes`
+    /// lowers it, though not below 1 MiB.
+    pub fn segment_bytes_effective(&self) -> u64 {
+        let local = self.tier.local_retention_bytes.filter(|_| self.tier.uploads());
+        local.map_or(self.segment_bytes, |local| self.segment_bytes.min(local.max(1 << 20)))
+    }
+
     fn known_keys() -> String {
         TOPIC_CONFIG_KEYS.iter().map(|info| info.key).collect::<Vec<_>>().join(", ")
     }

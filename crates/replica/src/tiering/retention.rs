@@ -34,7 +34,8 @@ impl TierTask {
         let now = self.replicas.clock.expiry_time();
         let cutoff = config.retention_ms.map(|ms| TimestampMs::new(now.get().saturating_sub_unsigned(ms)));
         let beyond = self.partition.bytes_beyond(view.state.end());
-        let segments_beyond = config.retention_bytes.map_or(0, |bytes| beyond / bytes.min(config.segment_bytes).max(1));
+        let segments_beyond =
+            config.retention_bytes.map_or(0, |bytes| beyond / bytes.min(config.segment_bytes_effective()).max(1));
         let is_same =
             |last: &Checked| (&last.view, &last.config, last.segments_beyond) == (&view, &config, segments_beyond);
         if checked.as_ref().is_some_and(|last| is_same(last) && cutoff <= Some(last.oldest)) {

@@ -473,3 +473,20 @@ async fn the_status_names_corrupt_records_that_stop_the_uploads() {
     let is_reported = |problem: TierProblem| problem.kind == TierProblemKind::LogCorrupt;
     tiered.commit_until(|tiered| tiered.status().problem.is_some_and(is_reported)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_local_retention_below_the_segment_size_limits_the_local_log() {
+    // Neither the time nor the size of an object makes an upload due.
+    let tier = TierSettings { upload_interval_ms: u64::MAX / 2, ..tier_settings() };
+    let mut tiered = Tiered::with_disk(SimDisk::new(7), SimulatedBucket::new(1), three_brokers(), tier).await;
+    let configs = [("remote.storage.enable", "true"), ("retention.ms", "-1"), ("local.retention.bytes", "1048576")];
+    let topic = tiered.replicas.create_topic(1, &[ME], &configs).await;
+    tiered.replicas.replay(Record::TieringEnabled { topic, inherited: Vec::new() });
+    tiered.replicas.apply().await;
+    let value = "x".repeat(300_000);
+    for _ in 0..12 {
+        tiered.append(batch_at(&[&value], 0)).await;
+    }
+    tiered.commit_until(|this| this.status().local_bytes < 2 << 20).await;
+    assert!(tiered.status().local_bytes >= 1 << 20);
+}

@@ -30,7 +30,8 @@ pub(crate) struct UploadPlan {
 /// be deleted before their upload, so a short retention lowers both.
 fn upload_limits(settings: &TierSettings, config: &TopicConfig) -> (u64, u64) {
     let least = |limits: [Option<u64>; 2]| limits.into_iter().flatten().min().unwrap_or(u64::MAX);
-    let bytes = least([config.tier.local_retention_bytes, config.retention_bytes]).max(config.segment_bytes);
+    let bytes =
+        least([config.tier.local_retention_bytes, config.retention_bytes]).max(config.segment_bytes_effective());
     let ms = least([config.tier.local_retention_ms, config.retention_ms]).max(INTERVAL_MS_MIN);
     (settings.object_bytes.min(bytes), settings.upload_interval_ms.min(ms))
 }
