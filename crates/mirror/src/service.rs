@@ -285,6 +285,7 @@ impl RunningMirror {
         }));
         MirrorReport {
             omissions,
+            source_addresses: self.source.addresses(),
             source_problem: self.source.problem().filter(|_| self.source.failures() > 1),
             problems: self.problems.lock().values().flatten().cloned().collect(),
             copied_bytes,

@@ -12,6 +12,8 @@ use crate::json;
 pub struct MirrorStatus {
     /// The mirror's name.
     pub name: String,
+    /// The bootstrap addresses of the source, in the settings of the brokers that have responded.
+    pub source_addresses: Vec<String>,
     /// The id of the cluster from which it copies.
     pub source_cluster_id: String,
     /// The regular expression that selects the topics.

@@ -18,6 +18,9 @@ const MISSED_REPORTED_FOR_MS: i64 = 24 * 3600 * 1000;
 /// What one broker knows of one mirror.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorReport {
+    /// The bootstrap addresses in this broker's settings of the source. Empty until it has read them.
+    #[serde(default)]
+    pub source_addresses: Vec<String>,
     /// Why this broker can't use the source.
     pub source_problem: Option<String>,
     /// Other problems, such as topics of the source that can't be created here.
@@ -119,8 +122,10 @@ pub fn mirror_status(
     let mut topics: Vec<_> =
         image.mirror_topics(name).map(|(topic, state)| topic_status(topic, state, &partitions, now)).collect();
     topics.sort_by(|one, other| one.topic.cmp(&other.topic));
+    let addresses: BTreeSet<&String> = reports.iter().flat_map(|(_, report)| &report.source_addresses).collect();
     let status = MirrorStatus {
         name: name.to_owned(),
+        source_addresses: addresses.into_iter().cloned().collect(),
         source_cluster_id: mirror.source_cluster_id.clone(),
         topic_pattern: mirror.topics.clone(),
         exclude_pattern: mirror.exclude_pattern.clone(),

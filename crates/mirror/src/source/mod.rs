@@ -155,6 +155,11 @@ impl Source {
         }
     }
 
+    /// Returns the bootstrap addresses in the settings that were read last.
+    pub fn addresses(&self) -> Vec<String> {
+        self.client.lock().iter().flat_map(|client| &client.settings.bootstrap).map(ToString::to_string).collect()
+    }
+
     /// Returns why the last request for metadata has failed.
     pub fn problem(&self) -> Option<String> {
         self.problem.lock().as_ref().map(|(why, _)| why.clone())

@@ -7700,6 +7700,9 @@ pub struct QueuePartition {
     /// Empty unless the topic was restored from a backup. Older dead letters have the ids of these topics.
     #[prost(message, repeated, tag = "17")]
     pub restored_from: ::prost::alloc::vec::Vec<RestoreSource>,
+    /// The dead letters since the queue's offset was last reset. Unlike the counters, this number outlasts a leader.
+    #[prost(uint64, tag = "18")]
+    pub dead_letters_written: u64,
 }
 /// A topic whose records below `end_offset` are in a restored partition, at the same offsets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12611,6 +12614,9 @@ pub struct DescribeMirrorsResponse {
 pub struct MirrorStatus {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// The bootstrap addresses of the source, in the settings of the brokers that have responded.
+    #[prost(string, repeated, tag = "13")]
+    pub source_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
     pub source_cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]

@@ -15,6 +15,7 @@ impl From<MirrorStatus> for v1::MirrorStatus {
     fn from(status: MirrorStatus) -> Self {
         Self {
             name: status.name,
+            source_addresses: status.source_addresses,
             source_cluster_id: status.source_cluster_id,
             topic_pattern: status.topic_pattern,
             group_pattern: status.group_pattern,
@@ -34,6 +35,7 @@ impl From<v1::MirrorStatus> for MirrorStatus {
     fn from(wire: v1::MirrorStatus) -> Self {
         Self {
             name: wire.name,
+            source_addresses: wire.source_addresses,
             source_cluster_id: wire.source_cluster_id,
             topic_pattern: wire.topic_pattern,
             group_pattern: wire.group_pattern,

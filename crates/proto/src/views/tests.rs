@@ -250,6 +250,7 @@ fn the_status_of_a_mirror_keeps_its_json() {
     };
     let message = v1::MirrorStatus {
         name: "old".into(),
+        source_addresses: vec!["k:1".into()],
         source_cluster_id: "c".into(),
         topic_pattern: "t.*".into(),
         group_pattern: "g.*".into(),
@@ -267,7 +268,8 @@ fn the_status_of_a_mirror_keeps_its_json() {
         }],
     };
     let expected = concat!(
-        r#"{"name":"old","source_cluster_id":"c","topic_pattern":"t.*","exclude_pattern":"x","#,
+        r#"{"name":"old","source_addresses":["k:1"],"#,
+        r#""source_cluster_id":"c","topic_pattern":"t.*","exclude_pattern":"x","#,
         r#""group_pattern":"g.*","bytes_per_second_max":8,"#,
         r#""bytes_per_second":7,"is_failed_over":true,"problems":["q"],"#,
         r#""topics":[{"topic":"t","state":"stopped","problem":"p","cut_over_failure":"f","is_fenced":true,"#,

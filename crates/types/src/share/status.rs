@@ -27,6 +27,8 @@ pub struct QueueStatus {
     pub blocked: u64,
     /// Records that were rejected or have used up their deliveries, and whose dead letter is not written yet.
     pub dead_letters_pending: u64,
+    /// The dead letters since the queue's offset was last reset. Unlike the counters, this number outlasts a leader.
+    pub dead_letters_written: u64,
     /// The leader reads no further, because the window has reached its limit of records or of memory.
     pub is_window_full: bool,
     /// The ten oldest unfinished records. The oldest locked record and the one that is due last are always listed too.
