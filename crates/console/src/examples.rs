@@ -166,7 +166,7 @@ pub fn queue() -> QueueReport {
             record(41, RecordState::Delayed { until: TimestampMs::new(600_000) }),
         ],
         longest_key_queue: Some((Offset::new(41), 3)),
-        counters: QueueCounters { dead_letters: 4, ..QueueCounters::default() },
+        dead_letters_written: 4,
         ..QueueStatus::default()
     };
     let partition = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(2));

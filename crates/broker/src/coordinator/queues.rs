@@ -9,13 +9,13 @@ use highwater_coordination::group::{
 };
 use highwater_coordination::share::{Save, StoredWindow, WindowUsage};
 use highwater_types::share::{QueueStatus, ShareOrdering};
-use highwater_types::{ErrorCode, GroupId, HostPort, MemberId, PartitionId, RequestError, TopicPartition};
+use highwater_types::{ErrorCode, GroupId, HostPort, MemberId, Offset, PartitionId, RequestError, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{Coordinators, call_error};
 use crate::error::unexpected_response;
-use crate::share_rpc::{SharePartitionId, describe_at_leader};
+use crate::share_rpc::{DescribedAtLeader, SharePartitionId, describe_at_leader};
 
 /// The time within which a coordinator or a leader must respond to a description.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -123,7 +123,7 @@ impl Coordinators {
 
     /// Describes a share group that this broker coordinates.
     pub(crate) async fn queue(&self, group: &GroupId) -> Result<BTreeMap<TopicPartition, QueueStatus>, RequestError> {
-        let described = self.ask_leaders(vec![self.stored_queue(group).await?]).await;
+        let described = self.ask_leaders(vec![self.stored_queue(group, BTreeMap::new()).await?]).await;
         Ok(described.into_iter().flat_map(|queue| queue.partitions).collect())
     }
 
@@ -135,16 +135,20 @@ impl Coordinators {
                 return Vec::new();
             };
             let queues = groups.iter().filter(|listed| listed.kind == GroupKind::Share);
-            join_all(queues.map(|listed| self.stored_queue(&listed.group))).await
+            join_all(queues.map(|listed| self.stored_queue(&listed.group, BTreeMap::new()))).await
         };
         let shards = self.groups.loaded_partitions().into_iter();
         let stored = join_all(shards.map(|shard| timeout(RESPONSE_TIMEOUT, of_shard(shard)))).await;
         self.ask_leaders(stored.into_iter().flatten().flatten().flatten().collect()).await
     }
 
-    async fn stored_queue(&self, group: &GroupId) -> Result<StoredQueue, RequestError> {
+    async fn stored_queue(
+        &self,
+        group: &GroupId,
+        log_starts: BTreeMap<TopicPartition, Offset>,
+    ) -> Result<StoredQueue, RequestError> {
         let is_ordered = self.link.image().share_config(group).ordering == ShareOrdering::Key;
-        match self.ask_share(group, ShareRequest::Describe { is_ordered }).await? {
+        match self.ask_share(group, ShareRequest::Describe { is_ordered, log_starts }).await? {
             ShareResponse::Described { members, partitions, .. } => {
                 let tokens = partitions.iter().map(|(tp, (token, _))| (*tp, *token)).collect();
                 let partitions = partitions.into_iter().map(|(tp, (_, status))| (tp, status)).collect();
@@ -174,23 +178,49 @@ impl Coordinators {
         };
         let asked: Vec<_> = by_leader.into_iter().map(ask).collect();
         let mut described: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
-        let mut queues = Vec::with_capacity(stored.len());
-        for (mut queue, tokens) in stored {
-            for (tp, status) in &mut queue.partitions {
-                let Some(at_leader) = described.remove(&(queue.group.clone(), *tp)).flatten() else { continue };
-                if let Some((_, loaded)) = at_leader.loaded.filter(|(token, _)| tokens[tp] == Some(*token)) {
-                    *status = loaded;
-                }
-                // No leader has noticed yet that the log has deleted records which the queue has not read.
-                status.counters.deleted += at_leader.log_start.distance_from(status.read_offset);
-                status.read_offset = status.read_offset.max(at_leader.log_start);
-                if status.unfinished() == 0 {
-                    status.start_offset = status.read_offset;
-                }
-                status.high_watermark = Some(at_leader.high_watermark);
+        let combine = |stored: StoredQueue| {
+            let at_leader = |tp: &TopicPartition| Some((*tp, described.remove(&(stored.0.group.clone(), *tp))??));
+            let at_leaders = stored.0.partitions.keys().filter_map(at_leader).collect();
+            self.combine_with_leaders(stored, at_leaders)
+        };
+        join_all(stored.into_iter().map(combine)).await
+    }
+
+    async fn combine_with_leaders(
+        &self,
+        stored: StoredQueue,
+        mut at_leaders: BTreeMap<TopicPartition, DescribedAtLeader>,
+    ) -> QueueProgress {
+        let (mut queue, tokens) = stored;
+        // Without a leader that has loaded it, a stored window keeps the records that the log has deleted.
+        let mut log_starts = BTreeMap::new();
+        for (tp, at_leader) in &mut at_leaders {
+            at_leader.loaded.take_if(|(token, _)| tokens[tp] != Some(*token));
+            let status = &queue.partitions[tp];
+            if at_leader.loaded.is_none() && status.unfinished() > 0 && status.start_offset < at_leader.log_start {
+                log_starts.insert(*tp, at_leader.log_start);
             }
-            queues.push(queue);
         }
-        queues
+        if !log_starts.is_empty() {
+            match timeout(RESPONSE_TIMEOUT, self.stored_queue(&queue.group, log_starts.clone())).await {
+                Ok(Ok((without_deleted, _))) => queue = without_deleted,
+                // The lag of these partitions is not known.
+                Ok(Err(_)) | Err(_) => at_leaders.retain(|tp, _| !log_starts.contains_key(tp)),
+            }
+        }
+        for (tp, at_leader) in at_leaders {
+            let Some(status) = queue.partitions.get_mut(&tp) else { continue };
+            if let Some((_, loaded)) = at_leader.loaded {
+                *status = loaded;
+            }
+            // No leader has noticed yet that the log has deleted records which the queue has not read.
+            status.counters.deleted += at_leader.log_start.distance_from(status.read_offset);
+            status.read_offset = status.read_offset.max(at_leader.log_start);
+            if status.unfinished() == 0 {
+                status.start_offset = status.read_offset;
+            }
+            status.high_watermark = Some(at_leader.high_watermark);
+        }
+        queue
     }
 }

@@ -19,15 +19,14 @@ const WIDTH_MIN: f64 = 1.0;
 pub struct RecordCounts([u64; 4]);
 
 impl RecordCounts {
-    /// Adds up partitions. Offsets that the leader has not read yet count as ready. Dead letters count since the leader
-    /// has loaded the queue.
+    /// Adds up partitions. Offsets that the leader has not read yet count as ready.
     pub fn of<'a>(partitions: impl IntoIterator<Item = &'a QueueStatus>) -> Self {
         let [mut ready, mut locked, mut waiting, mut dead] = [0; 4];
         for status in partitions {
             ready += status.ready + status.unread().unwrap_or(0);
             locked += status.locked;
             waiting += status.delayed + status.blocked;
-            dead += status.dead_letters_pending + status.counters.dead_letters;
+            dead += status.dead_letters_pending + status.dead_letters_written;
         }
         Self([ready, locked, waiting, dead])
     }

@@ -55,6 +55,8 @@ pub struct SharePartition {
     pub(super) locks: Locks,
     /// The records that wait for their dead letter, with the save that has to be committed before it is written.
     pub(super) dead: BTreeMap<Offset, SaveNumber>,
+    /// See [`StoredWindow::dead_letters`].
+    pub(super) dead_letters_written: u64,
     pub(super) unsaved: Unsaved,
     pub(super) counters: QueueCounters,
     clock_lag: Duration,
@@ -95,6 +97,7 @@ impl SharePartition {
             end: stored.end,
             locks: Locks::default(),
             dead: BTreeMap::new(),
+            dead_letters_written: stored.dead_letters,
             unsaved: Unsaved::new(stored.end, is_truncated || stored.leader_epoch == LeaderEpoch::NONE),
             counters: QueueCounters::default(),
             clock_lag: Duration::ZERO,
@@ -413,6 +416,7 @@ impl SharePartition {
     pub fn on_dead_letter_written(&mut self, offset: Offset) {
         if self.dead.remove(&offset).is_some() {
             self.counters.dead_letters += 1;
+            self.dead_letters_written += 1;
             self.finish(offset);
         }
     }

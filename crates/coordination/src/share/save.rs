@@ -163,7 +163,15 @@ impl SharePartition {
         let mut epochs = self.epochs.clone();
         epochs.truncate_from(end);
         let leader_epoch = epochs.latest().unwrap_or(self.leader_epoch);
-        WindowChange { replaces_from, end, leader_epoch, epochs, records, finished }
+        WindowChange {
+            replaces_from,
+            end,
+            leader_epoch,
+            epochs,
+            records,
+            finished,
+            dead_letters: self.dead_letters_written,
+        }
     }
 
     fn to_stored(&self, entry: &Entry) -> StoredRecord {

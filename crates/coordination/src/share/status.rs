@@ -7,7 +7,7 @@ use highwater_types::share::{QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{MemberId, Offset, TimestampMs};
 
 use super::window::Status;
-use super::{KeyHash, SharePartition, StoredStatus, StoredWindow};
+use super::{KeyHash, SharePartition, StoredRecord, StoredStatus, StoredWindow};
 
 const OLDEST_MAX: usize = 10;
 
@@ -78,14 +78,30 @@ impl SharePartition {
         });
         let limit = if has_memory { usize::MAX } else { self.config.locks_max };
         let is_window_full = self.unfinished() >= self.config.pending_max.min(limit);
-        QueueStatus { is_window_full, counters: self.counters, ..describe(records, self.end, now) }
+        let Self { counters, dead_letters_written, .. } = *self;
+        QueueStatus { is_window_full, counters, dead_letters_written, ..describe(records, self.end, now) }
     }
 }
 
 impl StoredWindow {
     /// Describes the state of a share-partition that no leader has loaded.
-    pub fn status(&self, is_ordered: bool, now: TimestampMs) -> QueueStatus {
-        let records = self.records.iter().map(|(offset, record)| Described {
+    ///
+    /// Records below `log_start` count as deleted, because the next leader drops them ([`SharePartition::drop_below`]).
+    /// Those stay that wait for their dead letter, or that a member of the group can still acknowledge.
+    pub fn status(
+        &self,
+        is_ordered: bool,
+        log_start: Offset,
+        is_member: impl Fn(&MemberId) -> bool,
+        now: TimestampMs,
+    ) -> QueueStatus {
+        let is_kept = |(offset, record): &(&Offset, &StoredRecord)| match &record.status {
+            _ if **offset >= log_start => true,
+            StoredStatus::Available => false,
+            StoredStatus::Locked(member, _) => is_member(member),
+            StoredStatus::Dead(_) => true,
+        };
+        let records = self.records.iter().filter(is_kept).map(|(offset, record)| Described {
             offset: *offset,
             ordered_key: record.key.filter(|_| is_ordered),
             delivery_count: record.delivery_count,
@@ -96,6 +112,8 @@ impl StoredWindow {
             },
             is_dead: matches!(record.status, StoredStatus::Dead(_)),
         });
-        describe(records, self.end, now)
+        let mut status = QueueStatus { dead_letters_written: self.dead_letters, ..describe(records, self.end, now) };
+        status.counters.deleted = self.records.len() as u64 - status.unfinished();
+        status
     }
 }

@@ -63,6 +63,8 @@ pub struct StoredWindow {
     /// log did not have these records.
     pub epochs: EpochHistory,
     pub records: BTreeMap<Offset, StoredRecord>,
+    /// The number of records that were finished by a dead letter, since the last reset.
+    pub dead_letters: u64,
 }
 
 /// A change of a [`StoredWindow`].
@@ -77,12 +79,14 @@ pub struct WindowChange {
     pub records: Vec<(Offset, StoredRecord)>,
     /// Finished records below `replaces_from`, in ascending order.
     pub finished: Vec<Offset>,
+    /// The new value of [`StoredWindow::dead_letters`].
+    pub dead_letters: u64,
 }
 
 impl StoredWindow {
     /// Returns the state of a group that begins at `start`.
     pub fn starting_at(start: Offset, leader_epoch: LeaderEpoch) -> Self {
-        Self { end: start, leader_epoch, epochs: EpochHistory::new(), records: BTreeMap::new() }
+        Self { end: start, leader_epoch, epochs: EpochHistory::new(), records: BTreeMap::new(), dead_letters: 0 }
     }
 
     /// Returns the lowest offset that is not finished.
@@ -121,13 +125,22 @@ impl StoredWindow {
         }
         self.records.extend(change.records);
         (self.end, self.leader_epoch, self.epochs) = (change.end, change.leader_epoch, change.epochs);
+        self.dead_letters = change.dead_letters;
     }
 
     /// Returns a change that changes nothing.
     pub fn no_change(&self) -> WindowChange {
-        let Self { end, leader_epoch, .. } = *self;
+        let Self { end, leader_epoch, dead_letters, .. } = *self;
         let epochs = self.epochs.clone();
-        WindowChange { replaces_from: end, end, leader_epoch, epochs, records: Vec::new(), finished: Vec::new() }
+        WindowChange {
+            replaces_from: end,
+            end,
+            leader_epoch,
+            epochs,
+            records: Vec::new(),
+            finished: Vec::new(),
+            dead_letters,
+        }
     }
 }
 
@@ -141,8 +154,8 @@ impl From<StoredWindow> for WindowChange {
 /// The window that the change turns an empty one into.
 impl From<WindowChange> for StoredWindow {
     fn from(change: WindowChange) -> Self {
-        let WindowChange { end, leader_epoch, epochs, records, .. } = change;
-        Self { end, leader_epoch, epochs, records: records.into_iter().collect() }
+        let WindowChange { end, leader_epoch, epochs, records, dead_letters, .. } = change;
+        Self { end, leader_epoch, epochs, records: records.into_iter().collect(), dead_letters }
     }
 }
 
@@ -183,6 +196,8 @@ struct Columns {
     /// For each of `members`. A member whose locks have several durations is listed once for each.
     #[prost(uint64, repeated, tag = "13")]
     lock_durations_ms: Vec<u64>,
+    #[prost(uint64, tag = "14")]
+    dead_letters: u64,
 }
 
 const STATUS_MASK: u32 = 0b11;
@@ -223,6 +238,7 @@ impl WindowChange {
             finished: to_distances(self.finished.iter().map(|offset| offset.get())),
             epochs: self.epochs.entries().iter().map(|(epoch, _)| epoch.get()).collect(),
             epoch_starts: to_distances(self.epochs.entries().iter().map(|(_, start)| start.get())),
+            dead_letters: self.dead_letters,
             ..Columns::default()
         };
         let mut indexes: BTreeMap<(&MemberId, Duration), u32> = BTreeMap::new();
@@ -286,6 +302,7 @@ impl WindowChange {
             epochs: epochs.map_err(|error| error.to_string())?,
             records: records.ok_or("the columns of a queue's window do not fit together")?,
             finished: from_distances(columns.finished).map(Offset::new).collect(),
+            dead_letters: columns.dead_letters,
         })
     }
 }

@@ -11,7 +11,7 @@ use highwater_proto::v1::{self, AcknowledgeType};
 use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_security::{AclFilter, Operation, QuotaEntity, QuotaKey, QuotaValue, ResourceType};
 use highwater_storage::sim::SimDisk;
-use highwater_types::{ErrorCode, GroupId, TopicPartition};
+use highwater_types::{ErrorCode, GroupId, Offset, TopicPartition};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
@@ -336,6 +336,26 @@ async fn a_finished_record_is_redriven_and_offsets_are_deleted_once_the_group_is
     soon(fixture.client().share_heartbeat(v1::GroupHeartbeatRequest { member_epoch: -1, ..joining() })).await.unwrap();
     soon(fixture.client().delete_queue_offsets(delete)).await.unwrap();
     assert_eq!(fixture.describe().await, []);
+}
+
+#[tokio::test]
+async fn deleted_records_are_no_lag_of_a_queue_that_no_leader_has_loaded() {
+    let fixture = Fixture::start().await;
+    fixture.produce(&["a", "b", "c"]).await;
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(3, LONG_MS));
+    assert_eq!(session.fetched(2).await.len(), 3);
+    session.send(3, v1::ShareRequest { close: true, ..Default::default() });
+    session.acknowledged(3).await;
+    // Another owner takes the state, as a new leader would, and never serves it.
+    let id = SharePartitionId { group_id: GROUP.into(), topic_id: topic_id_bytes(fixture.tp.topic), partition: 0 };
+    let leader_epoch = fixture.fake.image().partition(fixture.tp).unwrap().leader_epoch.get();
+    let open = OpenSharePartitionRequest { id: Some(id), leader_epoch, token: 1, ..Default::default() };
+    soon(SharePartitionsClient::new(fixture.node.channel_of_node()).open_share_partition(open)).await.unwrap();
+    let partition = fixture.node.handle.api().partitions.find(fixture.tp).unwrap();
+    soon(partition.delete_records(Some(Offset::new(2)))).await.unwrap();
+    let described = fixture.describe().await.remove(0);
+    assert_eq!((described.start_offset, described.ready, described.counters.unwrap().deleted), (2, 1, 2));
 }
 
 #[tokio::test]

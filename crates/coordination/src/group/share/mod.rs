@@ -48,6 +48,8 @@ pub enum ShareRequest {
     DeleteOffsets(Vec<TopicId>),
     Describe {
         is_ordered: bool,
+        /// The log start offsets, as far as they are known.
+        log_starts: BTreeMap<TopicPartition, Offset>,
     },
 }
 
@@ -151,11 +153,19 @@ impl GroupShard {
                 self.reset_share_offsets(id, offsets).map(|(response, records)| (response, [records, marks].concat()))
             }
             ShareRequest::DeleteOffsets(topics) => self.delete_share_offsets(id, &topics),
-            ShareRequest::Describe { is_ordered } => Ok((self.describe_share(now, id, is_ordered)?, Vec::new())),
+            ShareRequest::Describe { is_ordered, log_starts } => {
+                Ok((self.describe_share(now, id, is_ordered, &log_starts)?, Vec::new()))
+            }
         }
     }
 
-    fn describe_share(&self, now: Now, id: &GroupId, is_ordered: bool) -> Result<ShareResponse, Error> {
+    fn describe_share(
+        &self,
+        now: Now,
+        id: &GroupId,
+        is_ordered: bool,
+        log_starts: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<ShareResponse, Error> {
         let ReplayedGroup { group, shares, .. } = self.find_group(id)?;
         let mut partitions = BTreeMap::new();
         // Partitions that were added later begin at their start, so their records wait although they have no state yet.
@@ -165,9 +175,11 @@ impl GroupShard {
                 .extend(added.map(|index| (TopicPartition::new(*topic, PartitionId::new(index)), Default::default())));
         }
         let without_state = partitions.keys().copied().filter(|tp| !shares.contains_key(tp)).collect();
-        partitions.extend(
-            shares.iter().map(|(tp, stored)| (*tp, (stored.token(), stored.window.status(is_ordered, now.wall)))),
-        );
+        for (tp, stored) in shares {
+            let log_start = log_starts.get(tp).copied().unwrap_or(Offset::ZERO);
+            let status = stored.window.status(is_ordered, log_start, |id| group.members.contains_key(id), now.wall);
+            partitions.insert(*tp, (stored.token(), status));
+        }
         Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions, without_state })
     }
 

@@ -122,6 +122,35 @@ fn a_poisonous_record_holds_up_only_its_key_and_leaves_as_a_dead_letter() {
 }
 
 #[test]
+fn the_number_of_dead_letters_outlasts_the_leader() {
+    let dead_letter_topic = Some(TopicName::new("dlq.g").unwrap());
+    let mut queue = Queue::new(ShareConfig { dead_letter_topic, ..ShareConfig::default() }, [1, 2]);
+    queue.fetch(0, 10);
+    for (offset, written) in [(0, 1), (1, 2)] {
+        queue.acknowledge(0, &[one(offset, AcknowledgeType::Reject)]).unwrap();
+        queue.save();
+        queue.leader.on_dead_letter_written(Offset::new(offset));
+        queue.save();
+        queue.fail_over(Offset::MAX);
+        let stored = queue.stored.status(false, Offset::ZERO, |_| true, queue.now.wall);
+        let loaded = queue.leader.status(true, queue.now.wall);
+        assert_eq!([stored.dead_letters_written, loaded.dead_letters_written], [written; 2]);
+    }
+}
+
+#[test]
+fn stored_records_below_the_log_start_count_as_deleted_unless_a_member_holds_them() {
+    let mut queue = Queue::new(ordered(), [1, 2, 3, 3, 3, 4]);
+    assert_eq!([queue.fetch(0, 1), queue.fetch(1, 1)], [[(0, 1)], [(1, 1)]]);
+    assert_eq!(queue.fetch(0, 10), [(2, 1), (5, 1)]);
+    queue.acknowledge(0, &[one(2, AcknowledgeType::Release), one(5, AcknowledgeType::Accept)]).unwrap();
+    queue.save();
+    let status = queue.stored.status(true, Offset::new(4), |id| *id == member(1), queue.now.wall);
+    assert_eq!((status.start_offset.get(), status.counters.deleted), (1, 3));
+    assert_eq!((status.locked, status.ready, status.unfinished()), (1, 1, 2));
+}
+
+#[test]
 fn the_locks_of_an_ordered_queue_outlast_its_leader_and_a_lost_connection() {
     let mut queue = Queue::new(ordered(), [1, 2, 1]);
     assert_eq!(queue.fetch(0, 10), [(0, 1), (1, 1)]);
