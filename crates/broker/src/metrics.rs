@@ -33,6 +33,8 @@ pub type KafkaScrape = Box<dyn Fn(&mut Page) + Send + Sync>;
 pub struct BrokerMetrics {
     pub produce_took: Histogram,
     pub fetch_took: Histogram,
+    /// The time by which a timer's task runs late.
+    pub cpu_wait: Histogram,
     pub produce_throttled: Counter,
     rejected: RejectionCounters,
     pub commits: Counter,

@@ -238,7 +238,7 @@ impl BrokerParts {
             tasks.spawn(purge_tiers::run(tiering.clone(), clock.clone(), link.clone()));
         }
         let sync_time_max = Duration::from_millis(self.config.settings.sync_time_max_ms);
-        tasks.spawn(watch_delays::run(partitions.clone(), link.clone(), sync_time_max));
+        tasks.spawn(watch_delays::run(partitions.clone(), link.clone(), self.observer.metrics.clone(), sync_time_max));
         tasks.spawn(report_disks::run(partitions.clone(), link.clone()));
         tasks.spawn(report_traffic::run(partitions.clone(), clock.clone(), link.clone()));
         partitions.confirm_metadata_with(link.newest_version());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_diagnostics::{
-    BrokerReport, ClusterReport, Finding, GroupReport, GroupState, TopicActivity, TrafficSample,
+    BrokerReport, ClusterReport, Finding, GroupReport, GroupState, Median, TopicActivity, TrafficSample,
 };
 use highwater_metadata::{BrokerState, BrokerStatus, TopicState};
 use highwater_types::{BrokerId, CleanupPolicy, GroupId, HostPort, TimestampMs, TopicId, TopicName, is_internal_topic};
@@ -83,6 +83,7 @@ pub struct BrokerSummary {
 /// The sums of a broker's own report.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct BrokerReportSummary {
+    pub version: String,
     pub free_bytes: u64,
     pub total_bytes: u64,
     /// A disk has failed, or has no space left.
@@ -93,6 +94,7 @@ pub struct BrokerReportSummary {
     /// There is a finding about the duration of the fsyncs, and about that of the produce requests.
     pub has_slow_disk: bool,
     pub has_slow_produce: bool,
+    pub cpu_wait_median: Option<Median>,
     pub connections: u64,
 }
 
@@ -273,12 +275,14 @@ fn summarize_brokers(report: &ClusterReport) -> Vec<BrokerSummary> {
 
 fn summarize_own(broker: &BrokerReport) -> BrokerReportSummary {
     BrokerReportSummary {
+        version: broker.version.clone(),
+        cpu_wait_median: broker.cpu_wait_median,
         free_bytes: broker.data_dirs.iter().map(|dir| dir.free_bytes).sum(),
         total_bytes: broker.data_dirs.iter().map(|dir| dir.total_bytes).sum(),
         has_disk_problem: broker.data_dirs.iter().any(|dir| dir.is_full || dir.error.is_some()),
         fsync_p99: broker.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max(),
         produce_p99: broker.produce_p99,
-        has_slow_disk: broker.data_dirs.iter().any(|dir| dir.is_slow()),
+        has_slow_disk: broker.data_dirs.iter().any(|dir| dir.is_slow(broker.cpu_wait_median)),
         has_slow_produce: broker.produce_median.is_some_and(|median| median.is_slow()),
         connections: broker.connections,
     }

@@ -143,7 +143,7 @@ finding_kinds! {
         "A disk will be full within an hour at the current rate, or within a day if it is nearly full already.",
         "Free some space, or lower the retention of the largest topics.";
     DISK_SLOW = Risk, "disk_slow",
-        "The fsync p50 of a disk is above 100 ms. Producers wait for them, whichever replica leads.",
+        "The fsync p50 of a disk is above 100 ms, and not for lack of CPU. Producers wait, whichever replica leads.",
         "Check the disk and what else uses it. Stop the broker if the disk can't be repaired soon.";
     TIER_UNREACHABLE = Risk, "tier_unreachable",
         "Calls to the bucket fail. Uploads, retention and reads of old records wait, so tiered topics grow on the disks.",
@@ -313,7 +313,7 @@ finding_kinds! {
         "Change the setting that the finding names, or correct the client.";
     PRODUCE_SLOW = Notice, "produce_slow",
         "The produce latency p50 of a broker is above 100 ms and four times its usual value, or above a second.",
-        "Follow the finding: it names a disk or a link between brokers if one is slow.";
+        "Follow the finding: it names a slow disk, a slow link between brokers, or a broker that waits for a CPU.";
     LIMIT_NEAR = Notice, "limit_near",
         "A broker has 90 % of the connections, replicas or producer states that it may have.",
         "Raise the limit, or correct the client that uses it up.";

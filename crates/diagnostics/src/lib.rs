@@ -18,6 +18,7 @@
 mod absence;
 mod clients;
 pub mod commands;
+mod evidence;
 mod facts;
 mod finding;
 mod kinds;
@@ -33,6 +34,7 @@ mod summary;
 mod words;
 
 pub use clients::{ClientSummary, clients};
+pub use evidence::missing_evidence;
 pub use facts::facts;
 pub use finding::{Finding, Severity, SharedCause, Subject};
 pub use kinds::{FINDING_KINDS, FindingKind};

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::{BrokerId, GROUPS_TOPIC, GroupId, TopicName, is_internal_topic};
 
+use crate::evidence::missing_evidence;
 use crate::finding::{Finding, Subject};
 use crate::merge;
 use crate::report::{ClusterReport, GroupPartition};
@@ -13,10 +14,14 @@ use crate::words::count;
 /// The number of findings of one kind that [`condense`] keeps.
 const SHOWN_MAX: usize = 20;
 
-/// Returns one sentence about `subject`: the worst finding, or that all is well if there is none. `findings` are the result of [`about`].
+/// Returns one sentence about `subject`: the worst finding, the evidence that is missing, or else that all is well.
+/// `findings` are the result of [`about`].
 pub fn summary<F: Borrow<Finding>>(findings: &[F], subject: &Subject, report: &ClusterReport) -> String {
     if let Some(worst) = findings.first() {
         return worst.borrow().what.clone();
+    }
+    if let Some(sentence) = missing_evidence(report, subject) {
+        return sentence;
     }
     if *subject != Subject::Cluster {
         return format!("No findings for {subject}.");
@@ -69,7 +74,7 @@ pub fn about<'a>(findings: &'a [Finding], subject: &Subject, report: &ClusterRep
 }
 
 /// Returns the brokers that have replicas of the topic.
-fn brokers_of(topic: &TopicName, report: &ClusterReport) -> BTreeSet<BrokerId> {
+pub(crate) fn brokers_of(topic: &TopicName, report: &ClusterReport) -> BTreeSet<BrokerId> {
     let topic = report.image.topic_by_name(topic.as_str());
     topic.into_iter().flat_map(|topic| &topic.partitions).flat_map(|state| &state.replicas).copied().collect()
 }

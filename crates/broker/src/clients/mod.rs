@@ -287,12 +287,13 @@ impl ClientConnection {
         }
     }
 
-    /// Notes the records that are sent to the client, for a fetch from `offset` on.
+    /// Notes the records that are sent to the client, for a fetch from `offset` on. A response without a batch is no
+    /// delivery. Its pieces are empty if the next batch was in a file, and did not fit into the response.
     pub fn note_fetched(&self, tp: TopicPartition, offset: Offset, records: &[Bytes]) {
-        let Some(client) = self.client.as_ref().filter(|_| !records.is_empty()) else { return };
+        let Some(client) = &self.client else { return };
+        let Some(end) = records.iter().rev().find_map(|piece| end_of(piece)) else { return };
         let [.., bytes_out] = &client.traffic;
         bytes_out.add(records.iter().map(|piece| piece.len() as u64).sum());
-        let end = records.last().and_then(|piece| end_of(piece));
         client.state.lock().reads.note_records(tp, self.number, offset, end, Instant::now());
     }
 

@@ -77,16 +77,9 @@ impl Reads {
     }
 
     /// Notes that a fetch from `offset` on has got the records below `end`.
-    pub fn note_records(
-        &mut self,
-        tp: TopicPartition,
-        connection: u64,
-        offset: Offset,
-        end: Option<Offset>,
-        now: Instant,
-    ) {
+    pub fn note_records(&mut self, tp: TopicPartition, connection: u64, offset: Offset, end: Offset, now: Instant) {
         let Some(read) = self.entry((tp, connection), now) else { return };
-        read.received_below = end;
+        read.received_below = Some(end);
         if offset <= read.position {
             if offset != read.began {
                 (read.began, read.runs, read.first_run_at) = (offset, 0, now);

@@ -62,6 +62,16 @@ async fn restarts_and_seeks_to_the_same_offset_add_up_and_other_clients_do_not_c
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_response_without_a_batch_is_no_delivery() {
+    let clients = Clients::default();
+    let connection = clients.connect(&caller("app"), "");
+    (0..3).for_each(|_| connection.note_fetched(TP, Offset::new(5), &[Bytes::new()]));
+    assert_eq!(fetches_of(&clients, "app", 5), Fetches::default());
+    fetch(&connection, &[5]);
+    assert_eq!(fetches_of(&clients, "app", 5).repeated, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pause_ends_a_series_of_transient_errors_and_not_one_of_other_errors() {
     let clients = Clients::default();
     for _ in 0..3 {

@@ -87,6 +87,7 @@ struct BrokerSamples {
     topics: Window<TransferredByTopic>,
     traffic: TrafficHistory,
     produce_took: Latencies,
+    cpu_wait: Latencies,
     /// The durations of fsyncs, by the path of the data dir.
     sync_took: BTreeMap<PathBuf, Latencies>,
     /// The records that followers of this broker lack.
@@ -115,6 +116,7 @@ impl Measurements {
             topics: Window::new(RATE_SPAN, Duration::ZERO, TransferredByTopic::new()),
             traffic: TrafficHistory::default(),
             produce_took: Latencies::default(),
+            cpu_wait: Latencies::default(),
             sync_took: BTreeMap::new(),
             followers: Gaps::new(RATE_SPAN, FOLLOWER_TIME_MIN),
             transactions: Gaps::new(RATE_SPAN, FOLLOWER_TIME_MIN),
@@ -167,6 +169,7 @@ pub(crate) async fn sample(observer: &Observer) {
     }
     samples.topics.push(now, topics);
     samples.produce_took.sample(now, observer.metrics.produce_took.counts());
+    samples.cpu_wait.sample(now, observer.metrics.cpu_wait.counts());
     for (dir, took) in observer.partitions.sync_took() {
         samples.sync_took.entry(dir.path().to_owned()).or_default().sample(now, took.counts());
     }

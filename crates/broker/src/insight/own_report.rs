@@ -141,6 +141,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let now = observer.clock.now();
     let counts = read_topics(observer);
     let produce_took = observer.metrics.produce_took.counts();
+    let cpu_wait = observer.metrics.cpu_wait.counts();
     let cluster_time = observer.clock.cluster_timestamp();
     let clients = observer.clients.report(cluster_time);
     let tier = tier::report(observer, &replicas.tiers, replicas.tier_scrub_age);
@@ -148,6 +149,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let set_aside = observer.partitions.set_aside_after_elections().into_iter().take(DIRECTORIES_MAX);
     let samples = observer.measurements.0.lock();
     BrokerReport {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         mirrors,
         data_dirs: data_dirs(observer, &samples),
         topics: topics(&replicas, &counts, &samples, now),
@@ -162,6 +164,8 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         traffic: samples.traffic.samples(),
         produce_p99: samples.produce_took.p99(&produce_took),
         produce_median: samples.produce_took.median(&produce_took),
+        cpu_wait_median: samples.cpu_wait.median(&cpu_wait),
+        cpu_wait_p99: samples.cpu_wait.p99(&cpu_wait),
         connections: observer.connections.count_clients(),
         certificates: Vec::new(),
         tls: highwater_types::TlsStatus::default(),

@@ -7,10 +7,16 @@ use highwater_replica::Partitions;
 use tokio::time::{Instant, sleep_until};
 
 use crate::controller_link::ClusterLink;
+use crate::metrics::BrokerMetrics;
 
 const PERIOD: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(partitions: Arc<Partitions>, link: ClusterLink, sync_time_max: Duration) {
+pub(crate) async fn run(
+    partitions: Arc<Partitions>,
+    link: ClusterLink,
+    metrics: Arc<BrokerMetrics>,
+    sync_time_max: Duration,
+) {
     // The default limit is 750 ms, so the dozen waits of a transaction fit into the 15 s of the fault model.
     let limit = sync_time_max * 3 / 10;
     loop {
@@ -18,6 +24,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, link: ClusterLink, sync_tim
         sleep_until(due).await;
         let now = Instant::now();
         let (cpu_wait, fsync) = (now - due, partitions.oldest_sync().map_or(Duration::ZERO, |began| now - began));
+        metrics.cpu_wait.record(cpu_wait);
         let is_slow = {
             let mut slowness = link.slowness();
             slowness.note_delay(cpu_wait.max(fsync), limit, now);

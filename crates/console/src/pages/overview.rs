@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use axum::Extension;
 use highwater_broker::access::allowing_command;
+use highwater_diagnostics::{Subject, missing_evidence};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{PageResult, findings};
@@ -25,6 +26,7 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
         partitions: overview.partitions,
         groups: &overview.groups,
         lacks_groups: report.lacks_groups(),
+        missing_evidence: missing_evidence(report, &Subject::Cluster),
         traffic: &overview.traffic,
         last_event: report.image.events.back().map(|event| overview.age(event.at)),
     });

@@ -137,6 +137,7 @@ impl BrokerView<'_> {
     }
 
     fn disks(&self) -> Markup {
+        let cpu_wait = self.broker.own.as_ref().and_then(|own| own.cpu_wait_median);
         html! {
             table {
                 thead { tr { th { "Directory" } th.number { "Free" } th.number { "fsync p99" } } }
@@ -153,7 +154,7 @@ impl BrokerView<'_> {
                                 (disk_level(dir.free_bytes, dir.total_bytes, dir.is_full || dir.error.is_some()))
                                 (format_bytes(dir.free_bytes)) " " small { "of " (format_bytes(dir.total_bytes)) }
                             }
-                            td.number.risk[dir.is_slow()] { (or_dash(dir.fsync_p99, latency)) }
+                            td.number.risk[dir.is_slow(cpu_wait)] { (or_dash(dir.fsync_p99, latency)) }
                         }
                     }
                 }

@@ -36,6 +36,8 @@ pub struct ClusterPart<'a> {
     pub groups: &'a [GroupSummary],
     /// A coordinator has not responded, so `groups` may be incomplete.
     pub lacks_groups: bool,
+    /// Says which facts are missing to call the cluster healthy.
+    pub missing_evidence: Option<String>,
     pub traffic: &'a [ByteRates],
     /// The time since the last event.
     pub last_event: Option<Duration>,
@@ -80,8 +82,13 @@ impl OverviewView<'_> {
         match worst.map(|(found, _)| found.severity) {
             Some(Severity::Outage) => ("Outage", "outage"),
             Some(Severity::Risk) => ("At risk", "risk"),
+            None if self.missing_evidence().is_some() => ("Unknown", "quiet"),
             Some(Severity::Notice) | None => ("Healthy", "healthy"),
         }
+    }
+
+    fn missing_evidence(&self) -> Option<&str> {
+        self.cluster.as_ref()?.missing_evidence.as_deref()
     }
 
     fn stats(&self, cluster: &ClusterPart<'_>) -> Markup {
@@ -117,7 +124,7 @@ impl OverviewView<'_> {
                         a href="/events" { "Last event " (format_duration(ago)) " ago" }
                     }
                 }
-                @if self.findings.is_empty() { p.empty { "No findings." } }
+                @if self.findings.is_empty() { p.empty { (self.missing_evidence().unwrap_or("No findings.")) } }
                 (finding_list(&self.findings))
             }
         }
@@ -201,6 +208,7 @@ mod tests {
                 partitions: overview.partitions,
                 groups: &overview.groups,
                 lacks_groups: false,
+                missing_evidence: None,
                 traffic: &overview.traffic,
                 last_event: None,
             }),
@@ -233,6 +241,15 @@ mod tests {
         let page = view(&ClusterOverview::new(Arc::new(crate::examples::empty())), &[]).render().into_string();
         assert!(page.contains("Healthy") && page.contains("highwater topic create"), "{page}");
         assert!(page.contains("No active controller"), "{page}");
+    }
+
+    #[test]
+    fn a_cluster_is_not_called_healthy_while_evidence_is_missing() {
+        let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
+        let mut view = view(&overview, &[]);
+        view.cluster.as_mut().unwrap().missing_evidence = Some("Not enough evidence.".to_owned());
+        let page = view.render().into_string();
+        assert!(page.contains("Not enough evidence.") && !page.contains("No findings") && !page.contains("Healthy"));
     }
 
     #[test]

@@ -110,6 +110,9 @@ pub struct ControllerReport {
 /// A broker's report about itself and the partitions that it leads.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BrokerReport {
+    /// The version of Highwater that the broker runs.
+    #[serde(default)]
+    pub version: String,
     pub data_dirs: Vec<DataDirReport>,
     /// The topics of which the broker has replicas.
     pub topics: BTreeMap<TopicId, TopicActivity>,
@@ -151,6 +154,12 @@ pub struct BrokerReport {
     pub clients: Vec<ClientReport>,
     /// The usual and the current duration of produce requests. `None`: there are too few requests to tell.
     pub produce_median: Option<Median>,
+    /// The time for which the broker's tasks wait for a CPU. All durations that the broker measures include such waits.
+    #[serde(default)]
+    pub cpu_wait_median: Option<Median>,
+    /// 99 % of these waits in the last minute took at most this time.
+    #[serde(default)]
+    pub cpu_wait_p99: Option<Duration>,
     /// The results of this broker's pings of the other brokers.
     pub links: BTreeMap<BrokerId, Link>,
     /// The oldest open transactions that this broker coordinates.

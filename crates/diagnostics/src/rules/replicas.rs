@@ -217,7 +217,8 @@ fn describe_flapping(report: &ClusterReport, broker: BrokerId, departures: &Depa
     let slowest = |report: &BrokerReport| report.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max();
     let own = report.brokers.get(&broker).and_then(slowest);
     let others = report.brokers.iter().filter(|(id, _)| **id != broker).filter_map(|(_, broker)| slowest(broker)).max();
-    let (cause, advice, command) = match own.zip(others) {
+    let cpu_wait = report.brokers.get(&broker).and_then(|own| own.cpu_wait_p99);
+    let (cause, advice, command) = match own.filter(|own| !super::latency::is_cpu_bound(*own, cpu_wait)).zip(others) {
         Some((own, others)) if own >= SLOW_FSYNC && own >= others * SLOW_FSYNC_FACTOR => (
             format!(
                 "Its disk is probably too slow: its fsync p99 is {} ms, against {} ms on the other \

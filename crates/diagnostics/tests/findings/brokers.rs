@@ -175,6 +175,8 @@ fn a_broker_that_falls_behind_again_and_again_is_compared_with_the_others() {
          its partitions are under-replicated until it has caught up. Replace the disk. Until then, let other brokers \
          lead its partitions.\n  highwater cluster drain 3",
     );
+    fixture.broker(3).cpu_wait_p99 = Some(Duration::from_millis(500));
+    fixture.assert_says("The cause is not known.");
     fixture.image().brokers.remove(&b(3));
     assert_eq!(fixture.texts(), Vec::<String>::new(), "it was removed from the cluster");
 }

@@ -94,3 +94,39 @@ fn the_text_of_a_subject_is_what_explain_takes() {
         [Subject::Topic(name("payments")), Subject::Broker(b(2)), Subject::Partition(name("t"), PartitionId::new(3))];
     assert_eq!(subjects.map(|subject| subject.to_string()), ["topic payments", "broker 2", "partition 3 of topic t"]);
 }
+
+#[test]
+fn the_summary_does_not_say_that_all_is_well_if_a_broker_has_not_reported() {
+    let mut fixture = Fixture::new(2, &[("orders", &[&[1]]), ("logs", &[&[2]]), (GROUPS_TOPIC, &[&[1]])]);
+    let says = |fixture: &Fixture, topic| summary::<Finding>(&[], &Subject::Topic(name(topic)), &fixture.report);
+    fixture.report.brokers.remove(&b(2));
+    assert_eq!(says(&fixture, "orders"), "No findings for topic orders.");
+    assert_eq!(says(&fixture, "logs"), "Not enough evidence for topic logs: broker 2 has not reported.");
+    let of_cluster = summary::<Finding>(&[], &Subject::Cluster, &fixture.report);
+    assert_eq!(of_cluster, "Not enough evidence for the cluster: broker 2 has not reported.");
+    fixture.broker(1).lacks_groups = true;
+    assert_eq!(says(&fixture, "orders"), "Not enough evidence for topic orders: a group coordinator has not reported.");
+}
+
+#[test]
+fn the_summary_does_not_say_that_all_is_well_if_the_progress_of_a_group_is_not_known() {
+    let says = |change: fn(&mut GroupReport)| {
+        let mut fixture = super::groups::fixture(3000, 100.0);
+        change(&mut fixture.report.groups[0]);
+        let billing = Subject::Group(fixture.report.groups[0].group.clone());
+        summary(&find(&fixture.report), &billing, &fixture.report)
+    };
+    assert_eq!(says(|_| {}), "No findings for group billing.");
+    let missing = |what: &str| format!("Not enough evidence for group billing: {what}.");
+    assert_eq!(says(|group| group.catch_up_rate = None), missing("it is not known yet whether it catches up"));
+    assert_eq!(says(|group| group.partitions[0].end = None), missing("its lag is not known in 1 partition"));
+    assert_eq!(
+        says(|group| group.last_commit = None),
+        missing("it has committed nothing, so its progress is not known")
+    );
+    let pause = |group: &mut GroupReport| {
+        group.partitions[0].last_commit = Some(ago(50));
+        group.partitions[0].backlog.waited = std::time::Duration::from_secs(40);
+    };
+    assert_eq!(says(pause), missing("its commits have paused, which may be normal"));
+}

@@ -86,6 +86,22 @@ fn slow_requests_are_a_finding_with_the_cause_if_there_is_evidence_for_one() {
 }
 
 #[test]
+fn fsyncs_that_wait_for_a_cpu_are_no_evidence_of_a_slow_disk() {
+    let mut fixture = Fixture::with_payments();
+    fixture.broker(2).data_dirs[0].fsync_median = median(100, 5);
+    fixture.broker(2).cpu_wait_median = median(50, 1);
+    assert_eq!(fixture.texts(), NOTHING);
+    assert_eq!(
+        summary(&find(&fixture.report), &Subject::Broker(b(2)), &fixture.report),
+        "Not enough evidence for broker 2: the fsyncs of broker 2 are slow, but waits for a CPU can explain that."
+    );
+    fixture.broker(2).produce_median = median(500, 25);
+    fixture.assert_says("This may be because broker 2 usually waits over 50 ms for a CPU.");
+    fixture.broker(2).data_dirs[0].fsync_median = median(1000, 5);
+    fixture.assert_says("disk_slow: The disk of broker 2");
+}
+
+#[test]
 fn a_broker_that_others_can_not_reach_is_reported_also_by_itself() {
     let mut fixture = Fixture::with_payments();
     fixture.broker(1).links.insert(b(3), Link::Unanswered);
