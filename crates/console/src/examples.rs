@@ -43,6 +43,7 @@ pub fn busy() -> ClusterReport {
     add_topic(&mut image, TopicId::from_u128(2), "salaries", Vec::new());
     image.brokers.extend(brokers.map(|id| (id, broker(id))));
     let activity = |share: f64| BrokerReport {
+        version: "1.2.3".to_owned(),
         data_dirs: vec![DataDirReport {
             path: "/var/lib/highwater".to_owned(),
             total_bytes: 100 << 30,

@@ -55,6 +55,8 @@ pub struct TopicSummary {
     pub replicas: usize,
     /// The value of `cleanup.policy`.
     pub cleanup_policy: &'static str,
+    /// The topic belongs to a mirror and is not promoted, so it is read-only.
+    pub is_mirrored: bool,
     /// The number of offsets from the log starts to the high watermarks. `None`: a leader has not reported its part.
     pub records: Option<u64>,
     /// The size of the leaders' logs.
@@ -222,6 +224,7 @@ fn summarize_topic(
             CleanupPolicy::CompactAndDelete => "compact,delete",
             CleanupPolicy::Keep => "none",
         },
+        is_mirrored: topic.unpromoted_mirror().is_some(),
         records: count_records(report, topic),
         size_bytes: activity.size_bytes(),
         traffic: ByteRates { bytes_in: activity.bytes_in_per_second, bytes_out: activity.bytes_out_per_second },

@@ -58,6 +58,11 @@ fn status(broker: &BrokerSummary) -> (&'static str, String) {
     }
 }
 
+/// Returns the version of a broker. Only its own report has it.
+fn version(broker: &BrokerSummary) -> &str {
+    broker.own.as_ref().map_or("–", |own| &own.version)
+}
+
 pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
     html! {
         table {
@@ -65,6 +70,8 @@ pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
                 tr {
                     th { "Name" }
                     th { "State" }
+                    th.wide { "Address" }
+                    th.wide { "Version" }
                     th.number { "Disk" }
                     th.number { "Leaders" }
                     th.number.wide { "fsync p99" }
@@ -78,6 +85,8 @@ pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
                     tr {
                         td.name { a href={ "/brokers/" (broker.id) } { "Broker " (broker.id) } }
                         td { span.(class) { (state) } }
+                        td.name.wide { (broker.address) }
+                        td.wide { (version(broker)) }
                         td.number { @if let Some(own) = own { (free_space(own)) } @else { "–" } }
                         td.number { (format_thousands(broker.leads as u64)) }
                         td.number.wide.risk[own.is_some_and(|own| own.has_slow_disk)] { (or_dash(own.and_then(|own| own.fsync_p99), latency)) }
@@ -116,6 +125,7 @@ impl BrokerView<'_> {
                 dl.stats {
                     (stat("State", html! { span.(class) { (state) } }))
                     (stat("Address", broker.address.to_string()))
+                    (stat("Version", version(broker)))
                     (stat("Rack", broker.rack.as_deref().unwrap_or("–")))
                     (stat("Leaders", format_thousands(broker.leads as u64)))
                     (stat("Replicas", format_thousands(broker.replicas as u64)))
@@ -246,6 +256,13 @@ mod tests {
     fn an_empty_cluster_has_no_brokers_and_a_page() {
         let page = list(&[], &Markup::default()).into_string();
         assert!(page.contains("Brokers (0)") && page.contains("No registered brokers"), "{page}");
+    }
+
+    #[test]
+    fn the_list_has_the_address_and_the_version_of_each_broker() {
+        let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
+        let page = list(&overview.brokers, &Markup::default()).into_string();
+        assert_eq!([">10.0.0.1:9092<", ">1.2.3<"].map(|text| page.matches(text).count()), [2, 2], "{page}");
     }
 
     #[test]

@@ -43,12 +43,14 @@ fn section(mirror: &MirrorStatus, paging: &Paging) -> Markup {
     let rows = paging.rows();
     let topics: Vec<_> = mirror.topics.iter().skip(rows.start).take(rows.len()).collect();
     let groups: Vec<_> = mirror.groups.iter().skip(rows.start).take(rows.len()).collect();
+    let addresses = mirror.source_addresses.join(", ");
     let limit = mirror.bytes_per_second_max.map(|max| format_rate(max as f64));
     html! {
         section id={ "mirror-" (mirror.name) } {
             h2 { (mirror.name) }
             dl.stats {
                 (stat("State", if mirror.is_failed_over { "Failed over" } else { "Active" }))
+                (stat("Source address", if addresses.is_empty() { "–" } else { &addresses }))
                 (stat("Source cluster ID", &mirror.source_cluster_id))
                 (stat("Topic pattern", html! { code { (mirror.topic_pattern) } }))
                 (stat("Group pattern", html! { code { (mirror.group_pattern) } }))
@@ -157,6 +159,16 @@ mod tests {
             assert!(page.contains(expected), "{expected}: {page}");
         }
         assert_eq!(overview.groups[0].trend, Trend::Unknown, "the group is not inactive: it runs at the source");
+    }
+
+    #[test]
+    fn a_mirror_shows_each_address_of_its_source_once() {
+        let mut report = crate::examples::mirrored();
+        for (id, broker) in &mut report.brokers {
+            broker.mirrors.get_mut("old").unwrap().source_addresses = vec!["kafka:9092".into(), format!("k{id}:9092")];
+        }
+        let page = list(&report.mirrors(), &Params::default()).into_string();
+        assert!(page.contains("Source address</dt><dd>k1:9092, k2:9092, kafka:9092<"), "{page}");
     }
 
     #[test]

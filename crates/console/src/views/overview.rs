@@ -11,6 +11,7 @@ use maud::{Markup, html};
 
 use super::brokers::broker_table;
 use super::parts::{command, finding_list, group_table, id_list, or_dash, stat, traffic_plot};
+use super::topics::topic_link;
 use crate::overview::{BrokerSummary, ByteRates, GroupSummary, PartitionCounts, TopicSummary};
 
 pub struct OverviewView<'a> {
@@ -141,7 +142,7 @@ impl OverviewView<'_> {
                     tbody {
                         @for topic in &self.busiest {
                             tr {
-                                td.name { a href={ "/topics/" (topic.name) } { (topic.name) } }
+                                td.name { (topic_link(topic)) }
                                 td.number { (format_rate(topic.traffic.bytes_in)) }
                                 td.number.wide { (format_rate(topic.traffic.bytes_out)) }
                                 td.number { (format_bytes(topic.size_bytes)) }

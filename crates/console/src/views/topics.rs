@@ -116,6 +116,14 @@ pub fn list(topics: &[&TopicSummary], params: &Params, may_create: bool) -> Mark
     }
 }
 
+/// Links to a topic, and marks it if it is mirrored.
+pub fn topic_link(topic: &TopicSummary) -> Markup {
+    html! {
+        a href={ "/topics/" (topic.name) } { (topic.name) }
+        @if topic.is_mirrored { " " small { "mirrored" } }
+    }
+}
+
 fn table(topics: &[&TopicSummary], order: TopicOrder, params: &Params) -> Markup {
     html! {
         table {
@@ -135,7 +143,7 @@ fn table(topics: &[&TopicSummary], order: TopicOrder, params: &Params) -> Markup
             tbody {
                 @for topic in topics {
                     tr id={ "topic-" (topic.name) } {
-                        td.name { a href={ "/topics/" (topic.name) } { (topic.name) } }
+                        td.name { (topic_link(topic)) }
                         td.number.wide { (format_thousands(topic.partitions as u64)) }
                         td.number.wide { (topic.replicas) }
                         td.number.wide { (topic.cleanup_policy) }
@@ -182,6 +190,7 @@ mod tests {
             partitions: 1,
             replicas: 3,
             cleanup_policy: "delete",
+            is_mirrored: false,
             records: None,
             size_bytes: number as u64,
             traffic: ByteRates::default(),
@@ -205,6 +214,13 @@ mod tests {
         assert_eq!(select("rders", ""), ["orders.us", "Orders.eu"]);
         assert_eq!(select("", "__"), ["__consumer_offsets"]);
         assert!(select("x", "orders").is_empty());
+    }
+
+    #[test]
+    fn only_mirrored_topics_are_marked() {
+        let overview = ClusterOverview::new(Arc::new(crate::examples::mirrored()));
+        let page = list(&select(&overview, &Sees(""), "", TopicOrder::Name), &Params::default(), false).into_string();
+        assert!(page.contains("orders</a> <small>mirrored</small>") && page.contains("salaries</a></td>"), "{page}");
     }
 
     #[test]
