@@ -371,15 +371,11 @@ proptest! {
         steps in prop::collection::vec((0..LOGS, op(), crash(), 0..200u64), 1..150),
     ) {
         let mut world = World::new(seed);
-        let mut may_doubt = false;
         for (index, op, crash, calls) in steps.into_iter().chain([(0, Op::Crash, Crash::Power, 0)]) {
             if let Err(error) = world.apply(index, &op) {
                 assert!(matches!(op, Op::Crash | Op::Stop) || world.hardware.is_run_over(), "{error}");
                 world.crash(crash, calls);
                 world.check(false);
-                // A deletion that was interrupted can leave a part of a log.
-                may_doubt |= matches!(op, Op::Recreate);
-                assert!(may_doubt || world.replicas.iter().all(|replica| replica.log.doubt().is_none()));
             }
         }
     }

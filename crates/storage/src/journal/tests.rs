@@ -219,6 +219,26 @@ fn expired_entries_are_erased_once_their_log_is_flushed_and_newer_ones_stay() {
 }
 
 #[test]
+fn a_power_loss_at_any_call_of_an_erasure_leaves_no_log_in_doubt() {
+    for calls in 0.. {
+        let mut f = Fixture::open(SimDisk::new(calls), 2, 1 << 20);
+        f.write(0, 20);
+        f.dir.journal().expire_entries();
+        f.write(1, 2);
+        f.dir.journal().expire_entries();
+        f.flush_overdue();
+        f.hardware.end_run_after(calls);
+        while block_on(f.dir.journal().erase_expired()) {}
+        let is_interrupted = f.dir.status().offline_reason().is_some();
+        let f = f.restart(Crash::Power);
+        assert_eq!((f.ends(), f.doubts()), (vec![20, 2], vec![false; 2]), "after {calls} calls");
+        if !is_interrupted {
+            return assert!(calls > 2);
+        }
+    }
+}
+
+#[test]
 fn a_journal_that_has_wrapped_is_erased_and_then_left_alone() {
     let mut f = Fixture::new(1, 64 << 10);
     for _ in 0..37 {
