@@ -24,6 +24,8 @@ pub(super) async fn kill(fake: &Fake, node: Node) -> SimDisk {
     let broker_epoch = node.handle.api().link.broker_epoch();
     node.handle.api().link.close().await;
     node.disk.crash(Crash::Process);
+    // A late heartbeat would unfence the broker, and these controllers have no timeout that fences it again.
+    eventually(|| !fake.has_session(broker)).await;
     fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     node.disk
 }

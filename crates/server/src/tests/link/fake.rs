@@ -3,7 +3,7 @@
 
 use highwater_types::HostPort;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use highwater_env::{ListenerRole, Net, TcpNet};
@@ -28,6 +28,8 @@ pub(crate) struct FakeState {
     /// The registrations and heartbeats that were received.
     pub registrations: Vec<RegisterBroker>,
     pub heartbeats: Vec<BrokerHeartbeat>,
+    /// The sessions, by their brokers. Each lives until its last heartbeat is handled.
+    sessions: Vec<(BrokerId, Weak<()>)>,
     pub alter_calls: usize,
     /// Makes the next delta one that does not fit the broker's metadata.
     pub confuse: bool,
@@ -63,6 +65,7 @@ impl Fake {
             records: Vec::new(),
             registrations: Vec::new(),
             heartbeats: Vec::new(),
+            sessions: Vec::new(),
             alter_calls: 0,
             confuse: false,
             held_at: None,
@@ -135,6 +138,11 @@ impl Fake {
             CommandResponse::Topic { topic } => TopicPartition::new(topic.id, PartitionId::new(0)),
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Returns whether a heartbeat of a broker may still be handled.
+    pub(crate) fn has_session(&self, broker: BrokerId) -> bool {
+        self.state.lock().sessions.iter().any(|(of, session)| *of == broker && session.strong_count() > 0)
     }
 
     /// Registers and unfences a broker that has no process.
@@ -316,7 +324,10 @@ impl Controller for Node {
         let me = self.me;
         let fake = self.fake.clone();
         let mut sent = register.metadata_version;
+        let session = Arc::new(());
+        fake.state.lock().sessions.push((broker, Arc::downgrade(&session)));
         tokio::spawn(async move {
+            let _session = session;
             let mut active = fake.active.subscribe();
             let mut version = fake.version.subscribe();
             let mut mute = fake.mute.subscribe();
