@@ -289,13 +289,16 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         // The largest timestamp is that of the records written through gRPC, which all have the same. The first of
         // them counts.
         let largest = all.len() as i64 - 10;
-        for (timestamp, offset) in [(-1, all.len() as i64), (-2, 0), (1_700_000_000_003, 3), (-3, largest), (-5, -1)] {
+        // As in Kafka, a special timestamp gets UNSUPPORTED_VERSION below the version that has introduced it.
+        let cases = [(-1, 0, all.len() as i64), (-2, 0, 0), (1_700_000_000_003, 0, 3), (-3, 7, largest), (-5, 9, -1)];
+        for (timestamp, first_version, offset) in cases {
+            let expected = if version >= first_version { (0, offset) } else { (35, -1) };
             let asked = ListOffsetsPartition::default().with_partition_index(0).with_timestamp(timestamp);
             let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![asked]);
             let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
             let response = kafka.call(version, &request).await;
             let found = &response.topics[0].partitions[0];
-            assert_eq!((found.error_code, found.offset), (0, offset), "version {version} at {timestamp}");
+            assert_eq!((found.error_code, found.offset), expected, "version {version} at {timestamp}");
         }
     }
 }
