@@ -385,7 +385,6 @@ fn changes_of_lists_apply_to_the_config_at_the_time_of_the_decision() {
     cluster.run(&alter(&[], &[], &[(POLICY, "delete", false), (POLICY, " compact ", true)])).unwrap();
     assert_eq!(policy(&cluster).as_deref(), Some("compact"));
     for wrong in [
-        alter(&[], &[], &[(POLICY, "compact", false)]),
         alter(&[], &[], &[(POLICY, "rot", true)]),
         alter(&[], &[], &[("retention.ms", "5", true)]),
         alter(&[], &[], &[("no.such", "5", true)]),
@@ -395,6 +394,8 @@ fn changes_of_lists_apply_to_the_config_at_the_time_of_the_decision() {
         assert_eq!(cluster.run(&wrong).unwrap_err().code(), ErrorCode::InvalidConfig, "{wrong:?}");
     }
     assert_eq!(policy(&cluster).as_deref(), Some("compact"));
+    cluster.run(&alter(&[], &[], &[(POLICY, "compact", false)])).unwrap();
+    assert_eq!(policy(&cluster).as_deref(), Some(""), "as in Kafka, the empty policy keeps all records");
 }
 
 #[test]
