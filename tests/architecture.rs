@@ -26,7 +26,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("storage", &["types", "metrics", "record"]),
     ("tier", &["types", "record", "env"]),
     ("proto", &["types", "views", "security", "record"]),
-    ("transport", &["types", "settings", "metrics", "metadata", "env"]),
+    ("transport", &["types", "security", "settings", "metrics", "metadata", "env"]),
     ("controller", &["types", "settings", "metrics", "metadata", "proto", "env", "storage", "transport"]),
     (
         "replica",

@@ -19,7 +19,9 @@ use std::sync::{Arc, OnceLock};
 
 use highwater_diagnostics::ClientErrorKind;
 use highwater_metadata::{Access, ClusterImage, TopicState};
-use highwater_security::{Acl, AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, ResourceType};
+use highwater_security::{
+    Acl, AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, Relay, ResourceType,
+};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, RequestError};
 use parking_lot::RwLock;
@@ -220,8 +222,7 @@ impl AccessControl {
 
     /// Returns who `caller` is, if ACLs decide which topics it may see.
     pub fn viewer(&self, caller: &Caller) -> Option<ClientIdentity> {
-        let identity = || ClientIdentity { principal: caller.principal.clone(), address: caller.address };
-        self.applies_to(caller).then(identity)
+        self.applies_to(caller).then(|| caller.identity())
     }
 
     /// Returns whether `caller` may carry out `operation` on a resource. Returns false if the broker has no metadata yet.
@@ -239,6 +240,9 @@ impl AccessControl {
         resource: ResourceType,
         name: &str,
     ) -> Result<(), RequestError> {
+        if caller.relay == Some(Relay::Publisher) && is_of_publisher(resource, name) {
+            return Ok(());
+        }
         if !caller.is_node && is_for_nodes_only(operation, resource, name) {
             let message = format!(
                 "only brokers use a {resource} whose name begins with {PUBLISHER_PREFIX:?}, for publishers of the \
@@ -367,16 +371,12 @@ impl Authorizer for AccessControl {
         resource: ResourceType,
         name: &str,
     ) -> Result<(), RequestError> {
-        let caller = Caller {
-            principal: client.principal.clone(),
-            // The listener is not known here. It would only appear in the log.
-            listener: Arc::default(),
-            address: client.address,
-            client_id: Arc::default(),
-            is_node: false,
-            is_forwarding_broker: false,
-        };
+        let caller = Caller { relay: Some(Relay::Gateway), ..Caller::local().acting_for(client.clone()) };
         self.check(&caller, operation, resource, name)
+    }
+
+    fn sees_topic(&self, client: &ClientIdentity, topic: &str) -> bool {
+        self.allows(&Caller::local().acting_for(client.clone()), Operation::Describe, ResourceType::Topic, topic)
     }
 
     fn authorizes_any(&self, client: &ClientIdentity, operation: Operation, resource: ResourceType) -> bool {
@@ -393,9 +393,11 @@ fn may_have_acls(image: &ClusterImage) -> bool {
 /// client that changes it could make the publisher's next requests count as repeated, so that they are dropped. If ACLs
 /// allow it, clients can still describe and delete such groups.
 fn is_for_nodes_only(operation: Operation, resource: ResourceType, name: &str) -> bool {
-    matches!(resource, ResourceType::Group | ResourceType::TransactionalId)
-        && matches!(operation, Operation::Read | Operation::Write)
-        && name.starts_with(PUBLISHER_PREFIX)
+    is_of_publisher(resource, name) && matches!(operation, Operation::Read | Operation::Write)
+}
+
+fn is_of_publisher(resource: ResourceType, name: &str) -> bool {
+    matches!(resource, ResourceType::Group | ResourceType::TransactionalId) && name.starts_with(PUBLISHER_PREFIX)
 }
 
 /// The error while the broker has no metadata, and so knows neither users nor ACLs.

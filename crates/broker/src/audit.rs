@@ -7,17 +7,18 @@
 //! - No line has a password, a key or a credential.
 
 mod limiter;
+mod mirrors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use highwater_metadata::{
-    AdminCommand, ClusterImage, CredentialChange, Election, ListChange, Mirror, MirrorCommand, QuotaChange,
-    ThrottleChange,
+    AdminCommand, ClusterImage, CredentialChange, Election, ListChange, QuotaChange, ThrottleChange,
 };
 use highwater_security::{AclFilter, Principal};
-use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicId, TopicPartition};
+use highwater_types::share::is_origin_key;
+use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicPartition};
 
 pub(crate) use self::limiter::AuditLimiter;
 use self::limiter::{LineLimit, Subject};
@@ -51,7 +52,7 @@ impl<'a> Who<'a> {
             // Nodes do not authenticate. Their address shows which one it is.
             principal: if caller.is_node { "a node" } else { caller.principal.as_str() },
             address: caller.address.map(|address| address.to_string()),
-            listener: &caller.listener,
+            listener: caller.relay.map_or(&*caller.listener, |relay| relay.name()),
         }
     }
 }
@@ -255,7 +256,9 @@ impl Description {
                 ("alter throttles", list(changes, "; ", describe_throttle), String::new())
             }
             AdminCommand::AlterGroupConfigs { group, set, unset, .. } => {
-                ("alter group configs", group.to_string(), list(describe_configs(set, unset), ", ", String::from))
+                let mut set = set.clone();
+                set.retain(|key, _| !is_origin_key(key));
+                ("alter group configs", group.to_string(), list(describe_configs(&set, unset), ", ", String::from))
             }
             AdminCommand::AlterClusterConfigs { change, .. } => {
                 let describe = |(key, value): (&String, &Option<String>)| {
@@ -265,39 +268,11 @@ impl Description {
             }
             AdminCommand::RestoreTopic(restore) => ("restore topic", restore.name.clone(), describe_restore(restore)),
             AdminCommand::Mirror { name, command } => {
-                let (action, details) = describe_mirror_command(command, image);
+                let (action, details) = mirrors::describe_mirror_command(command, image);
                 (action, name.clone(), details)
             }
         };
         Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
-    }
-}
-
-/// Returns the action and the details of a change of a mirror.
-fn describe_mirror_command(command: &MirrorCommand, image: &ClusterImage) -> (&'static str, String) {
-    let name = |id: &TopicId| image.topic(*id).map_or_else(|| id.to_string(), |topic| topic.name.to_string());
-    match command {
-        MirrorCommand::Create { mirror, .. } => {
-            let Mirror { source_cluster_id, topics, exclude_pattern, groups, adopts, .. } = mirror;
-            let topics =
-                if exclude_pattern.is_empty() { topics } else { &format!("{topics} except {exclude_pattern}") };
-            let adopts = if *adopts { ", adopting topics" } else { "" };
-            ("create mirror", format!("topics {topics} and groups {groups} of cluster {source_cluster_id}{adopts}"))
-        }
-        MirrorCommand::SetRate { bytes_per_second_max: Some(rate) } => ("throttle mirror", format!("{rate} bytes/s")),
-        MirrorCommand::SetRate { bytes_per_second_max: None } => ("throttle mirror", "no limit".to_owned()),
-        MirrorCommand::SetPatterns { topics, exclude, groups } => {
-            let patterns = [("topics", topics), ("exclude", exclude), ("groups", groups)];
-            let given =
-                patterns.into_iter().filter_map(|(what, pattern)| Some(format!("{what} {}", pattern.as_ref()?)));
-            ("alter mirror", list(given, ", ", |text| text))
-        }
-        MirrorCommand::CutOver { topics, .. } => ("begin cut-over", list(topics, ", ", |(id, _)| name(id))),
-        MirrorCommand::FailOver { topics } => ("fail over", or_all_topics(list(topics, ", ", name))),
-        MirrorCommand::Restart { topics, .. } => ("restart mirror", list(topics, ", ", |topic| topic.name.to_string())),
-        MirrorCommand::Delete { deletes_topics } => {
-            ("delete mirror", if *deletes_topics { "with its topics" } else { "" }.to_owned())
-        }
     }
 }
 

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_diagnostics::ClientErrorKind;
+use highwater_env::FairLimiter;
 use highwater_env::{Entropy, Env, Peer, WallClock};
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};
-use highwater_transport::PerAddressLimiter;
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -78,7 +78,7 @@ pub struct Authentication {
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
     /// Limits the checks of passwords.
-    checks: PerAddressLimiter,
+    checks: FairLimiter<Option<IpAddr>>,
     /// Random, so that the remembered hashes are of no use to anybody who reads this process's memory.
     salt: [u8; 16],
     remembered: Mutex<RememberedPasswords>,
@@ -108,7 +108,7 @@ impl Authentication {
             clock: Arc::clone(&env.clock),
             salt: env.entropy.next_u128().to_be_bytes(),
             entropy: Arc::clone(&env.entropy),
-            checks: PerAddressLimiter::new(CHECKS_MAX),
+            checks: FairLimiter::new(CHECKS_MAX, 1),
             remembered: Mutex::default(),
         })
     }

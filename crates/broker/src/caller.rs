@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use highwater_metadata::DEFAULT_LISTENER;
-use highwater_security::{ClientIdentity, Principal};
+use highwater_security::{ClientIdentity, Principal, Relay, ShareOwner};
 
 /// The client, or the other broker, that sends a request.
 #[derive(Debug, Clone)]
@@ -21,6 +21,9 @@ pub struct Caller {
     pub is_node: bool,
     /// Another broker forwards a request of its client. This broker then responds for itself and forwards nothing.
     pub is_forwarding_broker: bool,
+    /// The service of a broker that sends the request for this client. That service has counted the client, and charges
+    /// its quotas.
+    pub relay: Option<Relay>,
 }
 
 impl Caller {
@@ -33,7 +36,33 @@ impl Caller {
             client_id: Arc::default(),
             is_node: true,
             is_forwarding_broker: false,
+            relay: None,
         }
+    }
+
+    /// Returns whether the caller is this broker itself.
+    pub fn is_local(&self) -> bool {
+        self.is_node && self.address.is_none()
+    }
+
+    /// Returns whether the caller is a client with a connection of its own to this broker.
+    pub fn is_direct_client(&self) -> bool {
+        !self.is_node && self.relay.is_none()
+    }
+
+    /// Returns the caller as ACLs know it.
+    pub fn identity(&self) -> ClientIdentity {
+        ClientIdentity { principal: self.principal.clone(), address: self.address }
+    }
+
+    /// Returns the [`share_owner`](Self::share_owner), unless the caller is a node.
+    pub fn limited_user(&self) -> Option<ShareOwner> {
+        (!self.is_node).then(|| self.share_owner())
+    }
+
+    /// Returns whose share of a limit the caller uses.
+    pub fn share_owner(&self) -> ShareOwner {
+        ShareOwner::new(&self.principal, self.address)
     }
 
     /// Returns the client for which this caller, a node, sends a request. The client's permissions count, not the

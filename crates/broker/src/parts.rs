@@ -173,7 +173,15 @@ impl BrokerParts {
         let records = self.records.clone();
         let entropy = env.entropy.clone();
         let limits = config.limits.clone();
-        let shares = ShareRequests::new(records, link.clone(), clock.clone(), tasks.clone(), entropy, limits);
+        let shares = ShareRequests::new(
+            records,
+            self.quotas.clone(),
+            link.clone(),
+            clock.clone(),
+            tasks.clone(),
+            entropy,
+            limits,
+        );
         let api = BrokerApi {
             config: config.clone(),
             clock: clock.clone(),

@@ -6,7 +6,6 @@
 //!   each call before the next one.
 //! - Each request gets exactly one response: see [`PendingProduce`].
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -94,7 +93,7 @@ impl RecordRequests {
                 pending.complete(slot, Err(PartitionError::NotAuthorized(error)));
                 continue;
             }
-            match self.validate(&mut to, caller.address, &mut turn_bytes, pending.trace()).await {
+            match self.validate(&mut to, &caller, &mut turn_bytes, pending.trace()).await {
                 Ok((partition, batches)) => {
                     pending.note_time(slot, |times, now| {
                         times.checked = Some(now);
@@ -123,7 +122,7 @@ impl RecordRequests {
     async fn validate(
         &self,
         to: &mut ProduceTo,
-        sender: Option<IpAddr>,
+        caller: &Caller,
         turn_bytes: &mut usize,
         trace: Option<&ProduceTrace>,
     ) -> Result<(Arc<Partition>, Vec<Batch>), PartitionError> {
@@ -133,6 +132,10 @@ impl RecordRequests {
         partition.check_leads_for(to.leader_epoch, &to.records)?;
         if partition.is_internal() {
             return Err(PartitionError::Internal);
+        }
+        // A redrive trusts dead letters, and has the permissions of whoever runs it.
+        if partition.accepts_dead_letters() && !caller.is_local() {
+            return Err(PartitionError::DeadLettersOnly);
         }
         let limits = ProduceLimits {
             // `max.message.bytes` limits a batch as it is sent, as in Kafka. Its records may be larger once they are
@@ -160,7 +163,7 @@ impl RecordRequests {
                     tokio::task::yield_now().await;
                     *turn_bytes = BYTES_PER_TURN;
                 }
-                Step::Large => large_permit = Some(self.large_batches.acquire(sender).await),
+                Step::Large => large_permit = Some(self.large_batches.acquire(caller.share_owner()).await),
             }
         }
     }

@@ -124,7 +124,7 @@ impl QuotaMeter {
 
     /// Returns the meter of a client. Returns `None` if nothing limits it. `client_id` is empty for gRPC clients.
     pub fn client<'a>(&'a self, caller: &Caller, client_id: &'a str) -> Option<MeteredClient<'a>> {
-        if !self.has_quotas() || caller.is_node {
+        if !self.has_quotas() || !caller.is_direct_client() {
             return None;
         }
         Some(MeteredClient { meter: self, user: caller.principal.clone(), address: caller.address, client_id })

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use highwater_env::FairLimiter;
 use highwater_replica::partition::{Partition, PartitionError};
 use highwater_replica::{Partitions, Tracer};
-use highwater_security::Operation;
+use highwater_security::{Operation, ShareOwner};
 use highwater_settings::Limits;
-use highwater_transport::{Budget, PerAddressLimiter};
+use highwater_transport::Budget;
 use highwater_types::TopicPartition;
 use tokio::sync::Semaphore;
 
@@ -30,8 +31,8 @@ pub struct RecordRequests {
     pub(crate) read_budget: Budget,
     pub(crate) decompressed_bytes_max: usize,
     /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
-    /// clients send (T47). Each client address has at most one batch in the queue.
-    pub(crate) large_batches: PerAddressLimiter,
+    /// clients send (T47). Each user has at most one batch in the queue.
+    pub(crate) large_batches: FairLimiter<ShareOwner>,
     /// Has a permit for each of [`KEPT_PARTITIONS_MAX`].
     pub(crate) kept_partitions: Arc<Semaphore>,
     /// The number of fetch streams and Kafka connections so far.
@@ -53,7 +54,7 @@ impl RecordRequests {
             tracer,
             read_budget,
             decompressed_bytes_max: limits.decompressed_bytes_max,
-            large_batches: PerAddressLimiter::new(1),
+            large_batches: FairLimiter::new(1, 1),
             kept_partitions: Arc::new(Semaphore::new(KEPT_PARTITIONS_MAX)),
             readers: AtomicU64::new(0),
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Env;
+use highwater_security::{Authorizer, ClientIdentity, Relay};
 use highwater_types::{BrokerId, HostPort, PartitionId, TopicName};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -19,6 +20,7 @@ use crate::deadline::from_now;
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::missing_topics::MissingTopics;
 use crate::rejection_log::RejectionLog;
+use crate::relayed::RelayedUser;
 use crate::{
     Admin, ConnectError, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, InvalidSetting, Producer,
     ProducerConfig, QueueConfig, QueueWorker, TransactionError, TransactionalConfig, TransactionalProducer, bootstrap,
@@ -62,12 +64,15 @@ pub struct ClientBuilder {
     topic_wait: Duration,
 }
 
+/// Clones share the connections and the metadata.
+#[derive(Clone)]
 pub(crate) struct ClientInner {
     pub env: Env,
     pub request_timeout: Duration,
     pub topic_wait: Duration,
-    pub rejection_log: RejectionLog,
-    missing_topics: MissingTopics,
+    pub rejection_log: Arc<RejectionLog>,
+    missing_topics: Arc<MissingTopics>,
+    on_behalf_of: Option<RelayedUser>,
     image: watch::Sender<Arc<ClusterMetadata>>,
     /// While no broker can be reached: the addresses that were tried, each with its error. `None` otherwise.
     unreachable: watch::Sender<Option<String>>,
@@ -75,11 +80,11 @@ pub(crate) struct ClientInner {
     rejected: watch::Sender<Option<ConnectError>>,
     stale: Arc<Notify>,
     connector: Connector,
-    channels: Channels,
+    channels: Arc<Channels>,
     bootstrap: Vec<HostPort>,
     /// The last error of each address.
     failures: Arc<Mutex<Vec<(HostPort, String)>>>,
-    metadata_task: Mutex<Option<MetadataTask>>,
+    metadata_task: Arc<Mutex<Option<MetadataTask>>>,
 }
 
 /// The background task that follows the metadata, and the runtime in which this task and the connections run.
@@ -115,6 +120,17 @@ impl Client {
             request_timeout: Duration::from_secs(30),
             topic_wait: Duration::from_secs(2),
         }
+    }
+
+    /// Returns a client whose calls have the permissions of `user`. It shares the connections and the metadata of this
+    /// one, and `access` keeps the topics that the user may not see out of its error messages.
+    ///
+    /// This is for the services of a broker. Brokers ignore `user` unless this client is connected as a node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_behalf_of(&self, service: Relay, user: ClientIdentity, access: Arc<dyn Authorizer>) -> Self {
+        let on_behalf_of = Some(RelayedUser::new(service, user, access));
+        Self { inner: Arc::new(ClientInner { on_behalf_of, ..ClientInner::clone(&self.inner) }) }
     }
 
     /// Creates a producer. It can be cloned, to send from several tasks. Fails if a setting can't be used.
@@ -292,17 +308,18 @@ impl ClientBuilder {
             env: env.clone(),
             request_timeout: self.request_timeout,
             topic_wait: self.topic_wait,
-            rejection_log: RejectionLog::default(),
-            missing_topics: MissingTopics::default(),
+            rejection_log: Arc::default(),
+            missing_topics: Arc::default(),
+            on_behalf_of: None,
             image,
             unreachable: watch::Sender::new(None),
             rejected: watch::Sender::new(None),
             stale: Arc::default(),
             connector: Connector { env, login, client_id },
-            channels: Channels::default(),
+            channels: Arc::default(),
             bootstrap,
             failures: Arc::default(),
-            metadata_task: Mutex::new(None),
+            metadata_task: Arc::default(),
         };
         inner.runtime();
         let known = async {
@@ -365,7 +382,8 @@ impl ClientInner {
     /// topics that no ACL lets the user see.
     pub fn unknown_topic_message(&self, name: &str) -> String {
         let hidden = if self.connector.login.is_some() { ", or this user may not see it" } else { "" };
-        match self.image().similar_topic(name) {
+        let is_visible = |topic: &str| self.on_behalf_of.as_ref().is_none_or(|user| user.sees_topic(topic));
+        match self.image().similar_topic(name, is_visible) {
             Some(similar) => format!("there is no topic {name:?}{hidden}; did you mean {similar:?}?"),
             None => format!("there is no topic {name:?}{hidden}; create it, or check the name"),
         }
@@ -432,14 +450,18 @@ impl ClientInner {
     pub fn channel(&self, broker: BrokerId) -> Option<BrokerChannel> {
         let runtime = self.runtime();
         let _entered = runtime.enter();
-        self.channels.for_call(&self.connector, &self.image(), broker)
+        let mut channel = self.channels.for_call(&self.connector, &self.image(), broker)?;
+        channel.on_behalf_of = self.on_behalf_of.as_ref().map(|user| user.header.clone());
+        Some(channel)
     }
 
     /// Returns a connection for a stream that stays open. `None` if the broker's address is not known.
     pub fn channel_for_stream(&self, broker: BrokerId) -> Option<StreamChannel> {
         let runtime = self.runtime();
         let _entered = runtime.enter();
-        self.channels.for_stream(&self.connector, &self.image(), broker)
+        let mut stream = self.channels.for_stream(&self.connector, &self.image(), broker)?;
+        stream.channel.on_behalf_of = self.on_behalf_of.as_ref().map(|user| user.header.clone());
+        Some(stream)
     }
 
     /// Returns the runtime of the client's background task. Starts the task in the caller's runtime if it does not run,

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use highwater_env::{Env, LastArrival, watched_channel};
-use highwater_proto::CLIENT_ID_HEADER;
+use highwater_proto::{CLIENT_ID_HEADER, relay};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -99,7 +99,7 @@ impl Connector {
         let slow_arrival = LastArrival::now();
         let channel = watched_channel(&self.env.net, &address.host, address.port, Some(slow_arrival.clone()));
         let (login, client_id) = (self.login.clone(), self.client_id.clone());
-        BrokerChannel { channel, login, client_id, slow_arrival, last_arrival: None }
+        BrokerChannel { channel, login, client_id, on_behalf_of: None, slow_arrival, last_arrival: None }
     }
 }
 
@@ -109,6 +109,8 @@ pub(crate) struct BrokerChannel {
     channel: Channel,
     login: Option<Login>,
     client_id: Option<HeaderValue>,
+    /// The value of [`relay::HEADER`] in the calls of this handle.
+    pub on_behalf_of: Option<HeaderValue>,
     /// The progress of a slow frame on the connection, which all calls wait behind.
     slow_arrival: LastArrival,
     /// The last frame for the calls of this handle, if it tracks them.
@@ -150,6 +152,9 @@ impl Service<Request<Body>> for BrokerChannel {
         }
         if let Some(client_id) = &self.client_id {
             request.headers_mut().insert(CLIENT_ID_HEADER, client_id.clone());
+        }
+        if let Some(user) = &self.on_behalf_of {
+            request.headers_mut().insert(relay::HEADER, user.clone());
         }
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         let last_arrival = self.last_arrival.clone();

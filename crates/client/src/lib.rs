@@ -49,6 +49,7 @@ mod offsets;
 mod producer;
 mod queue;
 mod rejection_log;
+mod relayed;
 mod setters;
 
 pub use admin::{
@@ -72,8 +73,8 @@ pub use error::{
 };
 pub use highwater_record::{Compression, Header};
 pub use highwater_security::{
-    Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, ClientIdentity, Operation, PatternFilter, PatternType,
-    Permission, Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
+    Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
+    Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
 };
 #[cfg(feature = "tls")]
 pub use highwater_tls::{CertificateFiles, ClientTls};

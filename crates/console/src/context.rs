@@ -10,13 +10,13 @@ use highwater_broker::access::{AccessControl, Caller};
 use highwater_broker::authentication::Session;
 use highwater_broker::{BrokerApi, DEFAULT_LISTENER};
 use highwater_client::Client;
-use highwater_env::Peer;
+use highwater_env::{FairLimiter, FairPermit, FairSlots, Peer, Slot};
 use highwater_metadata::TopicState;
 use highwater_schema::Schemas;
-use highwater_security::{CLUSTER_NAME, Operation, Principal, ResourceType};
+use highwater_security::{CLUSTER_NAME, Operation, Principal, Relay, ResourceType, ShareOwner};
 use highwater_types::{ErrorCode, TimestampMs};
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::overview::ClusterOverview;
@@ -24,8 +24,6 @@ use crate::page::PageHeader;
 use crate::params::Params;
 use crate::problem::Problem;
 
-/// The name of the console in the audit log, where other requests have the name of their listener.
-const CONSOLE: &str = "CONSOLE";
 /// Timeout for the console's client to connect to the broker in the same process.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of each request of the console's client.
@@ -61,21 +59,21 @@ pub struct ConsoleBroker {
     /// The client with which the console reads and writes records, and asks the coordinators of other brokers.
     client: OnceCell<Client>,
     overview: Mutex<Option<Arc<ClusterOverview>>>,
-    readers: Arc<Semaphore>,
-    downloads: Arc<Semaphore>,
+    readers: FairLimiter<ShareOwner>,
+    downloads: FairSlots<ShareOwner>,
 }
 
 impl ConsoleBroker {
     /// `nodes_address` is the address on which the broker listens for other nodes, as in `127.0.0.1:9091`. The console
-    /// connects to it as a node, which may do everything. So it checks the permissions of its viewers itself.
+    /// connects to it as a node, and calls on behalf of its viewers.
     pub fn new(api: BrokerApi, nodes_address: String) -> Arc<Self> {
         Arc::new(Self {
             api,
             nodes_address,
             client: OnceCell::new(),
             overview: Mutex::default(),
-            readers: Arc::new(Semaphore::new(READERS_MAX)),
-            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            readers: FairLimiter::new(READERS_MAX, 1),
+            downloads: FairSlots::new(DOWNLOADS_MAX),
         })
     }
 
@@ -151,11 +149,12 @@ impl PageContext {
         })?;
         let caller = Caller {
             principal: session.principal().clone(),
-            listener: CONSOLE.into(),
+            listener: Relay::Console.name().into(),
             address: peer.address,
             client_id: "".into(),
             is_node: false,
             is_forwarding_broker: false,
+            relay: None,
         };
         let params = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
         let context = Self { broker, options, params, caller, session };
@@ -234,27 +233,26 @@ impl PageContext {
         self.broker.overview().await
     }
 
-    /// Returns the console's client, which may do everything. Check the viewer's permissions before you use it.
-    pub async fn client(&self) -> Result<&Client, Problem> {
+    /// Returns a client of the cluster that has the viewer's permissions.
+    pub async fn client(&self) -> Result<Client, Problem> {
         let connect = || {
             let client = Client::builder().bootstrap([&self.broker.nodes_address]).env(self.broker.api.env.clone());
             client.connect_timeout(CONNECT_TIMEOUT).request_timeout(CLIENT_TIMEOUT).build()
         };
-        Ok(self.broker.client.get_or_try_init(connect).await?)
+        let node = self.broker.client.get_or_try_init(connect).await?;
+        Ok(node.on_behalf_of(Relay::Console, self.caller.identity(), self.api().access.clone()))
     }
 
     /// Waits until few enough other viewers read records. The permit makes them wait for this viewer until it is
     /// dropped.
-    pub async fn wait_to_read(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        match timeout(READER_WAIT, Arc::clone(&self.broker.readers).acquire_owned()).await {
-            Ok(Ok(permit)) => Ok(permit),
-            _ => Err(Problem::later("Too many concurrent reads. Try again in a moment.")),
-        }
+    pub async fn wait_to_read(&self) -> Result<FairPermit, Problem> {
+        let permit = timeout(READER_WAIT, self.broker.readers.acquire(self.caller.share_owner())).await;
+        permit.map_err(|_| Problem::later("Too many concurrent reads. Try again in a moment."))
     }
 
-    /// Takes a place for a download. Fails if there are too many others.
-    pub fn begin_download(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        let place = Arc::clone(&self.broker.downloads).try_acquire_owned();
-        place.map_err(|_| Problem::later("Too many concurrent downloads. Try again later."))
+    /// Takes a slot for a download. Fails if the viewer has its share of them.
+    pub fn begin_download(&self) -> Result<Slot<ShareOwner>, Problem> {
+        let slot = self.broker.downloads.try_acquire(self.caller.share_owner());
+        slot.ok_or_else(|| Problem::later("Too many concurrent downloads. Try again later."))
     }
 }

@@ -16,14 +16,14 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HOST, Head
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, Response};
-use highwater_env::{BoxedIo, FairSlots, Listener, Peer, serve_newest};
+use highwater_env::{BoxedIo, FairLimiter, FairSlots, Listener, Peer, serve_newest};
 use highwater_security::ShareOwner;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use maud::html;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 use tracing::debug;
@@ -37,7 +37,7 @@ use crate::{assets, changes, pages, updates};
 /// The number of connections that are open at a time. A page that is kept up to date holds one, and the browser opens
 /// another one to load the next page.
 const CONNECTIONS_MAX: usize = 256;
-/// The number of requests that are handled at a time.
+/// The number of requests that are handled at a time. One user can have half of them.
 const REQUESTS_MAX: usize = 32;
 /// The number of pages that are kept up to date at a time.
 const UPDATES_MAX: usize = 64;
@@ -73,7 +73,7 @@ pub struct Console {
     options: Arc<ConsoleOptions>,
     /// `None` while there is no broker.
     brokers: watch::Receiver<Option<Arc<ConsoleBroker>>>,
-    requests: Semaphore,
+    requests: FairLimiter<ShareOwner>,
     updates: FairSlots<ShareOwner>,
 }
 
@@ -88,7 +88,7 @@ pub async fn serve(
         router: pages::router().merge(changes::router()).layer(DefaultBodyLimit::max(FORM_BYTES_MAX)),
         options: Arc::new(options),
         brokers,
-        requests: Semaphore::new(REQUESTS_MAX),
+        requests: FairLimiter::new(REQUESTS_MAX, REQUESTS_MAX / 2),
         updates: FairSlots::new(UPDATES_MAX),
     });
     serve_newest(listener, CONNECTIONS_MAX, |io| serve_connection(Arc::clone(&console), io)).await;
@@ -155,7 +155,7 @@ impl Console {
 
     async fn respond(self: Arc<Self>, context: PageContext, parts: Parts, body: Body) -> Response {
         if parts.method == Method::GET && updates::are_wanted(&parts.headers) {
-            return match self.updates.try_acquire(ShareOwner::new(&context.caller.principal, context.caller.address)) {
+            return match self.updates.try_acquire(context.caller.share_owner()) {
                 Some(place) => updates::respond(self, context, parts.uri, place),
                 None => Problem::later("Too many live pages are open.").into_response(),
             };
@@ -168,10 +168,10 @@ impl Console {
         let notice = changes::take_notice(&mut context.params);
         let ending = context.api().ending.clone();
         let session = context.session.clone();
+        let user = context.caller.share_owner();
         request.extensions_mut().insert(context);
         let page = async {
-            // The semaphore is never closed, so that acquiring does not fail.
-            let _place = self.requests.acquire().await;
+            let _place = self.requests.acquire(user).await;
             let Ok(mut response) = self.router.clone().oneshot(request).await;
             if let Some((notice, page)) = notice.zip(response.extensions_mut().get_mut::<HtmlPage>()) {
                 page.main = html! { p.notice role="status" { (notice) } (page.main) };

@@ -15,6 +15,7 @@
 pub mod assignor;
 #[cfg(test)]
 mod compacted_log;
+mod creators;
 pub mod group;
 mod name_pattern;
 mod shard;
@@ -22,9 +23,10 @@ pub mod share;
 mod topics;
 pub mod transaction;
 
+pub use creators::Creators;
 pub use name_pattern::{NamePattern, PatternError};
 pub use shard::{
-    CoordinatorRecord, CorruptRecord, Effects, EndMarker, Now, ProducerIdentity, RequestId, Shard, Write,
+    CoordinatorRecord, CorruptRecord, Effects, EndMarker, NewId, Now, ProducerIdentity, RequestId, Shard, Write,
     partition_for_id,
 };
 pub use topics::{TopicInfo, Topics};

@@ -145,6 +145,16 @@ pub trait Shard {
         request: Self::Request,
     ) -> Effects<Self::Response, Self::Error, Self::Action>;
 
+    /// Returns the group or the transactional id that `request` may create. `None`: it creates none.
+    fn new_id<'a>(&self, _request: &'a Self::Request) -> Option<NewId<'a>> {
+        None
+    }
+
+    /// Returns whether the shard has this group or transactional id.
+    fn has_id(&self, _id: &str) -> bool {
+        false
+    }
+
     /// The time (as `Now::elapsed`) at which the driver must call [`Shard::on_time`]. `None`: no timer is set.
     fn next_timer(&self) -> Option<Duration>;
 
@@ -159,6 +169,16 @@ pub trait Shard {
     fn may_split(_before: &CoordinatorRecord, _after: &CoordinatorRecord) -> bool {
         false
     }
+}
+
+/// A group or a transactional id that a shard does not have yet.
+#[derive(Debug)]
+pub struct NewId<'a> {
+    pub id: &'a str,
+    /// The number of ids that the shard can still create.
+    pub free: usize,
+    /// The name of the setting that limits them.
+    pub setting: &'static str,
 }
 
 /// Returns the partition of the internal topic that holds a group id or a transactional id. The number of partitions is

@@ -260,7 +260,7 @@ finding_kinds! {
         "Follow the finding: it names a hot key, a slow member, a commit for each record or a quota if there is one.";
     DEAD_LETTERS_REJECTED = Risk, "dead_letters_rejected",
         "A queue can't write to its dead-letter topic. The records wait, and in an ordered queue they hold back their keys.",
-        "Create the topic with `errors.deadletterqueue.group.enable=true`, or repair it.";
+        "Create the topic with `errors.deadletterqueue.group.enable=true`, or repair what the error names.";
     QUEUE_WINDOW_FULL = Risk, "queue_window_full",
         "A queue reads no further in a partition, because too many earlier records wait for one key or for their \
          delivery time. Later records are not delivered, although workers may be idle.",

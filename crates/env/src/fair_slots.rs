@@ -11,7 +11,9 @@ const HELD_PER_FREE: usize = 3;
 /// A pool of slots. Each client can take up to three quarters of the slots that other clients do not hold.
 ///
 /// Example: of 1,024 slots, the first client can take 768, a second one 192, and a third one 48.
-#[derive(Debug)]
+///
+/// Clones share the pool.
+#[derive(Debug, Clone)]
 pub struct FairSlots<K>(Arc<Mutex<Pool<K>>>);
 
 #[derive(Debug)]

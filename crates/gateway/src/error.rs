@@ -37,7 +37,10 @@ impl IntoError for v1::Error {
 
 impl IntoError for ProduceError {
     fn into_error(self) -> v1::Error {
-        let mut error = v1::Error::new(self.code, self.to_string());
+        // The gateway's producers see all topics, and would suggest one that the client may not see.
+        let is_missing = self.code == ErrorCode::UnknownTopic;
+        let message = if is_missing { "the topic has been deleted".to_owned() } else { self.to_string() };
+        let mut error = v1::Error::new(self.code, message);
         error.retriable = self.is_retriable();
         error.outcome_unknown = self.outcome == Outcome::Unknown;
         error

@@ -47,7 +47,7 @@ pub(crate) async fn accept(
     }
     let producer = state.producer(wire::parse_acks(request.acks)?).await?;
     state.find_topic(&request.topic).await?;
-    let client = state.client().await?;
+    let client = state.node_client().await?;
     let topic = TopicRef::from(request.topic.clone());
     let mut out = Vec::with_capacity(request.records.len());
     // The producer waits a moment for a missing topic or partition. The other records do not wait again.

@@ -35,6 +35,7 @@ use highwater_client::{
     ProducerConfig, TopicId, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
 };
 use highwater_proto::v1;
+use highwater_security::Relay;
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
 use tokio::time::Instant;
 
@@ -154,7 +155,7 @@ pub(crate) async fn publish(
     }
     // There is no session yet, or another broker has served this publisher in the meantime. A new session asks the
     // group what is stored.
-    let session = PublisherSession::open(state, &key, topic_id).await?;
+    let session = PublisherSession::open(state, thin_client, &key, topic_id).await?;
     let (published, session) = session.publish(&key, request, failed_before).await;
     *kept = session;
     published.into_result()
@@ -172,7 +173,7 @@ pub(crate) async fn last_sequence(
     let slot = state.publishers.slot(&key)?;
     let mut kept = slot.session.lock().await;
     *kept = None;
-    let session = PublisherSession::open(state, &key, state.find_topic(topic).await?).await?;
+    let session = PublisherSession::open(state, thin_client, &key, state.find_topic(topic).await?).await?;
     Ok(kept.insert(session).stored.as_ref().map_or(0, |stored| stored.last))
 }
 
@@ -242,10 +243,11 @@ impl From<TransactionError> for StoreFailure {
 impl PublisherSession {
     async fn open(
         state: &GatewayState,
+        thin_client: &ThinClient,
         (publisher, topic): &PublisherKey,
         topic_id: TopicId,
     ) -> Result<Self, v1::Error> {
-        let client = state.client().await?.clone();
+        let client = thin_client.cluster_client(state.node_client().await?, Relay::Publisher);
         let buffer_bytes = state.limits.publish_bytes_max;
         let config = TransactionalConfig::new(transactional_id(publisher, topic))
             .timeout(TRANSACTION_TIMEOUT)
@@ -286,6 +288,10 @@ impl PublisherSession {
             }
             SequenceCheck::Store => match self.store(key, request, digest).await {
                 Ok(results) => SessionOutcome::Stored(StoredRequest { results, before: false }),
+                // The session has the address of its first request, which an ACL may deny by now.
+                Err(StoreFailure::Aborted(error)) if error.error_code() == ErrorCode::TopicNotAuthorized => {
+                    return (SessionOutcome::Outdated(error), None);
+                }
                 Err(StoreFailure::Aborted(error)) => SessionOutcome::Failed(error),
                 Err(StoreFailure::Fenced(error)) => return (SessionOutcome::Outdated(error), None),
                 Err(StoreFailure::Unknown(error)) => return (SessionOutcome::Failed(error), None),

@@ -105,10 +105,10 @@ impl Records for Service {
         thin_client.check_topic(Operation::Read, &request.get_ref().topic).map_err(status)?;
         let (responses, out) = responses();
         responses.hold(self.state.admit_stream(&thin_client).map_err(status)?);
-        let client = self.state.client().await.map_err(status)?;
+        let client = self.state.client_for(&thin_client).await.map_err(status)?;
         let topic = request.get_ref().topic.clone();
         thin_client.auto_create_topic(&topic).await;
-        let reading = pin!(Reading::open(client, thin_client.clone(), request.into_inner(), &self.state.limits));
+        let reading = pin!(Reading::open(&client, thin_client.clone(), request.into_inner(), &self.state.limits));
         let reading = self.state.availability.guard(reading).await?;
         let reading = reading.inspect_err(|error| thin_client.note_error(&topic, error)).map_err(status)?;
         let state = Arc::clone(&self.state);

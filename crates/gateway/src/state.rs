@@ -8,7 +8,7 @@ use std::time::Duration;
 use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig, TopicId};
 use highwater_env::{Env, FairSlots, LogLimiter, Slot};
 use highwater_proto::v1;
-use highwater_security::{ClientIdentity, ShareOwner};
+use highwater_security::{ClientIdentity, Relay, ShareOwner};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -90,8 +90,13 @@ impl GatewayState {
         ThinClient::new(request.extensions(), self.control.clone())
     }
 
-    /// The client of the cluster. It connects with the first call. If that fails, the next call tries again.
-    pub async fn client(&self) -> Result<&Client, v1::Error> {
+    /// Returns a client of the cluster that has the permissions of `thin_client`.
+    pub async fn client_for(&self, thin_client: &ThinClient) -> Result<Client, v1::Error> {
+        Ok(thin_client.cluster_client(self.node_client().await?, Relay::Gateway))
+    }
+
+    /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries again.
+    pub async fn node_client(&self) -> Result<&Client, v1::Error> {
         let connect = || {
             let client = Client::builder().bootstrap([&self.bootstrap]).env(self.env.clone());
             client.connect_timeout(CONNECT_TIMEOUT).topic_wait(TOPIC_WAIT).build()
@@ -101,7 +106,7 @@ impl GatewayState {
 
     /// Returns the id of the topic with this name. Waits for a topic that may have been created a moment ago.
     pub async fn find_topic(&self, name: &str) -> Result<TopicId, v1::Error> {
-        let client = self.client().await?;
+        let client = self.node_client().await?;
         let wait = self.missing().wait_for(name, Instant::now());
         if let Ok(Some(topic)) = timeout(wait, client.topic(name)).await {
             return Ok(topic.id);
@@ -128,7 +133,7 @@ impl GatewayState {
             let buffer_bytes = self.limits.publish_bytes_max;
             let config =
                 ProducerConfig::default().acks(acks).buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT);
-            self.client().await?.producer(config).map_err(|error| error.into_error())
+            self.node_client().await?.producer(config).map_err(|error| error.into_error())
         };
         cell.get_or_try_init(make).await
     }
@@ -253,7 +258,7 @@ mod tests {
     async fn a_cluster_that_can_not_be_reached_is_reported_as_unavailable() {
         tokio::time::pause();
         let state = state(&CancellationToken::new());
-        let error = state.client().await.map(drop).unwrap_err();
+        let error = state.node_client().await.map(drop).unwrap_err();
         assert_eq!(error.error_code(), ErrorCode::Unavailable);
         assert!(error.retriable && !error.outcome_unknown);
     }

@@ -1,15 +1,19 @@
 //! The clients of the service, their permissions and their quotas.
 //!
-//! The gateway is a client of the cluster that may do everything. So it asks what its own clients may do before it does
-//! anything for them. The gateway has no quota either, so it charges its clients for the bytes of their messages.
+//! The gateway reads, joins groups and commits on behalf of its client, so the brokers' request layer decides. It also
+//! checks a call itself, before the call takes a slot, and while a stream is idle or has records in its buffer.
+//!
+//! Without a publisher id it publishes as a node, because one batch has the records of several clients. So it checks each
+//! publish request. It charges its clients' quotas for the bytes of their messages.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use highwater_client::Client;
 use highwater_proto::v1;
 use highwater_security::{
-    Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, ResourceType, ShareOwner, UsageMeter,
+    Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, Relay, ResourceType, ShareOwner, UsageMeter,
 };
 use highwater_types::{ErrorCode, GroupId, TopicName};
 use tokio::time::{sleep, timeout};
@@ -53,6 +57,11 @@ impl ThinClient {
 
     pub fn identity(&self) -> &ClientIdentity {
         &self.identity
+    }
+
+    /// Returns a client of the cluster that has this client's permissions, and the connections of `node`.
+    pub fn cluster_client(&self, node: &Client, relay: Relay) -> Client {
+        node.on_behalf_of(relay, self.identity.clone(), Arc::clone(&self.control.access))
     }
 
     pub fn share_owner(&self) -> ShareOwner {
@@ -163,6 +172,10 @@ impl Authorizer for EverythingIsAllowed {
         _: &str,
     ) -> Result<(), highwater_types::RequestError> {
         Ok(())
+    }
+
+    fn sees_topic(&self, _: &ClientIdentity, _: &str) -> bool {
+        true
     }
 
     fn authorizes_any(&self, _: &ClientIdentity, _: Operation, _: ResourceType) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use highwater_broker::requests::Caller;
-use highwater_proto::CLIENT_ID_HEADER;
+use highwater_proto::{CLIENT_ID_HEADER, relay};
 use highwater_security::{ClientIdentity, Principal};
 use highwater_transport::ConnectionInfo;
 use tonic::metadata::MetadataValue;
@@ -36,7 +36,7 @@ fn caller_from(extensions: &Extensions, headers: &http::HeaderMap) -> Caller {
     };
     let is_node = connection.is_from_node();
     let identity = extensions.get::<ClientIdentity>();
-    Caller {
+    let caller = Caller {
         principal: identity.map_or_else(Principal::anonymous, |identity| identity.principal.clone()),
         listener: Arc::clone(&connection.listener),
         address: connection.peer.address,
@@ -44,6 +44,11 @@ fn caller_from(extensions: &Extensions, headers: &http::HeaderMap) -> Caller {
         is_node,
         // A client could set the same header, so it counts only from nodes.
         is_forwarding_broker: is_node && is_marked_as_forwarded,
+        relay: None,
+    };
+    match is_node.then(|| relay::decode(headers)).flatten() {
+        Some((relay, client)) => Caller { relay: Some(relay), ..caller.acting_for(client) },
+        None => caller,
     }
 }
 
@@ -69,6 +74,17 @@ mod tests {
         request.extensions_mut().insert(ConnectionInfo::by("outside"));
         let caller = caller_of(&request);
         assert_eq!((&*caller.listener, caller.address), ("outside", Some(IpAddr::from([127, 0, 0, 1]))));
+    }
+
+    #[test]
+    fn only_a_node_can_call_on_behalf_of_a_user_and_loses_its_own_permissions() {
+        let admin = ClientIdentity { principal: Principal::user("admin"), address: None };
+        let header = relay::encode(highwater_security::Relay::Console, &admin);
+        for (listener, principal) in [(DEFAULT_LISTENER, Principal::anonymous()), (NODES_LISTENER, admin.principal)] {
+            let request = http::Request::builder().header(relay::HEADER, &header);
+            let caller = caller_of_http(&request.extension(ConnectionInfo::by(listener)).body(()).unwrap());
+            assert_eq!((caller.principal, caller.is_node), (principal, false), "{listener}");
+        }
     }
 
     #[test]

@@ -53,22 +53,15 @@ fn decode_commit(
     })
 }
 
-/// Decodes the heartbeat of a consumer group or a share group. Also returns whose permissions count: a node may send
-/// it for a thin client.
-pub(super) fn decode_heartbeat(
-    mut caller: Caller,
-    request: GroupHeartbeatRequest,
-) -> Result<(Caller, Heartbeat), RequestError> {
-    if caller.is_node && !request.principal.is_empty() {
-        caller = caller.acting_for(wire::client_identity(&request.principal, &request.client_host)?);
-    }
+/// Decodes the heartbeat of a consumer group or a share group.
+pub(super) fn decode_heartbeat(caller: &Caller, request: GroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
     let owned = request.owned.map(|owned| wire::partitions(&owned.partitions)).transpose()?;
     let subscription = |subscription: GroupSubscription| SubscriptionChange {
         topics: Some(subscription.topics.into_iter().collect()),
         pattern: Some(subscription.topic_pattern),
     };
     let timeout = Some(request.rebalance_timeout_ms).filter(|ms| *ms > 0);
-    let heartbeat = Heartbeat {
+    Ok(Heartbeat {
         group: names::group_id(&request.group_id)?,
         member: names::member_id(&request.member_id)?,
         epoch: MemberEpoch::new(request.member_epoch),
@@ -80,15 +73,10 @@ pub(super) fn decode_heartbeat(
         assignor: non_empty(request.assignor),
         owned: owned.map(|owned| owned.into_iter().collect()),
         client_id: request.client_id,
-        // A node states the address of the thin client that it acts for.
-        client_host: caller
-            .address
-            .filter(|_| !caller.is_node)
-            .map_or(request.client_host, |address| address.to_canonical().to_string()),
+        client_host: caller.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
         viewer: None,
         hold: Hold::Never,
-    };
-    Ok((caller, heartbeat))
+    })
 }
 
 pub(super) fn encode_heartbeat(response: HeartbeatReply) -> GroupHeartbeatResponse {
@@ -151,7 +139,8 @@ impl CoordinatorService {
     }
 
     async fn heartbeat(&self, request: Request<GroupHeartbeatRequest>) -> Result<GroupHeartbeatResponse, RequestError> {
-        let (caller, heartbeat) = decode_heartbeat(caller_of(&request), request.into_inner())?;
+        let caller = caller_of(&request);
+        let heartbeat = decode_heartbeat(&caller, request.into_inner())?;
         self.requests.group_heartbeat(&caller, heartbeat).await.map(encode_heartbeat)
     }
 

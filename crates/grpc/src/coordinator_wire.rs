@@ -7,17 +7,10 @@ use highwater_broker::requests::CommitResults;
 use highwater_coordination::group::{self, DescribedMember, GroupKind, ListedGroup, OffsetCommit};
 use highwater_coordination::transaction::TransactionDescription;
 use highwater_proto::{topic_id_bytes, v1};
-use highwater_security::{ClientIdentity, Principal};
 use highwater_storage::ProducerDescription;
 use highwater_types::{LeaderEpoch, Offset, PartitionId, RequestError, TopicPartition};
 
 use super::admin_wire::topic_id;
-
-/// Decodes who the client is for which a node sends a request. An address that is missing or unknown counts as none.
-pub(super) fn client_identity(principal: &str, address: &str) -> Result<ClientIdentity, RequestError> {
-    let principal = principal.parse::<Principal>().map_err(|error| RequestError::invalid(error.to_string()))?;
-    Ok(ClientIdentity { principal, address: address.parse().ok() })
-}
 
 /// Decodes an offset to commit. Accepts negative offsets, and keeps them as they are: some clients commit -2 and -1,
 /// Kafka's symbols for the start and the end of a log, and expect to read them back.

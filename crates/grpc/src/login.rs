@@ -108,7 +108,7 @@ impl Evidence {
             return authentication.by_certificate(peer);
         }
         let identified = authentication.by_http_header(listener, peer, self.authorization.as_ref()).await?;
-        connection.note_caller();
+        connection.note_user(identified.principal())?;
         Ok(identified)
     }
 }

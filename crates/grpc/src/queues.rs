@@ -109,7 +109,7 @@ impl QueuesService {
         caller: Caller,
         request: v1::GroupHeartbeatRequest,
     ) -> Result<v1::GroupHeartbeatResponse, RequestError> {
-        let (caller, mut heartbeat) = decode_heartbeat(caller, request)?;
+        let mut heartbeat = decode_heartbeat(&caller, request)?;
         // Protobuf can't tell an empty pattern from none.
         heartbeat.subscription.pattern.take_if(|pattern| pattern.is_empty());
         self.coordinator.share_heartbeat(&caller, heartbeat).await.map(encode_heartbeat)

@@ -64,6 +64,8 @@ enum ConnectionError {
     Revoked,
     #[error("a request arrived too slowly while others waited for the memory that it takes (limits.produce_bytes_max)")]
     SlowRequest,
+    #[error("{}", .0.message)]
+    UserLimit(highwater_types::RequestError),
 }
 
 impl ConnectionError {
@@ -78,7 +80,9 @@ impl ConnectionError {
             Self::Request(CloseConnection::UnknownApi { .. } | CloseConnection::UnknownVersion { .. }) => {
                 CloseReason::Unknown
             }
-            Self::Request(CloseConnection::Rejected(_) | CloseConnection::QuotaExceeded(_)) => CloseReason::Rejected,
+            Self::Request(CloseConnection::Rejected(_) | CloseConnection::QuotaExceeded(_)) | Self::UserLimit(_) => {
+                CloseReason::Rejected
+            }
             Self::Request(
                 CloseConnection::NotLoggedIn { .. }
                 | CloseConnection::AuthenticationFailed
@@ -105,7 +109,12 @@ impl ConnectionError {
         match self {
             Self::SlowLogin => Some(TooSlow::Handshake),
             Self::SlowRequest => Some(TooSlow::Sending),
-            Self::Frame(_) | Self::Request(_) | Self::Write(_) | Self::Silent(_) | Self::Revoked => None,
+            Self::Frame(_)
+            | Self::Request(_)
+            | Self::Write(_)
+            | Self::Silent(_)
+            | Self::Revoked
+            | Self::UserLimit(_) => None,
         }
     }
 
@@ -113,7 +122,7 @@ impl ConnectionError {
     /// reason here.
     fn needs_warning(&self) -> bool {
         match self {
-            Self::Frame(FrameError::Length { .. }) | Self::SlowRequest | Self::Revoked => true,
+            Self::Frame(FrameError::Length { .. }) | Self::SlowRequest | Self::Revoked | Self::UserLimit(_) => true,
             // Authentication failures have a line of their own in the log. A client that can't re-authenticate on the
             // same connection opens another one when its token ends.
             Self::Request(
@@ -268,7 +277,7 @@ impl Connection {
                 && let Some(frame) = self.next_request.take()
             {
                 self.start_request(frame).await?;
-                self.note_authentication();
+                self.note_authentication()?;
                 continue;
             }
             let is_idle = self.is_idle();
@@ -287,7 +296,7 @@ impl Connection {
                 ConnectionEvent::Written(written) => written.map_err(ConnectionError::Write)?,
                 ConnectionEvent::Response(response) => {
                     self.in_progress = None;
-                    self.note_authentication();
+                    self.note_authentication()?;
                     self.writer.push(response?);
                 }
                 ConnectionEvent::ProduceProgress | ConnectionEvent::ThrottleOver => {}
@@ -381,10 +390,15 @@ impl Connection {
     }
 
     /// Protects the connection from eviction, if its client has authenticated or need not. Call it only after a request.
-    fn note_authentication(&mut self) {
-        if let Some(connection) = self.unauthenticated.take_if(|_| self.client.login.principal().is_some()) {
-            connection.note_caller();
+    /// Fails if the user has its share of all connections.
+    fn note_authentication(&mut self) -> Result<(), ConnectionError> {
+        if self.unauthenticated.is_some()
+            && let Some(user) = self.client.login.principal()
+            && let Some(connection) = self.unauthenticated.take()
+        {
+            connection.note_user(user).map_err(ConnectionError::UserLimit)?;
         }
+        Ok(())
     }
 
     /// Returns the end of the last time for which the client was throttled. It may be in the past.

@@ -162,7 +162,7 @@ pub(crate) fn from_coordinator_error(error: &RequestError) -> ResponseError {
 /// Returns the protocol's error for a request that a partition has rejected.
 pub(crate) fn from_partition_error(error: &PartitionError) -> ResponseError {
     match error {
-        PartitionError::Internal => ResponseError::InvalidTopicException,
+        PartitionError::Internal | PartitionError::DeadLettersOnly => ResponseError::InvalidTopicException,
         // The records have message format v0 or v1, which is older than record batches.
         PartitionError::Batch(BatchError::Magic { .. }) => ResponseError::InvalidRecord,
         PartitionError::Batch(BatchError::Rejected { records, .. }) if records.are_of_time() => {

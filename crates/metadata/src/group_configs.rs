@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_types::share::{ShareConfig, describe_group_configs};
+use highwater_types::share::{COPIED_BY_KEY, ShareConfig, describe_group_configs, is_origin_key};
 use highwater_types::{DescribedConfig, GroupId};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,18 @@ impl GroupConfigs {
     pub fn of_group(&self, group: &GroupId) -> &BTreeMap<String, String> {
         static NONE: BTreeMap<String, String> = BTreeMap::new();
         self.by_group.get(group).map_or(&NONE, |configured| &configured.set)
+    }
+
+    /// Returns the configs that clients can set on a group, as in `share.delivery.count.limit=3, share.ordering=key`.
+    pub fn to_text(&self, group: &GroupId) -> String {
+        let visible = self.of_group(group).iter().filter(|(key, _)| !is_origin_key(key));
+        visible.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns whether `mirror` may set the configs of a group: the group has none, or only those from that mirror.
+    pub fn follow_mirror(&self, group: &GroupId, mirror: &str) -> bool {
+        let configs = self.of_group(group);
+        configs.is_empty() || configs.get(COPIED_BY_KEY).is_some_and(|name| name == mirror)
     }
 
     /// Replaces all configs of a group.

@@ -219,7 +219,8 @@ pub enum MirrorUpdate {
         at: TimestampMs,
         config_epoch: MetadataVersion,
     },
-    /// Gives a queue the source's configs. The queue must still have the configs `previous`.
+    /// Gives a queue the source's configs. The queue must still have the configs `previous`. Changes nothing if a
+    /// client has set configs of the queue here.
     FollowQueue {
         queue: GroupId,
         previous: BTreeMap<String, String>,

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_broker::coordinator::Coordinators;
-use highwater_broker::{BrokerApi, Mirrors, MirrorsLink};
+use highwater_broker::requests::Caller;
+use highwater_broker::{AdminChange, BrokerApi, Mirrors, MirrorsLink};
 use highwater_diagnostics::{MirrorReport, MirroredPartition, Omission};
 use highwater_env::Pacer;
 use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
 use highwater_replica::Tasks;
-use highwater_types::{ErrorCode, GroupId, MetadataVersion, RequestError, TimestampMs, TopicPartition};
+use highwater_types::{ErrorCode, GroupId, MetadataVersion, Outcome, RequestError, TimestampMs, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -225,8 +226,17 @@ impl RunningMirror {
         }
     }
 
+    /// Sends an update to the controller. Writes an audit line if it has changed a topic or a group, or may have.
     pub async fn update(&self, update: MirrorUpdate) -> Result<(), RequestError> {
-        self.broker.api.link.execute(NodeCommand::UpdateMirror { name: self.name.clone(), update }).await.map(drop)
+        let (node, before) = (Caller::local(), self.broker.api.image());
+        let command = NodeCommand::UpdateMirror { name: self.name.clone(), update: update.clone() };
+        let result = self.broker.api.link.execute(command).await.map(drop);
+        // A rejected update is sent again in each round, and the mirror's status shows it.
+        let may_have_changed = !result.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied);
+        match may_have_changed.then(|| AdminChange::by_mirror(&node, &self.name, &update, &before)).flatten() {
+            Some(change) => change.end(result),
+            None => result,
+        }
     }
 
     /// Returns the mirror's [`Mirror::config_epoch`].

@@ -14,6 +14,7 @@ mod inbound;
 mod metadata_update;
 mod move_reason;
 pub mod queue;
+pub mod relay;
 mod tier_status;
 mod unary;
 pub mod vectored;

@@ -1,5 +1,6 @@
 //! Clients, and how a service asks what they may do and how much.
 
+use core::fmt;
 use core::net::IpAddr;
 use core::time::Duration;
 
@@ -13,6 +14,52 @@ pub struct ClientIdentity {
     pub principal: Principal,
     /// The address from which the client connects. If it is not known, only ACLs for all hosts apply.
     pub address: Option<IpAddr>,
+}
+
+/// Writes `User:alice@10.0.0.7`, or `User:alice@` without an address.
+impl fmt::Display for ClientIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@", self.principal)?;
+        self.address.map_or(Ok(()), |address| write!(f, "{address}"))
+    }
+}
+
+impl ClientIdentity {
+    /// Parses what [`Display`](fmt::Display) has written. Any other text is an anonymous client without an address.
+    pub fn parse(text: &str) -> Self {
+        let parsed = text.rsplit_once('@').and_then(|(principal, address)| {
+            Some(Self { principal: principal.parse().ok()?, address: address.parse().ok() })
+        });
+        parsed.unwrap_or_else(|| Self { principal: Principal::anonymous(), address: None })
+    }
+}
+
+/// A service in a broker that sends requests to the cluster on behalf of its own clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Relay {
+    /// The gRPC service `Records`.
+    Gateway,
+    /// That service, for a publisher with an id. It may also use the group and the transactional id that it keeps for the
+    /// publisher.
+    Publisher,
+    /// The web console.
+    Console,
+}
+
+impl Relay {
+    /// Returns the name that the audit log shows instead of a listener.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Gateway => "GATEWAY",
+            Self::Publisher => "PUBLISHER",
+            Self::Console => "CONSOLE",
+        }
+    }
+
+    /// Returns the service with this [name](Self::name).
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Gateway, Self::Publisher, Self::Console].into_iter().find(|relay| relay.name() == name)
+    }
 }
 
 /// The owner of a share of something that all clients compete for, such as the streams of a broker.
@@ -32,8 +79,7 @@ impl ShareOwner {
 
 /// Decides what clients may do.
 ///
-/// A service that uses the cluster with permissions of its own asks here before it does something for a client.
-/// Otherwise each of its clients could do everything that the service may do.
+/// A service asks here before it spends resources on a client, and before it uses permissions of its own for one.
 pub trait Authorizer: Send + Sync {
     /// Fails if the client may not carry out the operation on a resource. The error says which ACL is missing.
     fn authorize(
@@ -43,6 +89,9 @@ pub trait Authorizer: Send + Sync {
         resource: ResourceType,
         name: &str,
     ) -> Result<(), RequestError>;
+
+    /// Returns whether the client may know that a topic exists. Logs nothing.
+    fn sees_topic(&self, client: &ClientIdentity, topic: &str) -> bool;
 
     /// Returns whether the client may carry out the operation on at least one resource of the type. Logs nothing.
     fn authorizes_any(&self, client: &ClientIdentity, operation: Operation, resource: ResourceType) -> bool;
@@ -63,4 +112,20 @@ pub trait UsageMeter: Send + Sync {
 pub trait ErrorLog: Send + Sync {
     /// Notes that a request of the client about a topic has failed. `message` is what the client was told.
     fn note_topic_error(&self, client: &ClientIdentity, topic: &str, code: ErrorCode, message: &str);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_of_a_user_changes_the_identity_that_is_parsed() {
+        for user in ["alice", "alice@example.com", "alice@10.0.0.1", "@"] {
+            for address in [None, "10.0.0.7".parse().ok(), "::1".parse().ok()] {
+                let identity = ClientIdentity { principal: Principal::user(user), address };
+                assert_eq!(ClientIdentity::parse(&identity.to_string()), identity);
+            }
+        }
+        assert_eq!(ClientIdentity::parse("admin").principal, Principal::anonymous());
+    }
 }

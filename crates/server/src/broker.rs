@@ -329,7 +329,7 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
 }
 
 /// Returns the gRPC service for thin clients. The service is a client of the broker in whose server it is. It connects
-/// to the port for nodes, where it may do everything, and checks the permissions of its own clients itself.
+/// to the port for nodes, where it can call on behalf of its own clients.
 fn gateway(api: &BrokerApi, internal_port: u16) -> Gateway {
     let quotas = Arc::new(ServiceQuotas { meter: Arc::clone(&api.quotas), clock: api.clock.clone() });
     let bootstrap = own_address(&api.config, internal_port);

@@ -14,6 +14,8 @@ use highwater_controller::ControllerHandle;
 use highwater_env::{Env, Listener, ListenerRole};
 use highwater_settings::Config;
 use highwater_types::{BrokerId, HostPort};
+use rustix::fs::Mode;
+use rustix::process::umask;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -44,11 +46,18 @@ const NODE_STACK_BYTES: usize = 8 << 20;
 /// The threads of a controller. One keeps Raft going while the other makes a long decision or builds a snapshot.
 const CONTROLLER_THREADS: usize = 2;
 
+/// Denies users outside of this process's group all access to the files that it creates from now on. This covers the files
+/// of libraries too, such as the objects of a `file://` bucket.
+fn hide_files_from_other_users() {
+    umask(umask(Mode::RWXO) | Mode::RWXO);
+}
+
 /// Runs a server until a signal ends it, or until it fails. `file` is where `config` was read from.
 pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Result<(), ServerError> {
     let (_logging, log_level) =
         logging::start(&config.log).map_err(|error| ServerError::Failed(format!("can't start the log: {error}")))?;
     log_configuration_file(file);
+    hide_files_from_other_users();
     let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
     let memory = memory::limit().filter(|_| config.node.roles.broker());

@@ -27,9 +27,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use highwater_env::{BoxedIo, FIRST_BYTES, Listener, LogLimiter, Peer, incoming};
+use highwater_env::{BoxedIo, FIRST_BYTES, FairSlots, Listener, LogLimiter, Peer, Slot, incoming};
 use highwater_metadata::NODES_LISTENER;
+use highwater_security::Principal;
 use highwater_settings::Limits;
+use highwater_types::{ErrorCode, RequestError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
@@ -55,6 +57,8 @@ pub struct ConnectionLimiter {
     node_slots: Arc<SlotPool<ConnectionPermit>>,
     clients_max: usize,
     per_address_max: usize,
+    /// Shares the connections of clients among the users who have authenticated, at all their addresses.
+    users: FairSlots<Principal>,
     /// The number of open client connections from each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     rejections: LogLimiter,
@@ -84,6 +88,14 @@ pub(crate) enum Rejection {
 struct AdmittedConnection {
     slot: Arc<ConnectionSlot<ConnectionPermit>>,
     eviction: Eviction,
+    user: Arc<UserSlot>,
+}
+
+/// Counts a connection for the first user who authenticates on it.
+#[derive(Debug)]
+struct UserSlot {
+    users: FairSlots<Principal>,
+    taken: OnceLock<Slot<Principal>>,
 }
 
 /// Permission for one open connection. While it exists, it counts against the limit of connections.
@@ -108,6 +120,7 @@ impl ConnectionLimiter {
             node_slots: SlotPool::new(nodes, usize::MAX, |peer, held_back| log_eviction("nodes", peer, held_back)),
             clients_max: clients,
             per_address_max: limits.connections_per_address_max,
+            users: FairSlots::new(clients),
             addresses: Mutex::default(),
             rejections: LogLimiter::default(),
             on_rejection: OnceLock::new(),
@@ -147,7 +160,11 @@ impl ConnectionLimiter {
         } else {
             self.client_slots.admit(peer, || self.acquire_for_client(peer), is_full)?
         };
-        Ok(AdmittedConnection { slot, eviction })
+        Ok(AdmittedConnection {
+            slot,
+            eviction,
+            user: Arc::new(UserSlot { users: self.users.clone(), taken: OnceLock::new() }),
+        })
     }
 
     fn acquire_for_node(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Rejection> {
@@ -204,6 +221,7 @@ pub struct ConnectionInfo {
     pub peer: Peer,
     /// The connection's slot. It is gone if the connection is closed.
     slot: Weak<ConnectionSlot<ConnectionPermit>>,
+    user: Weak<UserSlot>,
     pub memory: Arc<ConnectionMemory>,
     has_caller: Arc<AtomicBool>,
     /// State that the protocol keeps between the calls of this connection. Clones share it.
@@ -219,6 +237,24 @@ impl ConnectionInfo {
         }
     }
 
+    /// Like [`note_caller`](Self::note_caller), and counts the connection for `user`, unless that is anonymous. Fails if
+    /// the user has its share of all connections. The connection then stays evictable.
+    pub fn note_user(&self, user: &Principal) -> Result<(), RequestError> {
+        if let Some(slot) = self.user.upgrade()
+            && slot.taken.get().is_none()
+            && *user != Principal::anonymous()
+        {
+            let taken = slot.users.try_acquire(user.clone()).ok_or_else(|| {
+                let message = format!("{user} has its share of the connections in limits.connections_max");
+                RequestError::new(ErrorCode::Throttled, message)
+            })?;
+            // If two calls race, one of the slots is given back.
+            let _ = slot.taken.set(taken);
+        }
+        self.note_caller();
+        Ok(())
+    }
+
     /// Returns whether the connection came in at the listener for other nodes.
     pub fn is_from_node(&self) -> bool {
         &*self.listener == NODES_LISTENER
@@ -230,6 +266,7 @@ impl ConnectionInfo {
             listener: listener.into(),
             peer: Peer::at(IpAddr::from([127, 0, 0, 1])),
             slot: Weak::new(),
+            user: Weak::new(),
             memory: ConnectionMemory::unlimited(),
             has_caller: Arc::default(),
             protocol_state: Arc::default(),
@@ -369,6 +406,7 @@ impl GuardedIo {
             listener: Arc::clone(&self.listener),
             peer: self.peer().clone(),
             slot: Arc::downgrade(&self.slot.slot),
+            user: Arc::downgrade(&self.slot.user),
             memory: Arc::clone(self.memory()),
             has_caller: Arc::clone(&self.watchdog.has_caller),
             protocol_state: Arc::default(),

@@ -15,7 +15,6 @@ mod http;
 mod listening;
 mod metrics;
 mod peers;
-mod per_address_limiter;
 mod slots;
 
 pub use budget::{Budget, RequestShare};
@@ -27,5 +26,4 @@ pub use http::{HttpError, http_get, http_request};
 pub use listening::{ConnectionRouter, GrpcConnections};
 pub use metrics::{ConnectionMetrics, TooSlow};
 pub use peers::Peers;
-pub use per_address_limiter::{PerAddressLimiter, PerAddressPermit};
 pub use slots::{ConnectionSlot, Eviction, SlotPool};

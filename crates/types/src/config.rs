@@ -244,7 +244,7 @@ topic_config_keys! {
         "whether a replica that was out of sync can lead if no other can: only if all in-sync logs are corrupt \
          (none), once the others had time to return (balanced), immediately (proactive)";
     "errors.deadletterqueue.group.enable", "false", "true or false",
-        "whether queues may write their dead letters to this topic; its name must also begin with \"dlq.\"";
+        "whether this topic takes dead letters of queues, and no records of clients; its name must also begin with \"dlq.\"";
     "remote.storage.enable", "false", "true or false",
         "whether records are uploaded to the bucket (tiered storage); not for compacted topics";
     "local.retention.ms", "-2", "-2 or -1 (as retention.ms), or a whole number of milliseconds",

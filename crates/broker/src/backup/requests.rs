@@ -179,9 +179,8 @@ impl BackupRequests {
                 let command =
                     AdminCommand::AlterGroupConfigs { group, set, unset: BTreeSet::new(), validate_only: false };
                 self.admin.execute(caller, command).await.map(drop).or_else(|error| warn_or_fail(what, error))?;
-            } else if image.group_configs.of_group(&group) != catalog.group_configs.of_group(&group) {
-                let old = catalog.group_configs.of_group(&group).iter().map(|(key, value)| format!("{key}={value}"));
-                let old = old.collect::<Vec<_>>().join(", ");
+            } else if image.group_configs.to_text(&group) != catalog.group_configs.to_text(&group) {
+                let old = catalog.group_configs.to_text(&group);
                 kept.push(format!("group {group} keeps its own configs; the backup has {old}"));
             }
         }

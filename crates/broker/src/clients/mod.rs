@@ -98,7 +98,7 @@ impl RequestCounter {
 impl Clients {
     /// Notes a new connection. `software` is the name and the version of the client library, as far as they are known.
     pub fn connect(&self, caller: &Caller, software: &str) -> ClientConnection {
-        let client = (!caller.is_node).then(|| self.identify(caller, software));
+        let client = caller.is_direct_client().then(|| self.identify(caller, software));
         if let Some(client) = &client {
             let [.., new_connections, _, _] = &client.traffic;
             new_connections.inc();
@@ -136,7 +136,7 @@ impl Clients {
 
     /// Notes that the caller gets the id of a new idempotent producer.
     pub(crate) fn note_new_producer(&self, caller: &Caller) {
-        if !caller.is_node {
+        if caller.is_direct_client() {
             let [.., new_producers, _] = &self.find(name_of(caller)).traffic;
             new_producers.inc();
         }

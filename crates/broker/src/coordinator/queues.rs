@@ -8,6 +8,7 @@ use highwater_coordination::group::{
     Error, GroupKind, OpenSharePartition, Request, Response, ShareRequest, ShareResponse,
 };
 use highwater_coordination::share::{Save, StoredWindow, WindowUsage};
+use highwater_security::ShareOwner;
 use highwater_types::share::{QueueStatus, ShareOrdering};
 use highwater_types::{ErrorCode, GroupId, HostPort, MemberId, Offset, PartitionId, RequestError, TopicPartition};
 use parking_lot::Mutex;
@@ -45,12 +46,17 @@ impl StoredRecords {
 }
 
 impl Coordinators {
-    pub(crate) async fn ask_share(
+    async fn ask_share(&self, group: &GroupId, request: ShareRequest) -> Result<ShareResponse, RequestError> {
+        self.ask_share_as(None, group, request).await
+    }
+
+    pub(crate) async fn ask_share_as(
         &self,
+        user: Option<ShareOwner>,
         group: &GroupId,
         request: ShareRequest,
     ) -> Result<ShareResponse, RequestError> {
-        match self.groups.call_for(group.as_str(), Request::Share(group.clone(), request)).await {
+        match self.groups.call_as(user, group.as_str(), Request::Share(group.clone(), request)).await {
             Ok(Response::Share(response)) => Ok(response),
             Ok(other) => Err(unexpected_response(&other)),
             Err(error) => Err(call_error(error, &self.partitions.image(), Error::code)),

@@ -11,6 +11,7 @@ use highwater_coordination::{ProducerIdentity, Shard, TopicInfo, Topics, partiti
 use highwater_metadata::{ClusterImage, TopicState};
 use highwater_replica::partition::{TransactionEnd, TransactionGuard};
 use highwater_replica::{Clock, Partitions};
+use highwater_security::ShareOwner;
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TopicPartition, is_internal_topic};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -252,16 +253,26 @@ where
 
     /// Sends a request to the shard of a group id or a transactional id, as [`Self::call`] does.
     pub async fn call_for(&self, id: &str, request: S::Request) -> Result<S::Response, CallError<S::Error>> {
+        self.call_as(None, id, request).await
+    }
+
+    /// Like [`call_for`](Self::call_for). If the request creates `id`, that counts against the share of `user`.
+    pub async fn call_as(
+        &self,
+        user: Option<ShareOwner>,
+        id: &str,
+        request: S::Request,
+    ) -> Result<S::Response, CallError<S::Error>> {
         let partition =
             self.retry_with_newer_metadata(|| self.partition_of(id).ok_or_else(|| self.no_topic_error())).await?;
-        self.call(partition, request).await
+        self.send_request(partition, request, user, None).await
     }
 
     /// Sends a request to the shard of `partition`. Returns once the state behind the response is committed. Some
     /// responses take long, such as those to members that wait for a rebalance. If the caller drops the future, the
     /// request may take effect all the same.
     pub async fn call(&self, partition: PartitionId, request: S::Request) -> Result<S::Response, CallError<S::Error>> {
-        self.send_request(partition, request, None).await
+        self.send_request(partition, request, None, None).await
     }
 
     /// Sends a request for a transaction that the caller has verified while it held `guard`. Fails with
@@ -270,22 +281,24 @@ where
         &self,
         partition: PartitionId,
         request: S::Request,
+        user: Option<ShareOwner>,
         guard: TransactionGuard,
     ) -> Result<S::Response, CallError<S::Error>> {
-        self.send_request(partition, request, Some(guard)).await
+        self.send_request(partition, request, user, Some(guard)).await
     }
 
     async fn send_request(
         &self,
         partition: PartitionId,
         request: S::Request,
+        user: Option<ShareOwner>,
         guard: Option<TransactionGuard>,
     ) -> Result<S::Response, CallError<S::Error>> {
         let calls = self.retry_with_newer_metadata(|| self.find_shard(partition)).await?;
         let (response, responded) = oneshot::channel();
         // Sending fails if the driver has ended. A driver responds to every call that it has taken.
         calls
-            .send(QueuedCall::Request { request, guard, response })
+            .send(QueuedCall::Request { request, user, guard, response })
             .await
             .map_err(|_| self.not_coordinator_error(partition))?;
         responded.await.unwrap_or_else(|_| Err(self.lost_error(partition)))

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_coordination::{CoordinatorRecord, Effects, Now, ProducerIdentity, RequestId, Shard, Write};
+use highwater_coordination::{CoordinatorRecord, Creators, Effects, Now, ProducerIdentity, RequestId, Shard, Write};
 use highwater_record::{Batch, BatchBuilder, BatchError, Compression};
 use highwater_replica::partition::{
     ChangedPartitions, OwnAppend, Partition, PartitionChange, PartitionError, Subscription, TransactionEnd,
     TransactionGuard,
 };
+use highwater_security::ShareOwner;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -59,7 +60,13 @@ type Reply<S> = (RequestId, Result<<S as Shard>::Response, <S as Shard>::Error>)
 /// A call in the queue of a shard's driver.
 pub(super) enum QueuedCall<S: Shard> {
     /// A request for the shard. If `guard` is outdated when the request's turn comes, the request is rejected.
-    Request { request: S::Request, guard: Option<TransactionGuard>, response: Response<S::Response, S::Error> },
+    /// `user` is the client whose share of the shard's ids the request uses, if it creates one.
+    Request {
+        request: S::Request,
+        user: Option<ShareOwner>,
+        guard: Option<TransactionGuard>,
+        response: Response<S::Response, S::Error>,
+    },
     /// A transaction marker for the shard's partition.
     Marker { end: TransactionEnd, response: Response<(), S::Error> },
 }
@@ -253,6 +260,7 @@ struct LoadedShard<S: Shard> {
     /// The callers whose requests were passed to the shard and have no response yet.
     waiting: BTreeMap<RequestId, Response<S::Response, S::Error>>,
     next_request_id: u64,
+    creators: Creators,
     topics: watch::Receiver<highwater_coordination::Topics>,
     /// The time (as `Now::elapsed`) before which timers must not run, because records could not be appended.
     not_before: Option<Duration>,
@@ -276,6 +284,7 @@ impl<S: Shard> LoadedShard<S> {
             held: VecDeque::new(),
             waiting: BTreeMap::new(),
             next_request_id: 0,
+            creators: Creators::default(),
             topics: driver.context.topics.subscribe(),
             not_before: None,
             topics_pending: false,
@@ -362,7 +371,7 @@ impl<S: Shard> LoadedShard<S> {
 
     fn handle(&mut self, call: QueuedCall<S>) -> Result<(), MustDiscard> {
         match call {
-            QueuedCall::Request { request, guard, response } => {
+            QueuedCall::Request { request, user, guard, response } => {
                 if let Err(error) = self.partition.check_append_own(self.epoch) {
                     return self.reject_call(response, &error);
                 }
@@ -370,6 +379,13 @@ impl<S: Shard> LoadedShard<S> {
                 // check and the append.
                 if guard.is_some_and(|guard| guard.is_outdated()) {
                     let _ = response.send(Err(CallError::Outdated));
+                    return Ok(());
+                }
+                // A shard that has no id left rejects the request itself.
+                if let Some((user, new)) = user.zip(self.shard.new_id(&request).filter(|new| new.free > 0))
+                    && !self.creators.admit(self.now().elapsed, user, &new, |id| self.shard.has_id(id))
+                {
+                    let _ = response.send(Err(CallError::ShareUsed { id: new.id.to_owned(), setting: new.setting }));
                     return Ok(());
                 }
                 let request_id = RequestId(self.next_request_id);

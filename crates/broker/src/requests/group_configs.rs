@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_metadata::AdminCommand;
-use highwater_security::Operation;
-use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, GroupConfigError, group_config, normalize_group_config};
+use highwater_security::{Operation, Principal};
+use highwater_types::share::{
+    COPY_RECORD_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, GroupConfigError, group_config, is_origin_key,
+    normalize_group_config,
+};
 use highwater_types::{DescribedConfig, ErrorCode, GroupId, RequestError};
 
 use super::{AdminRequests, Caller};
@@ -34,7 +37,8 @@ impl AdminRequests {
 
     /// Sets and unsets configs of a group, all or none. Returns once all unfenced brokers know them.
     ///
-    /// Brokers write dead letters without any ACL. So whoever names a dead-letter topic must be allowed to write to it.
+    /// Whoever sets the dead-letter topic, or turns copies on, becomes the owner of the dead letters. Brokers write them
+    /// with the owner's permissions and quota.
     pub async fn alter_group_configs(&self, caller: &Caller, change: AlterGroupConfigs) -> Result<(), RequestError> {
         let AlterGroupConfigs { group, mut set, unset, validate_only } = change;
         let image = self.link.known_image().await?;
@@ -44,11 +48,19 @@ impl AdminRequests {
             *value = normalize_group_config(key, value).map_err(invalid_config)?;
         }
         let stored = image.group_configs.of_group(&group);
-        for key in unset.iter().filter(|key| !stored.contains_key(*key)) {
+        for key in unset.iter().filter(|key| !stored.contains_key(*key) || is_origin_key(key)) {
             group_config(key).map_err(invalid_config)?;
         }
-        if let Some(topic) = set.get(DEAD_LETTER_TOPIC_KEY).filter(|topic| !topic.is_empty()) {
+        let turns_copies_on = set.get(COPY_RECORD_KEY).is_some_and(|value| value == "true");
+        let kept = stored.get(DEAD_LETTER_TOPIC_KEY).filter(|_| !unset.contains(DEAD_LETTER_TOPIC_KEY));
+        let topic = set.get(DEAD_LETTER_TOPIC_KEY).or(kept.filter(|_| turns_copies_on));
+        if let Some(topic) = topic.filter(|topic| !topic.is_empty()) {
             self.access.check_topic(caller, Operation::Write, topic)?;
+        }
+        // Without access control, an anonymous owner would stop all dead letters once it is turned on.
+        let is_known = self.access.applies_to(caller) || caller.principal != Principal::anonymous();
+        if is_known && (turns_copies_on || set.contains_key(DEAD_LETTER_TOPIC_KEY)) {
+            set.insert(DEAD_LETTER_OWNER_KEY.to_owned(), caller.identity().to_string());
         }
         self.execute(caller, AdminCommand::AlterGroupConfigs { group, set, unset, validate_only }).await.map(drop)
     }

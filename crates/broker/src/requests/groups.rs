@@ -12,7 +12,7 @@ use highwater_coordination::{ProducerIdentity, partition_for_id};
 use highwater_diagnostics::ResourceKind;
 use highwater_metadata::ClusterImage;
 use highwater_replica::partition::Verification;
-use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
+use highwater_security::{CLUSTER_NAME, Operation, Relay, ResourceType};
 use highwater_types::{
     BrokerId, ErrorCode, GROUPS_TOPIC, Generation, GroupId, HostPort, InstanceId, MemberEpoch, MemberId,
     PUBLISHER_PREFIX, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition, TransactionalId,
@@ -119,7 +119,8 @@ impl CoordinatorRequests {
         if joins {
             self.mirrors.admit_member(group).await.inspect_err(note)?;
         }
-        self.ask_group(group, request).await.inspect_err(note)
+        let response = self.coordinators.groups.call_as(caller.limited_user(), group.as_str(), request).await;
+        response.map_err(|error| self.group_error(error)).inspect_err(note)
     }
 
     /// Keeps a member of a KIP-848 group alive, lets it join or leave, and returns its assignment. Fails if the caller
@@ -298,7 +299,9 @@ impl CoordinatorRequests {
 
     /// Removes the offsets of topics that the caller may not read, and returns their errors.
     fn take_rejected_offsets(&self, caller: &Caller, offsets: &mut Vec<OffsetCommit>) -> CommitResults {
-        let mut permissions = self.access().topics(caller, Operation::Read);
+        // A publisher stores its sequence number as an offset of the topic that it writes to.
+        let operation = if caller.relay == Some(Relay::Publisher) { Operation::Write } else { Operation::Read };
+        let mut permissions = self.access().topics(caller, operation);
         let mut rejected = Vec::new();
         offsets.retain(|offset| match permissions.check(offset.partition.topic) {
             Ok(()) => true,
@@ -352,7 +355,7 @@ impl CoordinatorRequests {
         loop {
             let guard = groups.guard(partition.partition, producer).map_err(|error| self.group_error(error))?;
             self.verifier.verify(question.clone()).await?;
-            return match groups.call_guarded(partition.partition, request.clone(), guard).await {
+            return match groups.call_guarded(partition.partition, request.clone(), caller.limited_user(), guard).await {
                 Err(CallError::Outdated) => continue,
                 Err(error) => Err(self.group_error(error)),
                 Ok(Response::Committed(results)) => Ok(with_rejected(commit_results(results), rejected)),

@@ -23,7 +23,7 @@ impl CoordinatorRequests {
             }
             let config = Box::new(self.partitions.image().share_config(&group));
             let request = ShareRequest::Heartbeat { heartbeat: Box::new(heartbeat), config };
-            match self.ask_share(&group, request).await? {
+            match self.ask_share(caller, &group, request).await? {
                 ShareResponse::Heartbeat(reply) => Ok(reply),
                 other => Err(unexpected_response(&other)),
             }
@@ -31,8 +31,16 @@ impl CoordinatorRequests {
         asked.await.inspect_err(|error| self.note_error(caller, ResourceKind::Group, group.as_str(), error))
     }
 
-    async fn ask_share(&self, group: &GroupId, request: ShareRequest) -> Result<ShareResponse, RequestError> {
-        self.coordinators.ask_share(group, request).await.map_err(|error| self.warn_if_full(error))
+    async fn ask_share(
+        &self,
+        caller: &Caller,
+        group: &GroupId,
+        request: ShareRequest,
+    ) -> Result<ShareResponse, RequestError> {
+        self.coordinators
+            .ask_share_as(caller.limited_user(), group, request)
+            .await
+            .map_err(|error| self.warn_if_full(error))
     }
 
     /// Describes the partitions in which a share group has a start offset, as far as the caller may see their topics.
@@ -64,7 +72,7 @@ impl CoordinatorRequests {
         let details = partition_offsets(&self.partitions.image(), offsets.iter().copied());
         let change = AdminChange::new(caller, "reset queue offsets", group.as_str()).with_details(details);
         let reset = async {
-            match self.ask_share(&group, ShareRequest::ResetOffsets(offsets)).await? {
+            match self.ask_share(caller, &group, ShareRequest::ResetOffsets(offsets)).await? {
                 ShareResponse::Reset(reset) => Ok(super::groups::commit_results(reset)),
                 other => Err(unexpected_response(&other)),
             }
@@ -87,6 +95,6 @@ impl CoordinatorRequests {
         let image = self.partitions.image();
         let names: Vec<&str> = topics.iter().filter_map(|topic| Some(image.topic(*topic)?.name.as_str())).collect();
         let change = AdminChange::new(caller, "delete queue offsets", group.as_str()).with_details(names.join(", "));
-        change.end(self.ask_share(&group, ShareRequest::DeleteOffsets(topics)).await.map(|_| ()))
+        change.end(self.ask_share(caller, &group, ShareRequest::DeleteOffsets(topics)).await.map(|_| ()))
     }
 }

@@ -71,7 +71,8 @@ impl CoordinatorRequests {
         id: &TransactionalId,
         request: Request,
     ) -> Result<Response, RequestError> {
-        let response = self.ask_transaction(id, request).await;
+        let response = self.coordinators.transactions.call_as(caller.limited_user(), id.as_str(), request).await;
+        let response = response.map_err(|error| self.transaction_error(error));
         response.inspect_err(|error| self.note_error(caller, ResourceKind::TransactionalId, id.as_str(), error))
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A record is finished only after its dead letter is committed. A failed write is retried forever, so a dead letter can
 //! arrive twice, and is never dropped (Q6).
+//!
+//! Dead letters are written for their owner, who has set the dead-letter topic. They wait while the owner lacks `Read` on
+//! the original's topic or `Write` on the dead-letter topic, and count against the owner's `producer_byte_rate`.
 
 use std::convert::Infallible;
 use std::ops::ControlFlow;
@@ -10,15 +13,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_coordination::share::{DeadLetter, DeadReason};
 use highwater_env::Backoff;
-use highwater_metadata::TopicState;
+use highwater_metadata::{ClusterImage, TopicState};
 use highwater_record::{Batch, BatchBuilder, BatchError, Compression, Record};
 use highwater_replica::partition::PartitionError;
+use highwater_security::{ClientIdentity, Operation, QuotaKey, ResourceType};
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::share::{DELIVER_AT_HEADER, dead_letter};
+use highwater_types::share::{
+    COPIED_BY_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, DELIVER_AT_HEADER, dead_letter,
+};
 use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, IsolationLevel, PartitionId, RequestError, TopicPartition};
 
 use super::batches::Span;
 use super::led::LedSharePartition;
+use crate::access::Caller;
 
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -57,7 +64,8 @@ impl LedSharePartition {
         }
     }
 
-    /// Writes the first of the `letters`, and returns their number once they are committed.
+    /// Writes the first of the `letters`, and returns their number once they are committed. Returns 0 after a wait
+    /// for the owner's quota.
     async fn write(&self, letters: &[DeadLetter]) -> Result<usize, RequestError> {
         let config = self.config();
         let image = self.shares.partitions().image();
@@ -78,6 +86,12 @@ impl LedSharePartition {
             )));
         }
         let source = image.topic(tp.topic).ok_or_else(|| failed("the topic was deleted".to_owned()))?;
+        let owner = self.authorize_owner(&image, source, target)?;
+        let wait = self.charge_owner(owner.as_ref(), 0);
+        if !wait.is_zero() {
+            tokio::time::sleep(wait.min(RETRY_MAX)).await;
+            return Ok(0);
+        }
         let bytes_max = target_config.max_message_bytes as usize;
         // One batch for each letter, so that none is too large because of the others.
         let mut batches = Vec::new();
@@ -108,10 +122,44 @@ impl LedSharePartition {
         let read = read.and(invalid.map_or(Ok(()), |error| Err(PartitionError::Batch(error))));
         read.map_err(|error| self.shares.partition_error(&error))?;
         let partition = PartitionId::new(tp.partition.get() % target.partitions.len().max(1) as u32);
+        self.charge_owner(owner.as_ref(), batches.len());
         let appended = self.append_dead_letters(TopicPartition::new(target.id, partition), batches.into()).await;
         appended
             .map_err(|error| RequestError { message: format!("{name}/{partition}: {}", error.message), ..error })?;
         Ok(count)
+    }
+
+    /// Returns the owner of the dead letters, if they have one. Fails if the owner may not copy from `source` to `target`.
+    fn authorize_owner(
+        &self,
+        image: &ClusterImage,
+        source: &TopicState,
+        target: &TopicState,
+    ) -> Result<Option<Caller>, RequestError> {
+        let configs = image.group_configs.of_group(&self.group);
+        let rejected = |why: String| {
+            let remedy = format!("set {DEAD_LETTER_TOPIC_KEY} again, as a user who may read {}", source.name);
+            RequestError::new(ErrorCode::TopicNotAuthorized, format!("{why}; {remedy}"))
+        };
+        if let Some(mirror) = configs.get(COPIED_BY_KEY).filter(|_| source.mirror.is_none()) {
+            return Err(rejected(format!("the source of mirror {mirror} has set the dead-letter topic")));
+        }
+        let Some(owner) = configs.get(DEAD_LETTER_OWNER_KEY) else { return Ok(None) };
+        let owner = Caller::local().acting_for(ClientIdentity::parse(owner));
+        for (operation, topic) in [(Operation::Read, &source.name), (Operation::Write, &target.name)] {
+            if !self.shares.access().allows(&owner, operation, ResourceType::Topic, topic.as_str()) {
+                let user = &owner.principal;
+                return Err(rejected(format!("{user} has set the dead-letter topic, and may not {operation} {topic}")));
+            }
+        }
+        Ok(Some(owner))
+    }
+
+    /// Charges the owner for `bytes` of dead letters, and returns how long the next ones have to wait.
+    fn charge_owner(&self, owner: Option<&Caller>, bytes: usize) -> Duration {
+        let client = owner.and_then(|owner| self.shares.quotas.client(owner, ""));
+        client
+            .map_or(Duration::ZERO, |client| client.charge(QuotaKey::ProducerByteRate, bytes, self.shares.clock.now()))
     }
 
     /// Returns the batch of one dead letter. If a copy of the `original` has more than `bytes_max` even when it is

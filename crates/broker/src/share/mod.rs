@@ -28,10 +28,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use highwater_env::{Entropy, LogLimiter};
+use highwater_env::{Entropy, FairSlots, LogLimiter, Slot};
 use highwater_replica::partition::{PartitionError, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
-use highwater_security::Operation;
+use highwater_security::{Operation, ShareOwner};
 use highwater_settings::Limits;
 use highwater_types::share::{Intervention, QueueCounters, QueueStatus};
 use highwater_types::{ErrorCode, GroupId, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition};
@@ -47,6 +47,7 @@ pub use self::session::{PendingAcknowledgements, ShareSession};
 use crate::access::{AccessControl, Caller};
 use crate::audit::{AdminChange, partition_name};
 use crate::controller_link::ClusterLink;
+use crate::quotas::QuotaMeter;
 use crate::records::RecordRequests;
 
 /// The time for which a request waits for the coordinator.
@@ -59,12 +60,17 @@ const TOTALS_MAX: usize = 10_000;
 /// The share sessions and share-partitions of one broker.
 pub struct ShareRequests {
     records: Arc<RecordRequests>,
+    quotas: Arc<QuotaMeter>,
     link: ClusterLink,
     clock: Clock,
     tasks: Tasks,
     entropy: Arc<dyn Entropy>,
     limits: Limits,
-    sessions: Mutex<BTreeMap<(GroupId, MemberId), Arc<SessionState>>>,
+    sessions: Mutex<BTreeMap<(GroupId, MemberId), OpenSession>>,
+    /// Shares `limits.share_sessions_max` among users.
+    session_slots: FairSlots<ShareOwner>,
+    /// Shares `limits.share_partitions_max` among users. A share-partition counts for the user who has loaded it.
+    partition_slots: FairSlots<ShareOwner>,
     led: Mutex<LedSharePartitions>,
     /// The number of records in all windows.
     window_records: AtomicUsize,
@@ -75,9 +81,16 @@ pub struct ShareRequests {
     warnings: LogLimiter,
 }
 
+struct OpenSession {
+    state: Arc<SessionState>,
+    slot: Slot<ShareOwner>,
+}
+
 #[derive(Default)]
 struct LedSharePartitions {
     loaded: BTreeMap<(GroupId, TopicPartition), Arc<LedSharePartition>>,
+    /// Has the same keys as `loaded`.
+    slots: BTreeMap<(GroupId, TopicPartition), Slot<ShareOwner>>,
     /// The sums of the counters of those that were unloaded.
     totals: BTreeMap<(GroupId, TopicId), QueueCounters>,
 }
@@ -85,6 +98,7 @@ struct LedSharePartitions {
 impl ShareRequests {
     pub(crate) fn new(
         records: Arc<RecordRequests>,
+        quotas: Arc<QuotaMeter>,
         link: ClusterLink,
         clock: Clock,
         tasks: Tasks,
@@ -93,10 +107,13 @@ impl ShareRequests {
     ) -> Arc<Self> {
         Arc::new(Self {
             records,
+            quotas,
             link,
             clock,
             tasks,
             entropy,
+            session_slots: FairSlots::new(limits.share_sessions_max),
+            partition_slots: FairSlots::new(limits.share_partitions_max),
             limits,
             sessions: Mutex::default(),
             led: Mutex::default(),
@@ -120,8 +137,13 @@ impl ShareRequests {
     }
 
     /// Returns the share-partition of the current leader epoch, and begins to load it if necessary. Fails if this broker
-    /// does not lead the partition, or has as many share-partitions as it may.
-    fn find(self: &Arc<Self>, group: &GroupId, tp: TopicPartition) -> Result<Arc<LedSharePartition>, RequestError> {
+    /// does not lead the partition, or if the caller has its share of the share-partitions.
+    fn find(
+        self: &Arc<Self>,
+        caller: &Caller,
+        group: &GroupId,
+        tp: TopicPartition,
+    ) -> Result<Arc<LedSharePartition>, RequestError> {
         let partition = self.partitions().find(tp).map_err(|error| self.partition_error(&error))?;
         let epoch = partition.leader_positions().map_err(|error| self.partition_error(&error))?.leader_epoch;
         let key = (group.clone(), tp);
@@ -129,8 +151,9 @@ impl ShareRequests {
         if let Some(led) = all.loaded.get(&key).filter(|led| led.epoch >= epoch && !led.has_ended()) {
             return Ok(Arc::clone(led));
         }
-        if all.loaded.len() >= self.limits.share_partitions_max && !all.loaded.contains_key(&key) {
-            return Err(self.too_many_share_partitions(group, tp));
+        if !all.loaded.contains_key(&key) {
+            let slot = self.partition_slots.try_acquire(caller.share_owner());
+            all.slots.insert(key.clone(), slot.ok_or_else(|| self.too_many_share_partitions(group, tp))?);
         }
         let led = LedSharePartition::new(Arc::clone(self), group.clone(), partition, epoch, all.group_records(group));
         if let Some(replaced) = all.loaded.insert(key, Arc::clone(&led)) {
@@ -144,8 +167,7 @@ impl ShareRequests {
     /// Returns an error after which clients try again. Kafka's protocol has no code for this limit.
     fn too_many_share_partitions(&self, group: &GroupId, tp: TopicPartition) -> RequestError {
         let max = self.limits.share_partitions_max;
-        let why =
-            format!("this broker serves {max} partitions of queues, as many as limits.share_partitions_max allows");
+        let why = format!("this user has its share of the {max} partitions of queues in limits.share_partitions_max");
         if let Some(held_back) = self.warnings.admit() {
             tracing::warn!(%group, partition = %tp, held_back, "a queue gets no records of a partition, because {why}");
         }
@@ -162,6 +184,7 @@ impl ShareRequests {
         let mut all = self.led.lock();
         if all.loaded.get(&key).is_some_and(|current| Arc::ptr_eq(current, led)) {
             all.loaded.remove(&key);
+            all.slots.remove(&key);
             all.add_to_totals(led);
         }
     }
@@ -184,7 +207,7 @@ impl ShareRequests {
             let why = format!("a redrive can have {REDRIVE_OFFSETS_MAX} offsets at most, and no negative one");
             return Err(RequestError::invalid(why));
         }
-        let led = self.find(&group, partition)?;
+        let led = self.find(caller, &group, partition)?;
         let details = format!("{} records of {}", offsets.len(), partition_name(&self.partitions().image(), partition));
         let change = AdminChange::new(caller, "redrive", group.as_str()).with_details(details);
         change.end(led.redrive(&offsets, stops_at_missing).await)
@@ -201,7 +224,7 @@ impl ShareRequests {
     ) -> Result<(), RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         self.access().topics(caller, Operation::Read).check(partition.topic)?;
-        let led = self.find(&group, partition)?;
+        let led = self.find(caller, &group, partition)?;
         let action = match intervention {
             Intervention::Release => "release record",
             Intervention::Reject => "reject record",

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::led::{LedSharePartition, Loaded, reloading, unloaded};
-use super::{AcknowledgeResults, PartitionAcknowledgements, SAVE_TIMEOUT, ShareFetch, ShareRequests};
+use super::{AcknowledgeResults, OpenSession, PartitionAcknowledgements, SAVE_TIMEOUT, ShareFetch, ShareRequests};
 use crate::access::Caller;
 
 /// The length of a UUID as text. The member id is stored with each lock.
@@ -57,7 +57,7 @@ impl ShareRequests {
     /// the member, or is 0 if the client does not number them.
     ///
     /// Fails with `ShareSessionNotFound` if the member's current session has a higher number or another user, and with
-    /// `ShareSessionLimitReached` beyond `limits.share_sessions_max`.
+    /// `ShareSessionLimitReached` beyond the user's share of `limits.share_sessions_max`.
     pub fn open_session(
         self: &Arc<Self>,
         caller: &Caller,
@@ -72,8 +72,8 @@ impl ShareRequests {
         }
         let key = (group.clone(), member.clone());
         let mut sessions = self.sessions.lock();
-        let max = self.limits.share_sessions_max;
-        let (partitions, replaced) = match sessions.get(&key) {
+        let current = sessions.get(&key).map(|open| Arc::clone(&open.state));
+        let (partitions, replaced) = match &current {
             Some(current) if current.principal != caller.principal => {
                 let why = "another user has a share session with this member id; choose another id";
                 return Err(RequestError::new(ErrorCode::ShareSessionNotFound, why));
@@ -83,23 +83,25 @@ impl ShareRequests {
                 current.ended.cancel();
                 (current.partitions.lock().clone(), Some(current.arrival))
             }
-            None if sessions.len() >= max => {
-                let why = format!("this broker has {max} share sessions, as many as limits.share_sessions_max allows");
-                return Err(RequestError::new(ErrorCode::ShareSessionLimitReached, why));
-            }
             None => (BTreeSet::new(), None),
         };
+        let slot = sessions.remove(&key).map(|open| open.slot);
+        let slot = slot.or_else(|| self.session_slots.try_acquire(caller.share_owner())).ok_or_else(|| {
+            let max = self.limits.share_sessions_max;
+            let why = format!("this user has its share of the {max} share sessions in limits.share_sessions_max");
+            RequestError::new(ErrorCode::ShareSessionLimitReached, why)
+        })?;
         for led in partitions.iter().filter_map(|tp| self.loaded(&group, *tp)) {
             led.update(|loaded| replaced.inspect(|arrival| loaded.remove_session(*arrival)));
         }
         let arrival = self.arrivals.fetch_add(1, Relaxed);
         let ended = CancellationToken::new();
-        let fetch_limit = Mutex::new(sessions.get(&key).map(|old| *old.fetch_limit.lock()).unwrap_or_default());
+        let fetch_limit = Mutex::new(current.map(|old| *old.fetch_limit.lock()).unwrap_or_default());
         let principal = caller.principal.clone();
         let partitions = partitions.into();
         let state =
             Arc::new(SessionState { group, member, principal, fetch_limit, arrival, number, ended, partitions });
-        sessions.insert(key, Arc::clone(&state));
+        sessions.insert(key, OpenSession { state: Arc::clone(&state), slot });
         Ok(ShareSession { shares: Arc::clone(self), state })
     }
 }
@@ -174,7 +176,7 @@ impl ShareSession {
         let mut permissions = self.shares.access().topics(caller, Operation::Read);
         let find = |tp: TopicPartition| {
             permissions.check(tp.topic)?;
-            let led = self.shares.find(self.group(), tp)?;
+            let led = self.shares.find(caller, self.group(), tp)?;
             self.state.partitions.lock().insert(tp);
             Ok(led)
         };

@@ -122,9 +122,9 @@ impl ClusterMetadata {
     pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicMetadata>> {
         self.topics.values()
     }
-    /// Returns the topic whose name is most similar to `name`, if any is similar.
-    pub(crate) fn similar_topic(&self, name: &str) -> Option<&str> {
-        find_similar(name, self.topics.keys().map(TopicName::as_str))
+    /// Returns the visible topic whose name is most similar to `name`, if any is similar.
+    pub(crate) fn similar_topic(&self, name: &str, is_visible: impl Fn(&str) -> bool) -> Option<&str> {
+        find_similar(name, self.topics.keys().map(TopicName::as_str).filter(|topic| is_visible(topic)))
     }
 
     /// Returns the topic with this name.

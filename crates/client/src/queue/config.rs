@@ -1,6 +1,5 @@
 //! Settings of a worker of a queue.
 
-use highwater_security::ClientIdentity;
 use highwater_types::{GroupId, TopicName};
 
 use crate::InvalidSetting;
@@ -35,8 +34,6 @@ pub struct QueueConfig {
     pub decompressed_bytes_max: usize,
     /// A name for the application, which descriptions of the group show.
     pub client_id: String,
-    /// See [`GroupConfig::on_behalf_of`](crate::GroupConfig::on_behalf_of).
-    pub on_behalf_of: Option<ClientIdentity>,
 }
 
 setters!(QueueConfig {
@@ -47,7 +44,6 @@ setters!(QueueConfig {
     credit: Option<u64>,
     decompressed_bytes_max: usize,
     client_id: String,
-    on_behalf_of: Option<ClientIdentity>,
 });
 
 impl QueueConfig {
@@ -61,7 +57,6 @@ impl QueueConfig {
             credit: None,
             decompressed_bytes_max: 256 << 20,
             client_id: String::new(),
-            on_behalf_of: None,
         }
     }
 

@@ -33,14 +33,11 @@ pub(super) struct Heartbeats {
 
 impl Heartbeats {
     pub fn new(client: Arc<ClientInner>, config: &QueueConfig, member_id: String) -> Self {
-        let user = config.on_behalf_of.as_ref();
         let request = v1::GroupHeartbeatRequest {
             group_id: config.group_id.clone(),
             member_id,
             subscription: Some(v1::GroupSubscription { topics: config.topics.clone(), topic_pattern: String::new() }),
             client_id: config.client_id.clone(),
-            client_host: user.and_then(|user| user.address).map(|address| address.to_string()).unwrap_or_default(),
-            principal: user.map(|user| user.principal.to_string()).unwrap_or_default(),
             ..Default::default()
         };
         let coordinator = Coordinator::for_queue(&client, &config.group_id);

@@ -1,12 +1,11 @@
 //! Deletes a consumer group.
 
-use highwater_broker::AdminChange;
 use highwater_security::Operation;
 use highwater_types::RequestError;
 use highwater_types::shell::quote;
 use highwater_types::words::{count, join};
 
-use super::{Applied, Change, Done, request_error};
+use super::{Applied, Change, Done};
 use crate::context::{PageContext, ViewerPermissions as _};
 use crate::page::Tab;
 use crate::params::Params;
@@ -46,9 +45,7 @@ impl Change for Delete {
     }
 
     async fn apply(self, context: &PageContext) -> Result<Applied, Problem> {
-        let admin = context.client().await?.admin();
-        let change = AdminChange::new(&context.caller, "delete group", &self.id);
-        change.end(admin.delete_group(&self.id).await.map_err(request_error))?;
+        context.client().await?.admin().delete_group(&self.id).await?;
         Ok(Applied(Done::GroupDeleted, "/groups".to_owned()))
     }
 }

@@ -13,7 +13,7 @@ use highwater_types::{ErrorCode, GroupId, Outcome, RequestError};
 use maud::html;
 
 use super::{Applied, Change, Done, request_error};
-use crate::context::{PageContext, ViewerPermissions as _};
+use crate::context::PageContext;
 use crate::page::Tab;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -37,8 +37,8 @@ pub struct RedriveDeadLetters {
 }
 
 impl RedriveDeadLetters {
-    /// Returns the options of the redrive. Fails unless the viewer may read the dead-letter topic and all topics of the
-    /// queue. `authorize` can't check that, because only the coordinator knows the queue's topics.
+    /// Returns the options of the redrive. Fails unless the viewer may read the dead-letter topic and the queue's visible
+    /// topics, so that a preview promises no more than the brokers will allow.
     async fn authorize_topics(&self, context: &PageContext) -> Result<Redrive, Problem> {
         let queue = self.queue.as_str();
         let config = context.api().image().share_config(&self.queue);
@@ -47,15 +47,7 @@ impl RedriveDeadLetters {
         };
         context.access().check_topic(&context.caller, Operation::Read, dead_letter_topic.as_str())?;
         for partition in context.client().await?.admin().describe_queue(queue).await? {
-            let topic = partition.topic.as_str();
-            context.access().check_topic(&context.caller, Operation::Read, topic).map_err(|error| {
-                // The error names the topic.
-                if context.sees_topic(topic) {
-                    Problem::from(error)
-                } else {
-                    Problem::not_allowed("A redrive requires `Read` on all topics of the queue.")
-                }
-            })?;
+            context.access().check_topic(&context.caller, Operation::Read, partition.topic.as_str())?;
         }
         Ok(Redrive {
             group: queue.to_owned(),
@@ -113,7 +105,7 @@ impl Change for RedriveDeadLetters {
         let dry_run = Redrive { is_dry_run: true, ..self.authorize_topics(context).await? };
         let _permit = context.wait_to_read().await?;
         let mut report = RedriveReport::default();
-        Box::pin(dry_run.run(context.client().await?, &mut report)).await.map_err(redrive_error)?;
+        Box::pin(dry_run.run(&context.client().await?, &mut report)).await.map_err(redrive_error)?;
         let missing = report
             .missing_originals
             .first()
@@ -142,7 +134,7 @@ impl Change for RedriveDeadLetters {
 
     async fn apply(self, context: &PageContext) -> Result<Applied, Problem> {
         let redrive = self.authorize_topics(context).await?;
-        let client = context.client().await?.clone();
+        let client = context.client().await?;
         let permit = context.wait_to_read().await?;
         let change = AdminChange::new(&context.caller, "redrive", self.queue.as_str());
         // The task outlives a request that is canceled. After an interrupted redrive, the next one would repeat records.
@@ -229,9 +221,7 @@ impl Change for Release {
     async fn apply(self, context: &PageContext) -> Result<Applied, Problem> {
         let (queue, record) = (self.queue.as_str(), &self.record);
         let admin = context.client().await?.admin();
-        let details = format!("offset {} of {}-{}", record.offset, record.topic, record.partition);
-        let change = AdminChange::new(&context.caller, "release record", queue).with_details(details);
-        change.end(record.intervene(&admin, queue, Intervention::Release).await.map_err(release_error))?;
+        record.intervene(&admin, queue, Intervention::Release).await.map_err(release_error)?;
         Ok(Applied(Done::RecordReleased, queue_link(queue)))
     }
 }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use axum::Extension;
 use highwater_diagnostics::{QueueReport, Subject};
 use highwater_security::{Operation, ResourceType};
-use highwater_types::GroupId;
+use highwater_types::{ErrorCode, GroupId};
 
 use super::{PageResult, findings};
 use crate::changes::may_redrive;
@@ -34,11 +34,15 @@ pub(super) fn visible<'a>(overview: &'a ClusterOverview, context: &PageContext) 
 
 pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     let id = context.params.exact("id");
-    // As for consumer groups, the permission to describe the cluster does not show workers and offsets.
-    context.access().check_group(&context.caller, Operation::Describe, id)?;
     let group = GroupId::new(id).map_err(|_| Problem::not_found(format!("Queue {id:?} does not exist.")))?;
     let admin = context.client().await?.admin();
-    let (partitions, described) = tokio::try_join!(admin.describe_queue(id), admin.describe_group(id))?;
+    let (partitions, described) = tokio::join!(admin.describe_queue(id), admin.describe_group(id));
+    let partitions = partitions?;
+    let members = match described {
+        // Workers have partitions of a topic that the viewer may not see.
+        Err(error) if error.code == ErrorCode::TopicNotAuthorized => Vec::new(),
+        described => described?.members,
+    };
     let may = |operation, resource, name: &str| context.access().allows(&context.caller, operation, resource, name);
     let configs = if may(Operation::DescribeConfigs, ResourceType::Group, id) {
         Some(admin.describe_group_configs(id).await?)
@@ -53,11 +57,11 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     let overview = context.overview().await?;
     let reads_all =
         partitions.iter().all(|partition| may(Operation::Read, ResourceType::Topic, partition.topic.as_str()));
-    let partitions = partitions.iter().filter(|partition| context.sees_topic(partition.topic.as_str()));
     let view = QueueView {
         id,
         findings: findings(&overview, &context, |subject| matches!(subject, Subject::Group(other) if *other == group)),
         partitions: partitions
+            .iter()
             .map(|partition| QueueRow {
                 topic: partition.topic.as_str(),
                 partition: partition.partition.get(),
@@ -65,8 +69,7 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
                 may_read: may(Operation::Read, ResourceType::Topic, partition.topic.as_str()),
             })
             .collect(),
-        workers: described
-            .members
+        workers: members
             .iter()
             .map(|member| Worker { id: &member.member_id, client_id: &member.client_id, host: &member.client_host })
             .collect(),

@@ -1,5 +1,8 @@
 //! The records of a topic: as a page, as a file, and one by one.
 
+use std::io;
+use std::time::Duration;
+
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Path;
@@ -7,12 +10,14 @@ use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::IntoResponse;
 use futures::{StreamExt as _, stream};
 use highwater_client::ConsumerRecord;
+use highwater_env::Slot;
 use highwater_record_tools::{Order, RecordDecoder, RecordFormat};
-use highwater_security::Operation;
+use highwater_security::{Operation, ShareOwner};
 use highwater_types::shell::quote;
 use highwater_types::{Offset, PartitionId};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::mpsc;
 use tokio::task::yield_now;
+use tokio::time::timeout;
 
 use super::PageResult;
 use crate::context::PageContext;
@@ -24,6 +29,9 @@ use crate::records::read::{DOWNLOAD_LIMITS, PAGE_LIMITS, RecordRequest, decoder,
 use crate::views::forms;
 use crate::views::record::{LIST_TEXT_MAX, RECORD_TEXT_MAX, RecordView};
 use crate::views::records::RecordsView;
+
+/// A download is aborted if the browser takes no record for this long.
+const DOWNLOAD_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 pub async fn list(Extension(context): Extension<PageContext>, Path(topic): Path<String>) -> PageResult {
     context.access().check_topic(&context.caller, Operation::Read, &topic)?;
@@ -85,32 +93,51 @@ pub async fn download(
     let request = RecordRequest::parse(&context.params)?;
     let mut search = request.search(&context)?;
     let quota = ViewerQuota::wait(&context).await?;
-    let place = context.begin_download()?;
+    let slot = context.begin_download()?;
     let mut read = request.read(&context, &topic, &mut search, DOWNLOAD_LIMITS).await?;
     read.check_readable()?;
     quota.charge_download(&mut read.records);
+    let session = context.session.clone();
     // The name of a topic has no character that would end the file's name.
     let file = format!("attachment; filename=\"{topic}.jsonl\"");
     Ok((
         [(CONTENT_TYPE, "application/x-ndjson".to_owned()), (CONTENT_DISPOSITION, file)],
-        json_lines(read.records, decoder(&context)?, place),
+        json_lines(read.records, decoder(&context)?, slot, async move { session.ended().await }),
     ))
 }
 
-/// Returns the records as JSON lines. Each is converted when the browser takes it. `place` is kept until the browser has
-/// all of them, because a slow one must not let too many downloads fill the memory.
-fn json_lines(records: Vec<ConsumerRecord>, decoder: RecordDecoder, place: OwnedSemaphorePermit) -> Body {
-    Body::from_stream(stream::iter(records).then(move |record| {
-        let _place = &place;
-        let decoder = decoder.clone();
-        async move {
+/// Returns the records as JSON lines. Each is converted when the browser has taken the one before.
+///
+/// `slot` is kept as long as the records, because slow browsers must not fill the memory. Both are dropped, and the body
+/// fails, after [`DOWNLOAD_SILENCE_MAX`] and when the viewer's session ends. A task does that, because a body that the
+/// browser does not read is not polled.
+fn json_lines(
+    records: Vec<ConsumerRecord>,
+    decoder: RecordDecoder,
+    slot: Slot<ShareOwner>,
+    session_end: impl Future<Output = ()> + Send + 'static,
+) -> Body {
+    let (lines, mut received) = mpsc::channel(1);
+    let count = records.len();
+    let convert = async move {
+        let _slot = slot;
+        for record in records {
+            let Ok(Ok(room)) = timeout(DOWNLOAD_SILENCE_MAX, lines.reserve()).await else { return };
             // Decoding can take some milliseconds. Other tasks of this thread go on in between.
             yield_now().await;
-            let mut line = Vec::new();
-            let decoded = decoder.decode(&record).await;
-            RecordFormat::Json.write(&mut line, &decoded).map(|()| line)
+            let (mut line, decoded) = (Vec::new(), decoder.decode(&record).await);
+            room.send(RecordFormat::Json.write(&mut line, &decoded).map(|()| line));
         }
-    }))
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = session_end => {}
+            () = convert => {}
+        }
+    });
+    let aborted = || Err(io::Error::other("the download was aborted"));
+    Body::from_stream(stream::poll_fn(move |cx| received.poll_recv(cx)).chain(stream::repeat_with(aborted)).take(count))
 }
 
 /// Shows the form for a new record.
@@ -140,24 +167,42 @@ pub async fn show(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
+    use futures::future::{pending, ready};
+    use highwater_env::FairSlots;
     use highwater_schema::DataFormat;
-    use tokio::sync::Semaphore;
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_download_keeps_its_place_until_the_browser_has_all_records() {
-        let places = Arc::new(Semaphore::new(1));
-        let place = Arc::clone(&places).try_acquire_owned().unwrap();
-        let record = crate::examples::record(None, Some(b"a"));
+    const VIEWER: ShareOwner = ShareOwner::Address(None);
+
+    fn download(slots: &FairSlots<ShareOwner>, session_end: impl Future<Output = ()> + Send + 'static) -> Body {
+        let records = vec![crate::examples::record(None, Some(b"a")); 3];
         let decoder = RecordDecoder::new(crate::examples::no_schemas(), DataFormat::Auto, DataFormat::Auto).unwrap();
-        let body = json_lines(vec![record.clone(), record], decoder, place);
-        assert_eq!(places.available_permits(), 0);
+        json_lines(records, decoder, slots.try_acquire(VIEWER).unwrap(), session_end)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_keeps_its_slot_until_the_browser_has_all_records() {
+        let slots = FairSlots::new(1);
+        let body = download(&slots, pending());
+        tokio::time::sleep(DOWNLOAD_SILENCE_MAX / 2).await;
+        assert!(slots.try_acquire(VIEWER).is_none());
         let lines = axum::body::to_bytes(body, usize::MAX).await.unwrap();
-        assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 2);
-        assert_eq!(places.available_permits(), 1);
+        assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 3);
+        assert!(slots.try_acquire(VIEWER).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_download_fails_and_frees_its_slot_after_a_silence_or_with_its_session() {
+        let (unread, logged_out) = (FairSlots::new(1), FairSlots::new(1));
+        let bodies = [download(&unread, pending()), download(&logged_out, ready(()))];
+        tokio::time::sleep(DOWNLOAD_SILENCE_MAX / 2).await;
+        assert!(logged_out.try_acquire(VIEWER).is_some());
+        tokio::time::sleep(DOWNLOAD_SILENCE_MAX).await;
+        assert!(unread.try_acquire(VIEWER).is_some());
+        for body in bodies {
+            assert!(axum::body::to_bytes(body, usize::MAX).await.is_err(), "a part must not look like the whole");
+        }
     }
 
     #[test]

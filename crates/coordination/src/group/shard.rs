@@ -18,7 +18,7 @@ use super::timers::{GroupTimers, Timer};
 use super::{Action, Error, GroupConfig, JoinRequest, Request, Response};
 use crate::transaction::ProducerConnections;
 use crate::{
-    CoordinatorRecord, CorruptRecord, Effects, EndMarker, Now, ProducerIdentity, RequestId, Shard, Topics, Write,
+    CoordinatorRecord, CorruptRecord, Effects, EndMarker, NewId, Now, ProducerIdentity, RequestId, Shard, Topics, Write,
 };
 
 type GroupEffects = Effects<Response, Error, Action>;
@@ -155,20 +155,24 @@ impl GroupShard {
 
     /// Rejects a request that would create a group while this shard has as many as it may.
     fn check_group_count(&self, request: &Request) -> Result<(), Error> {
+        let (found, max) = (self.group_count(), self.config.groups_max);
+        match self.new_group(request) {
+            Some(group) if found >= max => Err(Error::TooManyGroups { group: group.clone(), found, max }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the group that `request` may create.
+    fn new_group<'a>(&self, request: &'a Request) -> Option<&'a GroupId> {
         let group = match request {
             Request::Join(join) => &join.group,
             Request::Heartbeat(heartbeat) if heartbeat.epoch == MemberEpoch::FIRST => &heartbeat.group,
             Request::CommitOffsets { group, offsets, .. } if !offsets.is_empty() => group,
             Request::CopyOffsets(group, _) => group,
             Request::Share(group, request) if request.may_create_group() => group,
-            _ => return Ok(()),
+            _ => return None,
         };
-        let found = self.group_count();
-        let max = self.config.groups_max;
-        if found < max || self.groups.contains_key(group) || self.classic.contains_key(group) {
-            return Ok(());
-        }
-        Err(Error::TooManyGroups { group: group.clone(), found, max })
+        (!self.has_id(group.as_str())).then_some(group)
     }
 
     /// Runs an operation on a classic group. Begins a new one if there is none in memory. Returns the operation's
@@ -416,6 +420,15 @@ impl Shard for GroupShard {
                 Effects { write, replies: vec![(request_id, reply)], actions: Vec::new() }
             }
         }
+    }
+
+    fn new_id<'a>(&self, request: &'a Request) -> Option<NewId<'a>> {
+        let (id, free) = (self.new_group(request)?.as_str(), self.config.groups_max.saturating_sub(self.group_count()));
+        Some(NewId { id, free, setting: "limits.groups_per_coordinator_max" })
+    }
+
+    fn has_id(&self, id: &str) -> bool {
+        self.groups.contains_key(id) || self.classic.contains_key(id)
     }
 
     fn next_timer(&self) -> Option<Duration> {

@@ -12,7 +12,9 @@ use super::connections::ProducerConnections;
 use super::state::{EPOCH_MAX, EndReason, Transaction};
 use super::timers::TransactionTimeouts;
 use super::{Action, Error, Request, Response, TransactionState, record};
-use crate::{CoordinatorRecord, CorruptRecord, EndMarker, Now, ProducerIdentity, RequestId, Shard, Topics, Write};
+use crate::{
+    CoordinatorRecord, CorruptRecord, EndMarker, NewId, Now, ProducerIdentity, RequestId, Shard, Topics, Write,
+};
 
 /// Settings that apply to all transactional ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -521,6 +523,16 @@ impl Shard for TransactionShard {
         };
         effects.replies.push((request_id, reply));
         effects
+    }
+
+    fn new_id<'a>(&self, request: &'a Request) -> Option<NewId<'a>> {
+        let Request::InitProducerId { transactional_id, .. } = request else { return None };
+        let (id, free) = (transactional_id.as_str(), self.config.ids_max.saturating_sub(self.transactions.len()));
+        (!self.has_id(id)).then_some(NewId { id, free, setting: "limits.transactional_ids_per_coordinator_max" })
+    }
+
+    fn has_id(&self, id: &str) -> bool {
+        self.transactions.contains_key(id)
     }
 
     fn next_timer(&self) -> Option<Duration> {

@@ -63,12 +63,12 @@ async fn join(
     };
     thin_client.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
     responses.hold(state.admit_stream(&thin_client).map_err(status)?);
-    let client = state.client().await.map_err(status)?;
-    let (config, subscription) = member_config(&join, &thin_client, state).map_err(status)?;
+    let client = state.client_for(&thin_client).await.map_err(status)?;
+    let (config, subscription) = member_config(&join, state).map_err(status)?;
     let mut consumer = client.group_consumer(config).map_err(|error| status(invalid(error.to_string())))?;
     let member_id = consumer.group_metadata().member_id;
     let stream = Arc::new(SubscribedStream {
-        client: client.clone(),
+        client,
         thin_client,
         group: join.group_id,
         session: Mutex::new(SubscriberSession::new(join.credit, delivery_ids::base_of(&member_id))),
@@ -92,11 +92,7 @@ fn processing_timeout(ms: u32) -> Duration {
     if ms == 0 { PROCESSING_TIMEOUT_DEFAULT } else { Duration::from_millis(ms.into()) }
 }
 
-fn member_config(
-    join: &v1::SubscribeJoin,
-    thin_client: &ThinClient,
-    state: &GatewayState,
-) -> Result<(GroupConfig, Subscription), v1::Error> {
+fn member_config(join: &v1::SubscribeJoin, state: &GatewayState) -> Result<(GroupConfig, Subscription), v1::Error> {
     if join.topics.is_empty() && join.topic_pattern.is_empty() {
         return Err(invalid("a join needs topics, or a pattern of topics"));
     }
@@ -118,8 +114,6 @@ fn member_config(
         .offset_reset(offset_reset)
         .max_poll_interval(processing_timeout(join.processing_timeout_ms) + POLL_SLACK)
         .client_id(join.client_id.clone())
-        // The broker then matches patterns only against topics that the client may see.
-        .on_behalf_of(Some(thin_client.identity().clone()))
         .consumer(consumer);
     let mut subscription = Subscription::topics(join.topics.iter().cloned());
     if !join.topic_pattern.is_empty() {

@@ -114,9 +114,8 @@ async fn join(
         .prefetch_bytes(state.limits.prefetch_bytes)
         .decompressed_bytes_max(read::consumer_config(&state.limits).decompressed_bytes_max)
         .credit(Some(0))
-        .client_id(join.client_id.clone())
-        .on_behalf_of(Some(thin_client.identity().clone()));
-    let worker = state.client().await.map_err(status)?.queue_worker(config);
+        .client_id(join.client_id.clone());
+    let worker = state.client_for(thin_client).await.map_err(status)?.queue_worker(config);
     Ok((join, worker.map_err(|error| status(invalid(error.to_string())))?))
 }
 

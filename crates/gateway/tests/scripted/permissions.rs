@@ -46,6 +46,10 @@ impl Authorizer for TestPermissions {
         Err(RequestError::new(code, "forbidden by the test"))
     }
 
+    fn sees_topic(&self, _: &ClientIdentity, topic: &str) -> bool {
+        !self.forbidden.lock().contains(&(Operation::Describe, topic.to_owned()))
+    }
+
     /// A test forbids an operation on all resources by the name `*`.
     fn authorizes_any(&self, _: &ClientIdentity, operation: Operation, _: ResourceType) -> bool {
         !self.forbidden.lock().contains(&(operation, "*".to_owned()))
@@ -167,9 +171,6 @@ async fn a_pattern_shows_no_records_of_a_topic_that_the_client_may_not_read() {
         }
     };
     assert_eq!(rejection(&status), ErrorCode::TopicNotAuthorized);
-    // The coordinator is told whose permissions limit the pattern.
-    let principal = test.fake.lock().coordination.groups["g"].heartbeats[0].principal.clone();
-    assert_eq!(principal, "User:ANONYMOUS");
 }
 
 #[tokio::test]

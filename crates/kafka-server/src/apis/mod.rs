@@ -220,6 +220,7 @@ impl Call {
             client_id: self.client.client_id.get().cloned().unwrap_or_default(),
             is_node: false,
             is_forwarding_broker: false,
+            relay: None,
         }
     }
 

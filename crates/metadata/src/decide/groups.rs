@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, GroupConfigError, ShareConfig, group_config};
+use highwater_types::share::{
+    COPIED_BY_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, GroupConfigError, ShareConfig, group_config,
+};
 use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, GroupId, TopicName};
 
 use super::Decision;
@@ -16,7 +18,7 @@ use crate::record::Record;
 /// Sets and unsets configs of a group. Either all changes apply, or none.
 ///
 /// A dead-letter topic is checked only by the command that sets it. So a group whose topic was deleted since can still
-/// be configured.
+/// be configured. [`COPIED_BY_KEY`] stays only if `set` has it.
 pub(super) fn alter_group_configs(
     image: &ClusterImage,
     group: &GroupId,
@@ -35,8 +37,15 @@ pub(super) fn alter_group_configs(
             group_config(key).map_err(rejected)?;
         }
     }
+    configs.remove(COPIED_BY_KEY);
+    if set.contains_key(DEAD_LETTER_TOPIC_KEY) {
+        configs.remove(DEAD_LETTER_OWNER_KEY);
+    }
     configs.extend(set.clone());
     let parsed = ShareConfig::parse(&configs).map_err(rejected)?;
+    if parsed.dead_letter_topic.is_none() {
+        configs.remove(DEAD_LETTER_OWNER_KEY);
+    }
     if let Some(topic) = parsed.dead_letter_topic.filter(|_| set.contains_key(DEAD_LETTER_TOPIC_KEY)) {
         check_dead_letter_topic(image, &topic)?;
     }

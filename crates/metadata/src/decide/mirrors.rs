@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use highwater_types::share::COPIED_BY_KEY;
 use highwater_types::{LeaderEpoch, MetadataVersion, TimestampMs, TopicId, TopicName};
 
 use super::topics::{self, ConfigChanges, Growth, TopicSize};
@@ -87,7 +88,11 @@ pub(super) fn decide_update(
             if image.group_configs.of_group(queue) != previous {
                 return Err(invalid(format!("the configs of queue {queue} have changed during the copy")));
             }
-            decision.add(groups::alter_group_configs(image, queue, set, &BTreeSet::new())?.records);
+            if image.group_configs.follow_mirror(queue, name) {
+                let mut set = set.clone();
+                set.insert(COPIED_BY_KEY.to_owned(), name.to_owned());
+                decision.add(groups::alter_group_configs(image, queue, &set, &BTreeSet::new())?.records);
+            }
         }
         MirrorUpdate::RaiseConfigEpoch => decision.raise_config_epoch()?,
         MirrorUpdate::Stop { topic, first_epoch, why } => decision.change_topic(*topic, |mirror| {

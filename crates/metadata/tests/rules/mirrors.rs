@@ -257,6 +257,22 @@ fn late_queue_configs_are_rejected_after_a_move_a_fail_over_or_another_change() 
 }
 
 #[test]
+fn a_mirror_changes_only_the_queue_configs_that_it_has_set() {
+    let backoff =
+        |cluster: &Cluster| cluster.image.group_configs.of_group(&GroupId::new("jobs").unwrap())[BACKOFF].clone();
+    for copies_first in [false, true] {
+        let mut cluster = Cluster::mirroring();
+        for copied in ["4", "5"].into_iter().filter(|_| copies_first) {
+            cluster.update(cluster.queue_update(copied)).unwrap();
+            assert_eq!(backoff(&cluster), copied);
+        }
+        cluster.run(&crate::group_configs::alter("jobs", &[(BACKOFF, "7")], &[])).unwrap();
+        cluster.update(cluster.queue_update("6")).unwrap();
+        assert_eq!(backoff(&cluster), "7");
+    }
+}
+
+#[test]
 fn late_progress_neither_lowers_the_catch_up_time_nor_changes_a_restarted_topic() {
     let mut cluster = Cluster::mirroring();
     let topic = cluster.orders().id;

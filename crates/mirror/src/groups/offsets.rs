@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use highwater_broker::AdminChange;
+use highwater_broker::requests::Caller;
 use highwater_coordination::group::{CopiedOffset, MirrorTarget, MirroredTopic, OffsetsCopy, Request, Response};
 use highwater_diagnostics::{MirroredPartition, Omission};
 use highwater_kafka_client::Metadata;
@@ -177,7 +179,7 @@ impl Broker {
 }
 
 impl RunningMirror {
-    /// Stores offsets. A queue first gets the source's configs, unless it has been in use here.
+    /// Stores offsets. A queue first gets the source's configs, unless it has been in use or configured here.
     pub(super) async fn store(
         &self,
         topics: &GroupTopics<'_>,
@@ -189,6 +191,7 @@ impl RunningMirror {
             target.marks.get(tp).is_some_and(|mark| !mark.has_moved)
                 || copy.offsets.iter().any(|one| one.tp() == *tp && target.takes(one))
         };
+        let is_first = target.marks.is_empty() && copy.offsets.iter().any(|one| target.takes(one));
         if copy.is_queue && !copy.offsets.is_empty() && target.offsets.keys().all(is_copy) {
             self.copy_queue_configs(topics.image, group).await?;
             if !copy.moves_in.is_empty() {
@@ -198,11 +201,21 @@ impl RunningMirror {
             }
         }
         let stored = self.broker.coordinators.ask_group(group, Request::CopyOffsets(group.clone(), copy)).await;
-        stored.map(drop).map_err(|error| error.message)
+        let mut stored = stored.map(drop);
+        // Offsets follow the source all the time, so only their first copy has an audit line.
+        if is_first && stored.is_ok() {
+            let node = Caller::local();
+            let change = AdminChange::new(&node, "copy offsets", group.as_str());
+            stored = change.with_details(format!("by mirror {}", self.name)).end(stored);
+        }
+        stored.map_err(|error| error.message)
     }
 
     /// Gives a queue the source's configs. `image` must be from a time at which the queue had not moved.
     async fn copy_queue_configs(&self, image: &ClusterImage, queue: &GroupId) -> Result<(), String> {
+        if !image.group_configs.follow_mirror(queue, &self.name) {
+            return Ok(());
+        }
         let configs = self.source.group_configs(queue.as_str()).await?.into_iter();
         let mut set: BTreeMap<_, _> = configs
             .filter_map(|(key, value)| Some((key.clone(), normalize_group_config(&key, &value).ok()?)))

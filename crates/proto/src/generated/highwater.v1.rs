@@ -5245,19 +5245,13 @@ pub struct GroupHeartbeatRequest {
     /// The partitions that the member has now.
     #[prost(message, optional, tag = "9")]
     pub owned: ::core::option::Option<GroupAssignment>,
-    /// The client's name and address, which are shown in descriptions of the group.
+    /// The client's name, which is shown in descriptions of the group.
     #[prost(string, tag = "10")]
     pub client_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "11")]
-    pub client_host: ::prost::alloc::string::String,
     /// Grows with each request of the member. If a request arrives after a later one, the coordinator rejects it,
     /// because the partitions in it are outdated. 0: do not check.
     #[prost(uint64, tag = "12")]
     pub number: u64,
-    /// The user for whom a broker is the member, as in "User:alice", who has connected from `client_host`. The permissions
-    /// of this user count then, and not those of the broker. Ignored if the sender is not a node of the cluster.
-    #[prost(string, tag = "13")]
-    pub principal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupSubscription {

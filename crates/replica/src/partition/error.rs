@@ -45,6 +45,11 @@ pub enum PartitionError {
     #[error("this is an internal topic of the cluster: clients can read it, and only coordinators write to it")]
     Internal,
     #[error(
+        "this is a dead-letter topic (errors.deadletterqueue.group.enable): clients can read it, and only queues write \
+         to it"
+    )]
+    DeadLettersOnly,
+    #[error(
         "the topic is a read-only copy that mirror {0} keeps; write to the source, or promote the topic with \
          `highwater mirror cut-over {0}`"
     )]
@@ -169,7 +174,7 @@ impl PartitionError {
             Self::NotAcknowledged(outcome) => outcome.error().unwrap_or(ErrorCode::Internal),
             Self::NotDeletedEverywhere { .. } | Self::StartNotCommitted => ErrorCode::RequestTimedOut,
             Self::NotAuthorized(error) => error.code,
-            Self::Internal | Self::Mirrored(_) | Self::NotMirrored => ErrorCode::InvalidRequest,
+            Self::Internal | Self::DeadLettersOnly | Self::Mirrored(_) | Self::NotMirrored => ErrorCode::InvalidRequest,
             Self::Batch(error) => error.code(),
             Self::Producer(error) => error.code(),
             Self::SequenceUnconfirmed { .. } => ErrorCode::SequenceUnconfirmed,

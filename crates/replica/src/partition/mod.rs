@@ -157,6 +157,7 @@ pub struct Partition {
     batch_bytes_max: AtomicU32,
     /// True for compacted topics: every record needs a key.
     keys_required: AtomicBool,
+    accepts_dead_letters: AtomicBool,
     /// True for the cluster's own topics, which only coordinators write to.
     internal: AtomicBool,
     /// [`LockedState::is_idle`], as of the last release of the lock.
@@ -232,6 +233,7 @@ impl Partition {
             place: RwLock::new(LogLocation { dir, flush: None }),
             batch_bytes_max: AtomicU32::new(config.max_message_bytes),
             keys_required: AtomicBool::new(false),
+            accepts_dead_letters: AtomicBool::new(false),
             internal: AtomicBool::new(false),
             is_idle: AtomicBool::new(false),
             counters,
@@ -278,6 +280,10 @@ impl Partition {
     /// Returns whether every record needs a key, because the topic is compacted.
     pub fn keys_required(&self) -> bool {
         self.keys_required.load(Ordering::Relaxed)
+    }
+    /// Returns whether the topic is for the dead letters of queues.
+    pub fn accepts_dead_letters(&self) -> bool {
+        self.accepts_dead_letters.load(Ordering::Relaxed)
     }
     /// Returns the size of the largest batch that a producer may send, in bytes.
     pub fn batch_bytes_max(&self) -> usize {

@@ -44,6 +44,7 @@ impl Partition {
     pub(crate) fn assign(self: &Arc<Self>, assignment: &Assignment) {
         self.internal.store(assignment.internal, Ordering::Relaxed);
         self.batch_bytes_max.store(assignment.config.max_message_bytes, Ordering::Relaxed);
+        self.accepts_dead_letters.store(assignment.config.accepts_dead_letters, Ordering::Relaxed);
         self.keys_required.store(assignment.config.cleanup_policy.compacts(), Ordering::Relaxed);
         self.with_state(|state, wakeups| state.assign(self, assignment, wakeups));
     }

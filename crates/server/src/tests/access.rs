@@ -3,17 +3,21 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use highwater_broker::requests::Caller;
+use highwater_broker::requests::{Caller, InitTransactionalProducer};
 use highwater_diagnostics::ClientErrorKind;
 use highwater_metadata::{AdminCommand, CredentialChange};
+use highwater_proto::relay;
 use highwater_proto::v1::coordinator_client::CoordinatorClient;
 use highwater_proto::v1::insight_client::InsightClient;
+use highwater_proto::v1::records_client::RecordsClient;
 use highwater_proto::v1::{self, CoordinatorKind};
 use highwater_security::{
-    Acl, Operation, PatternType, Permission, Principal, ResourceType, ScramCredential, ScramMechanism,
+    Acl, ClientIdentity, Operation, PatternType, Permission, Principal, Relay, ResourceType, ScramCredential,
+    ScramMechanism,
 };
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, TopicPartition};
+use tonic::transport::Channel;
 
 use super::coordinator::{ask_until_ready, coordinator};
 use super::harness::{eventually, soon};
@@ -31,17 +35,38 @@ pub(super) async fn start_secured(fake: &Fake) -> Node {
 
 /// Allows clients that have not authenticated to do something. Returns once the broker knows that.
 pub(super) async fn allow(fake: &Fake, node: &Node, operation: Operation, resource_type: ResourceType, name: &str) {
+    allow_user(fake, node, Principal::anonymous(), (operation, resource_type, name)).await;
+}
+
+/// Allows a user to do something. Returns once the broker knows that.
+pub(super) async fn allow_user(
+    fake: &Fake,
+    node: &Node,
+    principal: Principal,
+    (operation, resource_type, name): (Operation, ResourceType, &str),
+) {
     let acl = Acl {
         resource_type,
         name: name.to_owned(),
         pattern_type: PatternType::Literal,
-        principal: Principal::anonymous(),
+        principal,
         host: "*".to_owned(),
         operation,
         permission: Permission::Allow,
     };
     fake.run(&AdminCommand::CreateAcls { acls: vec![acl.clone()] }).unwrap();
     eventually(|| node.handle.api().partitions.image().access.acls.contains(&acl)).await;
+}
+
+pub(super) fn identity(user: &str) -> ClientIdentity {
+    ClientIdentity { principal: Principal::user(user), address: None }
+}
+
+/// Returns a request that the gateway sends for `user`.
+pub(super) fn on_behalf_of<T>(user: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().as_mut().insert(relay::HEADER, relay::encode(Relay::Gateway, &identity(user)));
+    request
 }
 
 /// Joins group "g" with a subscription.
@@ -115,17 +140,63 @@ async fn a_node_that_is_a_member_for_a_client_has_the_permissions_of_that_client
     let as_node = || CoordinatorClient::new(node.channel_of_node());
     let find = || v1::FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: "g".into() };
     ask_until_ready(|| async { as_node().find_coordinator(find()).await }).await.unwrap();
-    let join = |principal: &str| {
-        let request = v1::GroupHeartbeatRequest { principal: principal.to_owned(), ..joining(&["t"], "") };
-        async move { ask_until_ready(|| async { as_node().group_heartbeat(request.clone()).await }).await }
+    let join = async |channel: Channel, user| {
+        let call = || async {
+            CoordinatorClient::new(channel.clone()).group_heartbeat(on_behalf_of(user, joining(&["t"], ""))).await
+        };
+        ask_until_ready(call).await.map(drop).map_err(|error| error.error_code())
     };
-    assert_eq!(join("User:alice").await.unwrap_err().error_code(), ErrorCode::GroupNotAuthorized);
-    join("User:admin").await.unwrap();
-    join("").await.unwrap();
+    assert_eq!(join(node.channel_of_node(), "alice").await, Err(ErrorCode::GroupNotAuthorized));
+    assert_eq!(join(node.channel_of_node(), "admin").await, Ok(()));
+    assert_eq!(join(node.channel(), "admin").await, Err(ErrorCode::GroupNotAuthorized), "a client can't claim a user");
+    node.stop().await;
+}
 
-    // A client can't say that it is somebody else.
-    let request = v1::GroupHeartbeatRequest { principal: "User:admin".to_owned(), ..joining(&["t"], "") };
-    assert_eq!(beat(&node, &request).await.unwrap_err().error_code(), ErrorCode::GroupNotAuthorized);
+#[tokio::test]
+async fn a_publisher_needs_only_write_and_leaves_ids_for_other_users() {
+    let fake = Fake::start(1).await;
+    let configure = |config: &mut highwater_broker::BrokerConfig| {
+        config.settings.internal_topics_replication_factor = 1;
+        config.settings.transaction_topic_partitions = 1;
+        config.limits.transactional_ids_per_coordinator_max = 4;
+        config.security.super_users = vec![Principal::user("admin")];
+    };
+    let node = start_with_config(&fake, 1, SimDisk::new(1), configure).await;
+    fake.create_topic("t", &[1], &[]);
+    allow(&fake, &node, Operation::Write, ResourceType::Topic, "t").await;
+    let publish = async |publisher_id: &str| {
+        let (publisher_id, records) = (publisher_id.to_owned(), vec![v1::PublishRecord::default()]);
+        let request =
+            v1::PublishRequest { topic: "t".into(), publisher_id, sequence: 1, records, ..Default::default() };
+        soon(RecordsClient::new(node.channel()).publish(request)).await
+    };
+    for id in ["a", "b", "c"] {
+        publish(id).await.unwrap();
+    }
+    let rejected = publish("d").await.unwrap_err();
+    assert!(rejected.message().contains("share of limits.transactional_ids_per_coordinator_max"), "{rejected}");
+
+    let admin = Caller::local().acting_for(identity("admin"));
+    let transactional_id = highwater_types::TransactionalId::new("other").unwrap();
+    let init = InitTransactionalProducer { transactional_id, timeout_ms: 1000, current: None };
+    soon(node.handle.api().coordinator.init_transactional_producer(&admin, init)).await.unwrap();
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_thin_client_is_not_told_the_name_of_a_similar_topic_that_it_may_not_see() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake).await;
+    fake.create_topic("salaries", &[1], &[]);
+    allow(&fake, &node, Operation::Read, ResourceType::Topic, "salarys").await;
+    let read = async || {
+        let request = v1::ReadRequest { topic: "salarys".into(), ..Default::default() };
+        soon(RecordsClient::new(node.channel()).read(request)).await.unwrap_err().message().to_owned()
+    };
+    let message = read().await;
+    assert!(message.contains("no topic") && !message.contains("salaries"), "{message}");
+    allow(&fake, &node, Operation::Describe, ResourceType::Topic, "salaries").await;
+    assert!(read().await.contains("did you mean \"salaries\""));
     node.stop().await;
 }
 

@@ -31,6 +31,22 @@ fn is_evicted(slot: &mut AdmittedConnection) -> bool {
 }
 
 #[test]
+fn a_user_at_many_addresses_leaves_connections_for_other_users() {
+    let limiter = limiter(64, 64);
+    let connect = |user: &str, number| {
+        let admitted = limiter.admit(host(number), DEFAULT_LISTENER).unwrap();
+        let (slot, user_slot) = (Arc::downgrade(&admitted.slot), Arc::downgrade(&admitted.user));
+        let info = ConnectionInfo { slot, user: user_slot, ..ConnectionInfo::by(DEFAULT_LISTENER) };
+        info.note_user(&Principal::user(user)).map(|()| admitted)
+    };
+    let mut greedy: Vec<_> = (0..48).map_while(|number| connect("greedy", number).ok()).collect();
+    assert_eq!(greedy.len(), 36);
+    greedy.pop();
+    greedy.push(connect("greedy", 1).unwrap());
+    assert!(connect("other", 1).is_ok());
+}
+
+#[test]
 fn clients_can_t_take_the_connections_reserved_for_nodes() {
     let limiter = limiter(64, 64);
     let _clients: Vec<_> = (0..48).map(|_| admit_client(&limiter, host(1)).unwrap()).collect();

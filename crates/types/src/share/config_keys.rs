@@ -10,7 +10,13 @@ use crate::{ConfigType, DescribedConfig, IsolationLevel, TopicName};
 
 /// The group config that names the topic for dead letters.
 pub const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
-const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
+/// The group config that makes dead letters copies of their originals.
+pub const COPY_RECORD_KEY: &str = "errors.deadletterqueue.copy.record.enable";
+/// Stored among a group's configs: the client that has set its dead-letter topic, whose permissions and quota apply to
+/// dead letters. Absent if a node has set it, or an anonymous client without access control.
+pub const DEAD_LETTER_OWNER_KEY: &str = "highwater.dead.letter.owner";
+/// Stored among a group's configs: the mirror that has copied them, until a client changes one of them.
+pub const COPIED_BY_KEY: &str = "highwater.copied.by";
 const START: &str = "share.auto.offset.reset";
 const DELIVERY_COUNT_LIMIT: &str = "share.delivery.count.limit";
 const HEARTBEAT_INTERVAL: &str = "share.heartbeat.interval.ms";
@@ -64,7 +70,7 @@ macro_rules! group_config_keys {
 }
 
 group_config_keys! {
-    COPY_RECORD, Boolean, "false", "true or false",
+    COPY_RECORD_KEY, Boolean, "false", "true or false",
         "whether a dead letter has the key, value and headers of its record, or only a reference to it";
     DEAD_LETTER_TOPIC_KEY, String, "", "the name of a topic that begins with \"dlq.\"",
         "dead-letter topic for records that are rejected or reach the delivery limit; without one, they are skipped";
@@ -112,6 +118,11 @@ pub enum GroupConfigError {
 
 fn known_keys() -> String {
     GROUP_CONFIG_KEYS.iter().map(|info| info.key).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns whether `key` says who has set a group's configs. Clients can't see, set or unset such a key.
+pub fn is_origin_key(key: &str) -> bool {
+    matches!(key, DEAD_LETTER_OWNER_KEY | COPIED_BY_KEY)
 }
 
 /// Returns the table's row for `key`. Fails for all other keys, also for those that only Apache Kafka has.
@@ -174,7 +185,7 @@ impl ShareConfig {
     /// and the default of the longest back-off is raised to the first back-off.
     pub fn parse(set: &BTreeMap<String, String>) -> Result<Self, GroupConfigError> {
         let mut config = Self::default();
-        for (key, value) in set {
+        for (key, value) in set.iter().filter(|(key, _)| !is_origin_key(key)) {
             config.set(key, value)?;
         }
         config.adapt_defaults(set);
@@ -248,7 +259,7 @@ impl ShareConfig {
         let number = |min: u32, max: u32| value.parse::<u32>().ok().filter(|number| (min..=max).contains(number));
         let millis = |min: u32, max: u32| number(min, max).map(|ms| Duration::from_millis(ms.into()));
         match (key, value) {
-            (COPY_RECORD, _) => self.copies_dead_letters = value.parse().ok()?,
+            (COPY_RECORD_KEY, _) => self.copies_dead_letters = value.parse().ok()?,
             (DEAD_LETTER_TOPIC_KEY, _) if value.starts_with(dead_letter::TOPIC_PREFIX) => {
                 self.dead_letter_topic = Some(TopicName::new(value).ok()?);
             }
@@ -296,7 +307,7 @@ mod tests {
     #[test]
     fn each_key_sets_its_own_field() {
         let parsed = parse(&[
-            (COPY_RECORD, "true"),
+            (COPY_RECORD_KEY, "true"),
             (DEAD_LETTER_TOPIC_KEY, "dlq.billing"),
             (START, "by_duration:PT1H"),
             (DELIVERY_COUNT_LIMIT, "8"),

@@ -287,7 +287,7 @@ async fn a_request_that_was_verified_before_its_transaction_ended_is_not_written
     let set = |guard| {
         let runtime = Arc::clone(&test.runtime);
         let request = Request::SetInTransaction(of, "a".into(), "1".into());
-        tokio::spawn(async move { runtime.call_guarded(P, request, guard).await })
+        tokio::spawn(async move { runtime.call_guarded(P, request, None, guard).await })
     };
     // The transaction was open when its coordinator was asked. The producer keeps its epoch for the next transaction,
     // so the epoch does not show that this request is late.

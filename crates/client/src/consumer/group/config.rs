@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use highwater_proto::v1;
-use highwater_security::ClientIdentity;
 
 use crate::InvalidSetting;
 use crate::consumer::{ConsumerConfig, OffsetReset};
@@ -114,9 +113,6 @@ pub struct GroupConfig {
     pub max_poll_interval: Duration,
     /// A name for the application, which `highwater group describe` shows.
     pub client_id: String,
-    /// The client for which this is a member. Only nodes of the cluster can be members for others: in the group, the
-    /// permissions of that client count then. Brokers ignore this value if anybody else sends it.
-    pub on_behalf_of: Option<ClientIdentity>,
     /// The id of an earlier member of this application, which must have stopped processing records. It is removed from
     /// the group before this one joins, so its partitions need not wait for its session timeout.
     pub replaces_member: Option<String>,
@@ -133,7 +129,6 @@ setters!(GroupConfig {
     assignor: Assignor,
     max_poll_interval: Duration,
     client_id: String,
-    on_behalf_of: Option<ClientIdentity>,
     replaces_member: Option<String>,
     consumer: ConsumerConfig,
 });
@@ -151,7 +146,6 @@ impl GroupConfig {
             assignor: Assignor::Group,
             max_poll_interval: Duration::from_secs(300),
             client_id: String::new(),
-            on_behalf_of: None,
             replaces_member: None,
             consumer: ConsumerConfig::default(),
         }

@@ -30,7 +30,6 @@ use std::time::Duration;
 
 use crate::deadline::deadline_after;
 use highwater_proto::{topic_id_bytes, v1};
-use highwater_security::ClientIdentity;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{ErrorCode, MemberEpoch, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
@@ -47,8 +46,6 @@ pub(crate) struct Identity {
     pub rack: Option<String>,
     pub assignor: String,
     pub client: String,
-    /// See [`GroupConfig::on_behalf_of`](crate::GroupConfig::on_behalf_of).
-    pub on_behalf_of: Option<ClientIdentity>,
     /// See [`GroupConfig::replaces_member`](crate::GroupConfig::replaces_member). `None` once that member is removed.
     pub replaces_member: Option<String>,
     pub max_poll_interval: Duration,
@@ -338,8 +335,6 @@ impl Membership {
         let identity = &self.identity;
         let stated = |text: &str| if all { text.to_owned() } else { String::new() };
         let owned = (all || self.reported.as_ref() != Some(&self.owned)).then(|| to_wire(&self.owned));
-        let client = identity.on_behalf_of.as_ref();
-        let address = client.and_then(|client| client.address);
         let request = v1::GroupHeartbeatRequest {
             group_id: identity.group.clone(),
             member_id: identity.member.clone(),
@@ -355,10 +350,7 @@ impl Membership {
             assignor: stated(&identity.assignor),
             owned,
             client_id: stated(&identity.client),
-            client_host: address.map(|address| address.to_string()).unwrap_or_default(),
             number,
-            // Every heartbeat states this, because each one is checked for itself.
-            principal: client.map(|client| client.principal.to_string()).unwrap_or_default(),
         };
         // If this request fails, `failed` sets these fields again.
         self.send_all_fields = false;

@@ -51,7 +51,6 @@ impl GroupShared {
             rack: config.consumer.rack.clone(),
             assignor: config.assignor.name().to_owned(),
             client: config.client_id.clone(),
-            on_behalf_of: config.on_behalf_of.clone(),
             replaces_member: config.replaces_member.clone(),
             max_poll_interval: config.max_poll_interval,
         };

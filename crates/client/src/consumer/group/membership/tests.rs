@@ -1,7 +1,5 @@
 //! Tests of the state machine of a member.
 
-use highwater_security::Principal;
-
 use super::*;
 
 struct Member {
@@ -24,7 +22,6 @@ impl Member {
             rack: Some("r".into()),
             assignor: "range".into(),
             client: "c".into(),
-            on_behalf_of: None,
             replaces_member: None,
             max_poll_interval: POLLS,
         };
@@ -92,19 +89,6 @@ fn the_first_heartbeat_has_all_fields_and_later_ones_only_the_changes() {
     member.respond(1, None);
     member.now += Duration::from_secs(3);
     assert_eq!(stated(&member.sends()), None);
-}
-
-#[test]
-fn every_heartbeat_of_a_member_for_another_client_names_that_client() {
-    let mut member = Member::new();
-    let address = "10.0.0.1".parse().ok();
-    member.membership.identity.on_behalf_of = Some(ClientIdentity { principal: Principal::user("alice"), address });
-    for _ in 0..3 {
-        let sent = member.sends();
-        assert_eq!((&*sent.principal, &*sent.client_host), ("User:alice", "10.0.0.1"));
-        member.respond(1, Some(&[]));
-        member.now += Duration::from_secs(3);
-    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests of the Queues service, with complete brokers. `tests/processes/permissions` has the ACLs of each call.
 
+mod dead_letters;
+
 use std::collections::HashMap;
 
 use highwater_metadata::{AdminCommand, QuotaChange};
@@ -17,7 +19,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::access::{allow, start_secured};
+use super::access::{allow, on_behalf_of, start_secured};
 use super::coordinator::{ask_until_ready, coordinator};
 use super::harness::{batch, error_code, eventually, soon};
 use super::whole::{Node, start_alone};
@@ -290,12 +292,28 @@ async fn an_open_session_loses_its_permissions_with_their_acls() {
     assert_eq!(session.rejected(3).await, ErrorCode::GroupNotAuthorized);
 
     // A node that is a member for a thin client has the permissions of that client.
-    let join = async |principal: &str| {
-        let request = v1::GroupHeartbeatRequest { principal: principal.to_owned(), ..joining() };
+    let join = async |user: &str| {
+        let request = on_behalf_of(user, joining());
         let joined = soon(QueuesClient::new(fixture.node.channel_of_node()).share_heartbeat(request)).await;
         joined.map(drop).map_err(|status| error_from_status(&status).error_code())
     };
-    assert_eq!((join("User:alice").await, join("User:admin").await), (Err(ErrorCode::GroupNotAuthorized), Ok(())));
+    assert_eq!((join("alice").await, join("admin").await), (Err(ErrorCode::GroupNotAuthorized), Ok(())));
+}
+
+#[tokio::test]
+async fn a_user_that_opens_all_sessions_that_it_can_leaves_some_for_others() {
+    let fake = Fake::start(1).await;
+    let limit = |config: &mut highwater_broker::BrokerConfig| config.limits.share_sessions_max = 8;
+    let node = super::whole::start_with_config(&fake, 1, SimDisk::new(1), limit).await;
+    eventually(|| !node.handle.api().image().brokers.is_empty()).await;
+    let open_all = |user: &str| {
+        let caller = highwater_broker::requests::Caller::local().acting_for(super::access::identity(user));
+        let member = |number| highwater_types::MemberId::new(&format!("{user}-{number}")).unwrap();
+        let open =
+            |number| node.handle.api().shares.open_session(&caller, GroupId::new(GROUP).unwrap(), member(number), 0);
+        (0..8).map_while(|number| open(number).ok()).collect::<Vec<_>>()
+    };
+    assert_eq!([open_all("alice"), open_all("bob")].map(|sessions| sessions.len()), [6, 2]);
 }
 
 fn joining() -> v1::GroupHeartbeatRequest {
