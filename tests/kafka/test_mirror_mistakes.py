@@ -163,6 +163,37 @@ def test_a_group_in_use_on_both_clusters_is_reported_and_can_follow_again(source
     until_offset(cluster, group, topic, 6)
 
 
+def test_one_commit_at_the_source_after_a_trial_is_reported_also_after_a_restart(source, cluster, mirror, topic):
+    group = mirror.named("billing")
+    committed(source, group, topic, 3)
+    until_offset(cluster, group, topic, 3)
+    committed(cluster, group, topic, 9)
+    cluster.end()
+    committed(source, group, topic, 5)
+    cluster.start()
+    mirror.until_listed("group", group, "is reported", lambda it: "still in use at the source" in (it["reason"] or ""))
+    assert mirror.attempt("verify").returncode == 4
+    source.command("group", "delete", group, "--yes")
+    mirror.run("verify")
+
+
+def test_a_later_topic_with_the_name_of_a_deleted_one_is_reported(source, cluster, mirror, topic):
+    cluster.command("topic", "delete", topic, "--yes")
+    source.command("topic", "delete", topic, "--yes")
+    write(source, create_topic(source, topic), range(4))
+    mirror.until_source_problem("an earlier one was deleted here")
+    mirror.run("restart", topic, "--yes")
+    mirror.until_copied(topic, 4)
+
+
+def test_a_fail_over_asks_a_running_source_for_new_partitions(source, mirror, topic):
+    mirror.run("status", "--wait")
+    source.command("topic", "alter", topic, "--partitions", 2, "--yes")
+    write(source, topic, [10], partition=1)
+    failed_over = mirror.attempt("fail-over")
+    assert failed_over.returncode != 0 or copied_to(mirror.topic(topic)) == [10, 1]
+
+
 def test_offsets_of_a_recreated_topic_are_not_copied(source, cluster, mirror, topic):
     group, witness = mirror.named("billing"), mirror.named("witness")
     other = create_topic(source, mirror.named("payments"))

@@ -78,6 +78,9 @@ pub struct Mirror {
     pub is_failed_over: bool,
     /// The mirror's topics that an operator has deleted. They are not created again.
     pub excluded: BTreeSet<TopicName>,
+    /// The ids that the `excluded` topics had at the source. They tell a later topic of the same name from these.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub excluded_ids: BTreeMap<TopicName, TopicId>,
     /// Fences late copies of configs. A broker notes this epoch before it reads configs at the source, and its update
     /// is rejected if the epoch has been raised since.
     #[serde(default, skip_serializing_if = "is_default")]

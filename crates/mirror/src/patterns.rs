@@ -33,6 +33,12 @@ pub(crate) fn or_all(pattern: String) -> String {
     if pattern.is_empty() { ".*".to_owned() } else { pattern }
 }
 
+/// Returns whether Kafka Streams may keep the state of the application `group` in a topic.
+pub(crate) fn is_streams_topic_of(group: &GroupId, topic: &str) -> bool {
+    let rest = topic.strip_prefix(group.as_str()).filter(|rest| rest.starts_with('-'));
+    rest.is_some_and(|rest| STREAMS_SUFFIXES.iter().any(|suffix| rest.ends_with(suffix)))
+}
+
 impl Patterns {
     pub fn new(mirror: &Mirror) -> Result<Self, RequestError> {
         let parse = |what: &str, pattern: &str| {
@@ -62,7 +68,8 @@ impl Patterns {
     }
 
     pub fn has_group(&self, group: &str) -> bool {
-        self.groups.matches(group)
+        // A dot matches no line break, and a group's id can have one.
+        self.groups.matches(group) || self.groups.matches(&group.replace('\n', " "))
     }
 
     fn is_excluded(&self, name: &str) -> bool {
@@ -95,7 +102,7 @@ impl Unmatched {
         let reads: Vec<String> = read.iter().filter(|name| is_moving(name)).map(|name| String::clone(name)).collect();
         let prefix = format!("{group}-");
         let prefixed = self.0.range(prefix.clone()..).take_while(|name| name.starts_with(&prefix));
-        let state = prefixed.filter(|name| STREAMS_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)));
+        let state = prefixed.filter(|name| is_streams_topic_of(group, name));
         let left_out: BTreeSet<&String> = read.into_iter().filter(|name| self.0.contains(*name)).chain(state).collect();
         let left_out: Vec<String> = left_out.into_iter().map(|name| quoted(name)).collect();
         (!reads.is_empty() && !left_out.is_empty()).then(|| Omission::Topics {

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use futures::future::join_all;
 use highwater_metadata::Writer;
 use highwater_types::{Offset, TopicPartition};
+use kafka_protocol::ResponseError;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::copy::Progress;
 use crate::service::RunningMirror;
-use crate::source::{Boundary, SourceError, SourcePartition};
+use crate::source::{Boundary, SourceError, SourcePartition, source_topic};
 
 struct Watched {
     tp: TopicPartition,
@@ -31,7 +32,7 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
     }
 }
 
-/// Asks once. Fails if the source sends no metadata.
+/// Asks once. Fails if the source sends no metadata, or hides one of the topics.
 pub(crate) async fn refresh(mirror: &RunningMirror) -> Result<(), SourceError> {
     let image = mirror.image();
     let partitions = &mirror.broker.api.partitions;
@@ -67,7 +68,9 @@ pub(crate) async fn refresh(mirror: &RunningMirror) -> Result<(), SourceError> {
     let starts = mirror.source.offsets(&at_source, Boundary::LogStart).await;
     let starts = copied.iter().zip(starts).filter_map(|(watched, start)| Some((watched, start.ok()?)));
     join_all(starts.map(|(watched, start)| follow_log_start(mirror, watched, start))).await;
-    Ok(())
+    let is_hidden =
+        |name: &&String| matches!(metadata.topics.get(*name), Some(Err(ResponseError::TopicAuthorizationFailed)));
+    names.iter().find(is_hidden).map_or(Ok(()), |name| source_topic(&metadata, name).map(drop))
 }
 
 /// Deletes the records that the source has deleted, as far as they are committed here.

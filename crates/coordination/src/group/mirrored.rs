@@ -27,6 +27,9 @@ pub struct MirrorMark {
     pub term: LeaderEpoch,
     /// False: the offset is a copy, which the next copy replaces.
     pub has_moved: bool,
+    /// The last offset that was copied before the move. Another one at the source shows that the group is in use there too.
+    /// `None`: the partition has not moved, or no offset was copied.
+    pub last_copy: Option<Offset>,
 }
 
 /// A topic whose offsets are copied.
@@ -135,7 +138,10 @@ impl GroupShard {
         offsets.retain(|copied| target.takes(copied) && !entry.is_pending(&copied.tp()));
         offsets.iter().try_for_each(|copied| self.check_partition(copied.tp()))?;
         let has_moved = !moves_in.is_empty();
-        let mark = |copied: &CopiedOffset| (copied.tp(), Some(MirrorMark { term: copied.topic.term, has_moved }));
+        let mark = |copied: &CopiedOffset| {
+            let last_copy = has_moved.then_some(copied.offset);
+            (copied.tp(), Some(MirrorMark { term: copied.topic.term, has_moved, last_copy }))
+        };
         let mut marks: BTreeMap<_, _> = offsets.iter().map(mark).collect();
         deleted.retain(|tp| target.marks.get(tp).is_some_and(|mark| !mark.has_moved) && !target.has_members);
         for topic in moves_in {
@@ -144,7 +150,8 @@ impl GroupShard {
                 if is_copy && complete.contains(&topic.id) && !at_source.contains(&tp) {
                     deleted.insert(tp);
                 } else if target.has_moved(topic, tp) != Some(true) {
-                    marks.insert(tp, Some(MirrorMark { term: topic.term, has_moved }));
+                    let last_copy = target.offsets.get(&tp).copied().filter(|_| is_copy);
+                    marks.entry(tp).or_insert(Some(MirrorMark { term: topic.term, has_moved, last_copy }));
                 }
             }
         }
@@ -212,7 +219,11 @@ impl GroupShard {
         let Some(entry) = self.groups.get(id).filter(|entry| !entry.mirror_marks.is_empty()) else { return Vec::new() };
         let copied =
             partitions.filter_map(|tp| Some((tp, *entry.mirror_marks.get(&tp).filter(|mark| !mark.has_moved)?)));
-        copied.map(|(tp, mark)| record::mirror_mark(id, tp, Some(MirrorMark { has_moved: true, ..mark }))).collect()
+        let moved = |(tp, mark)| {
+            let last_copy = entry.offsets.get(&tp).map(|committed| committed.offset);
+            record::mirror_mark(id, tp, Some(MirrorMark { has_moved: true, last_copy, ..mark }))
+        };
+        copied.map(moved).collect()
     }
 }
 

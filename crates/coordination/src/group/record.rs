@@ -186,6 +186,8 @@ struct MirrorMarkValue {
     term: i32,
     #[prost(bool, tag = "3")]
     has_moved: bool,
+    #[prost(sint64, optional, tag = "4")]
+    last_copy: Option<i64>,
 }
 
 /// The change that one record makes to a group.
@@ -267,7 +269,12 @@ pub(super) fn share_state(id: &GroupId, tp: TopicPartition, number: u32, value: 
 /// Returns the record of a mirror's mark on a partition. `None` is a tombstone.
 pub(super) fn mirror_mark(id: &GroupId, tp: TopicPartition, mark: Option<MirrorMark>) -> CoordinatorRecord {
     let partition = Some(encode_partition(&tp, 0));
-    let value = mark.map(|mark| MirrorMarkValue { version: VERSION, term: mark.term.get(), has_moved: mark.has_moved });
+    let value = mark.map(|mark| MirrorMarkValue {
+        version: VERSION,
+        term: mark.term.get(),
+        has_moved: mark.has_moved,
+        last_copy: mark.last_copy.map(Offset::get),
+    });
     record(&Key { partition, ..key(Kind::MirrorMark, id) }, value.map(|value| value.encode_to_vec()))
 }
 
@@ -426,7 +433,11 @@ pub(super) fn parse(
             let tp = parse_partition(&key.partition.ok_or("the key of a mirror's mark has no partition")?)?;
             let value =
                 found.value.as_deref().map(MirrorMarkValue::decode).transpose().map_err(|error| text(&error))?;
-            let mark = value.map(|value| MirrorMark { term: LeaderEpoch::new(value.term), has_moved: value.has_moved });
+            let mark = value.map(|value| MirrorMark {
+                term: LeaderEpoch::new(value.term),
+                has_moved: value.has_moved,
+                last_copy: value.last_copy.map(Offset::new),
+            });
             Change::MirrorMark(tp, mark)
         }
         Kind::ShareState => {

@@ -88,7 +88,8 @@ fn of_omission(mirror: &str, omission: &Omission) -> MirrorLoss {
             reads.clone(),
             format!(
                 "group {group} also uses {}, which the mirror leaves out, so its application may lose state: widen \
-                 --topics, or name them in --exclude (`highwater mirror alter {mirror}` changes both)",
+                 --topics, or name them in --exclude (`highwater mirror alter {mirror}` changes both); \
+                 `highwater mirror restart` copies those that were deleted here",
                 some_of("topic", left_out)
             ),
         ),

@@ -160,6 +160,7 @@ pub(super) fn exclude_deleted(image: &ClusterImage, topic: &TopicState) -> Resul
     Ok(mirror.map(|(name, mirror)| {
         let mut mirror = Mirror::clone(mirror);
         mirror.excluded.insert(topic.name.clone());
+        mirror.excluded_ids.insert(topic.name.clone(), state.source_id);
         Record::MirrorChanged { name: name.clone(), mirror: Some(mirror) }
     }))
 }
@@ -436,7 +437,10 @@ impl MirrorDecision<'_> {
             source.configs.get_or_insert_default().extend(own);
             self.delete_topic(name)?;
         }
-        self.change_mirror(|mirror| _ = mirror.excluded.remove(name))?;
+        self.change_mirror(|mirror| {
+            mirror.excluded.remove(name);
+            mirror.excluded_ids.remove(name);
+        })?;
         self.create_topic(&source, at)
     }
 

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::offsets::GroupTopics;
+use crate::patterns::is_streams_topic_of;
 use crate::service::RunningMirror;
 use crate::source::{Boundary, SourceError, SourceOffset, SourcePartition, quoted};
 
@@ -160,8 +161,8 @@ async fn last_offsets(
     Ok((Some(found.is_queue), selected))
 }
 
-/// Fails if the group needs topics that the mirror leaves out. If these were added after the move, running members would
-/// get their partitions before the offsets are copied.
+/// Fails if the group needs topics that the mirror leaves out, or has yet to copy. If these were added after the move, running
+/// members would get their partitions before the offsets are copied.
 async fn check_has_its_topics(
     mirror: &RunningMirror,
     topics: &GroupTopics<'_>,
@@ -180,7 +181,17 @@ async fn check_has_its_topics(
         Some(needed) => Some(needed),
         None => {
             let metadata = mirror.source.metadata(None).await.map_err(|error| Obstacle::Wait(error.message))?;
-            let unmatched = mirror.patterns().unmatched(metadata.topics.keys(), &mirror.broker.api.image());
+            let image = mirror.broker.api.image();
+            let is_incomplete = |name: &&String| match image.topic_by_name(name) {
+                Some(topic) => topic.unpromoted_mirror().is_some_and(|state| !state.has_caught_up),
+                None => mirror.is_to_be_created(&image, name),
+            };
+            // Kafka Streams has no offsets in its changelogs, and would create an empty one here.
+            let mut state = metadata.topics.keys().filter(|name| is_streams_topic_of(group, name));
+            if let Some(name) = state.find(is_incomplete) {
+                return Err(Obstacle::Wait(format!("its state in topic {} is not copied yet", quoted(name))));
+            }
+            let unmatched = mirror.patterns().unmatched(metadata.topics.keys(), &image);
             unmatched.needed_by(group, offsets, |name| topics.is_unpromoted(name))
         }
     };

@@ -7,6 +7,7 @@ mod admission;
 mod offsets;
 mod publishers;
 mod round;
+mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ pub(crate) use self::admission::admit;
 use self::offsets::{Evidence, GroupTopics};
 pub(crate) use self::publishers::forget_publishers;
 use self::round::{Memory, Round, Scope};
+use self::split::{Sides, SplitWatch};
 use crate::service::RunningMirror;
 use crate::source::SourceGroup;
 use crate::verify::Outcome;
@@ -35,8 +37,6 @@ const COPIES_MAX: usize = 16;
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of rounds after the start that come at that interval in any case.
 const EARLY_ROUNDS: u32 = 3;
-/// The time for which a moved group is reported after its last sign of life at the source.
-const SPLIT_REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The state of the groups that this broker coordinates, for reports and for the admission of members.
 #[derive(Default)]
@@ -50,10 +50,7 @@ pub(crate) struct KnownGroups {
 /// A group of the source, as of the last round.
 struct ListedGroup {
     report: MirroredGroup,
-    /// If the group had moved before that round began, its offsets at the source.
-    left_behind: Option<Vec<Offset>>,
-    /// When the group was last in use at the source, although it had moved.
-    split_at: Option<Instant>,
+    watch: SplitWatch,
     omissions: Vec<Omission>,
 }
 
@@ -93,26 +90,19 @@ fn unknown_group(id: &GroupId) -> MirroredGroup {
 }
 
 impl ListedGroup {
-    /// Describes a group after a round. `copied` says whether it has moved.
-    ///
-    /// A group that has moved may go on at the source, for example after somebody has tried a consumer here with its id.
-    fn new(before: Option<Self>, group: &SourceGroup, offsets: Vec<Offset>, copied: Result<bool, String>) -> Self {
-        let has_moved = copied.clone().unwrap_or(before.as_ref().is_some_and(|before| before.report.has_moved));
-        let before = before.filter(|before| has_moved && before.report.has_moved);
-        let is_in_use = |left: &Vec<Offset>| copied.is_ok() && (group.has_members || *left != offsets);
-        let split_at = match &before {
-            Some(before) if before.left_behind.as_ref().is_some_and(is_in_use) => Some(Instant::now()),
-            before => before.as_ref().and_then(|before| before.split_at).filter(|at| at.elapsed() < SPLIT_REPORTED_FOR),
+    /// Describes a group after a round.
+    fn new(before: Option<Self>, group: &SourceGroup, copied: Result<Copied, String>) -> Self {
+        let (has_moved, watch, problem) = match (copied, before) {
+            (Ok(Copied { has_moved, watch, .. }), _) => {
+                let problem = watch.is_split.then(|| split::PROBLEM.to_owned());
+                (has_moved, watch, problem)
+            }
+            (Err(problem), Some(before)) => (before.report.has_moved, before.watch, Some(problem)),
+            (Err(problem), None) => (false, SplitWatch::default(), Some(problem)),
         };
-        let split = split_at.map(|_| {
-            "the group has moved here, and is still in use at the source; to follow the source again, stop its members here, and \
-             delete it here"
-        });
-        let left_behind = before.filter(|_| copied.is_ok()).map(|_| offsets);
-        let problem = copied.err().or(split.map(str::to_owned));
         let report =
             MirroredGroup { has_moved, has_source_members: group.has_members, problem, ..unknown_group(&group.id) };
-        Self { report, left_behind, split_at, omissions: Vec::new() }
+        Self { report, watch, omissions: Vec::new() }
     }
 }
 
@@ -167,9 +157,8 @@ async fn copy_all(mirror: &RunningMirror, scope: Scope) -> bool {
         let names = offsets.iter().flatten().map(|one| topics.topic(one.topic.id).name.to_string());
         let mut names = BTreeSet::from_iter(names);
         names.extend(before.iter().filter(|_| offsets.is_err()).flat_map(|before| before.report.topics.clone()));
-        let offsets = offsets.into_iter().flatten().map(|one| one.offset).collect();
         let rewind = copied.as_ref().ok().and_then(|copied| copied.rewind.clone());
-        let mut after = ListedGroup::new(before, &group, offsets, copied.map(|copied| copied.has_moved));
+        let mut after = ListedGroup::new(before, &group, copied);
         after.omissions = omissions.remove(&group.id).into_iter().chain(rewind).collect();
         after.report.topics = names.into_iter().collect();
         listed.insert(group.id, after);
@@ -188,6 +177,7 @@ struct Copied {
     is_catching_up: bool,
     /// An offset was not copied, because it is below the one that the group had here before the adoption.
     rewind: Option<Omission>,
+    watch: SplitWatch,
 }
 
 async fn copy_group(
@@ -199,6 +189,8 @@ async fn copy_group(
 ) -> Result<Copied, String> {
     let mut offsets = offsets?;
     let target = mirror.broker.target(&group.id).await.map_err(|error| error.message)?;
+    let mut watch = mirror.groups.listed.lock().get(&group.id).map(|listed| listed.watch.clone()).unwrap_or_default();
+    watch.observe(mirror, &Sides { topics, evidence, target: &target }, group, &offsets).await?;
     let at_source: BTreeSet<TopicPartition> = offsets.iter().map(CopiedOffset::tp).collect();
     let deleted =
         topics.confirm_deleted(mirror, topics.copies(&target).filter(|tp| !at_source.contains(tp)).collect()).await?;
@@ -226,7 +218,7 @@ async fn copy_group(
             )
             .await?;
     }
-    Ok(Copied { has_moved, is_catching_up, rewind })
+    Ok(Copied { has_moved, is_catching_up, rewind, watch })
 }
 
 /// Compares the offsets of the groups that this broker coordinates with the source's. Leaves out the groups that have
@@ -251,7 +243,8 @@ async fn compare_offsets(mirror: &RunningMirror) -> Result<Outcome, RequestError
     let Round { groups, evidence, problems, .. } = Round::read(mirror, &topics, &mut memory, Scope::Routine).await;
     drop(memory);
     problems.into_iter().next().map_or(Ok(()), |problem| Err(RequestError::invalid(problem)))?;
-    let split = mirror.groups.report().into_iter().find(|group| group.has_moved && group.problem.is_some());
+    let is_split = |one: &&ListedGroup| one.watch.is_split || (one.report.has_moved && one.report.problem.is_some());
+    let split = mirror.groups.listed.lock().values().find(is_split).map(|one| one.report.clone());
     let difference = split.map(|group| format!("group {}: {}", group.group, group.problem.unwrap_or_default()));
     let mut outcome = Outcome { difference, ..Outcome::default() };
     let Some(evidence) = evidence else { return Ok(outcome) };

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_kafka_client::Metadata;
-use highwater_metadata::{ClusterImage, MirrorUpdate, SourceTopic, TopicMirror, TopicState};
+use highwater_metadata::{ClusterImage, MirrorState, MirrorUpdate, SourceTopic, TopicMirror, TopicState};
 use highwater_types::{MetadataVersion, Outcome, TimestampMs, TopicId};
 use kafka_protocol::ResponseError;
 use tokio::time::sleep;
@@ -93,20 +93,31 @@ fn to_follow<'a>(mirror: &RunningMirror, image: &ClusterImage, metadata: &'a Met
 /// Describes the source's topics that match, and whose records will never get here.
 pub(crate) fn conflicts(mirror: &RunningMirror, image: &ClusterImage, metadata: &Metadata) -> Vec<String> {
     let conflict = |name: &str| {
-        let topic = image.topic_by_name(name)?;
-        let Some(state) = topic.in_mirror(&mirror.name) else {
-            let problem = format!("topic {name} is not mirrored, because a topic of that name exists here");
-            return mirror.patterns().has_topic(name).then_some(problem);
-        };
         let found = metadata.topics[name].as_ref().ok();
-        if state.is_promoted() && found.is_some() && how_deleted(metadata, topic).is_some() {
+        let Some(topic) = image.topic_by_name(name) else {
+            let deleted = *image.mirrors.get(&mirror.name)?.excluded_ids.get(name)?;
+            let id = TopicId::from_bytes(found?.id.into_bytes());
+            return (id != deleted && !id.is_nil() && !deleted.is_nil()).then(|| {
+                format!(
+                    "topic {name} is new at the source, and is not mirrored because an earlier one was deleted here: \
+                     run `highwater mirror restart {} {name}`, or add it to --exclude",
+                    mirror.name
+                )
+            });
+        };
+        let Some(state) = topic.in_mirror(&mirror.name) else {
+            return Some(format!("topic {name} is not mirrored, because a topic of that name exists here"));
+        };
+        // A fail-over of one topic gives up on what the source has under its name.
+        let is_cut_over = matches!(state.state, MirrorState::Promoted { is_fail_over: false, .. });
+        if is_cut_over && found.is_some() && how_deleted(metadata, topic).is_some() {
             return Some(format!("topic {name} was created again at the source after its promotion"));
         }
         let has_grown = found.is_some_and(|found| found.partitions.len() > topic.partitions.len());
         (state.is_promoted() && has_grown)
             .then(|| format!("topic {name} has got partitions at the source after its promotion"))
     };
-    metadata.topics.keys().map(String::as_str).filter_map(conflict).collect()
+    mirror.patterns().topics(metadata).into_iter().filter_map(conflict).collect()
 }
 
 /// Describes the source's topics that match, and that the manager has yet to create or to stop. `metadata` has all topics.
@@ -116,6 +127,18 @@ pub(crate) fn pending_changes(mirror: &RunningMirror, image: &ClusterImage, meta
     let gone =
         image.mirror_topics(&mirror.name).filter(|(topic, state)| state.is_copied() && is_missing(metadata, topic));
     new.chain(gone.map(|(topic, _)| format!("the source does not show the same topic {} any more", topic.name)))
+        .collect()
+}
+
+/// Describes the topics that have got partitions at the source, which the manager has yet to add.
+pub(crate) fn pending_partitions(mirror: &RunningMirror, image: &ClusterImage, metadata: &Metadata) -> Vec<String> {
+    let has_grown = |topic: &TopicState| {
+        let found = metadata.topics.get(topic.name.as_str()).and_then(|found| found.as_ref().ok());
+        found.is_some_and(|found| found.partitions.len() > topic.partitions.len())
+    };
+    let grown = image.mirror_topics(&mirror.name).filter(|(topic, state)| state.is_copied() && has_grown(topic));
+    grown
+        .map(|(topic, _)| format!("topic {} has new partitions at the source, which are not mirrored yet", topic.name))
         .collect()
 }
 

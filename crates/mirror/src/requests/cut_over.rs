@@ -7,7 +7,7 @@ use highwater_broker::requests::Caller;
 use highwater_metadata::{ClusterImage, MirrorCommand, MirrorState, TopicMirror, TopicState, fence_acl};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::{ErrorCode, RequestError, TopicId, units};
-use highwater_views::{MirrorStatus, MirrorStep};
+use highwater_views::{MirrorStatus, MirrorStep, MirrorTopicState};
 
 use super::{applies_to, check_accepted, find_topics};
 use crate::service::{MirrorService, RunningMirror};
@@ -131,6 +131,12 @@ async fn check_progress(
     for topic in status.topics.iter().filter(|status| topics.iter().any(|topic| topic.name.as_str() == status.topic)) {
         let name = &topic.topic;
         let problem = topic.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default();
+        if topic.state == MirrorTopicState::Stopped {
+            return Err(RequestError::invalid(format!(
+                "topic {name} is stopped{problem}, so it may lack records of the source; restart it, fail it over, or \
+                 delete it here"
+            )));
+        }
         if let Some(behind) = topic.behind().filter(|behind| *behind > BEHIND_MAX) {
             let behind = units::format_duration(behind);
             return Err(RequestError::invalid(format!(

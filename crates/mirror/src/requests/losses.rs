@@ -11,7 +11,7 @@ use highwater_types::RequestError;
 use highwater_views::{MirrorLoss, MirrorStatus};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::manager::{conflicts, pending_changes};
+use crate::manager::{conflicts, pending_changes, pending_partitions};
 use crate::nodes::{NodeCall, missing_report};
 use crate::service::RunningMirror;
 use crate::source::SourceError;
@@ -56,7 +56,9 @@ impl RunningMirror {
         let (mut reports, metadata) = tokio::join!(all, self.source.metadata(None));
         let image = self.broker.api.image();
         let problems = match metadata {
-            Ok(metadata) => [pending_changes(self, &image, &metadata), conflicts(self, &image, &metadata)].concat(),
+            Ok(metadata) => {
+                [pending_changes, pending_partitions, conflicts].map(|list| list(self, &image, &metadata)).concat()
+            }
             Err(error) => vec![error.message],
         };
         reports.push((self.broker.api.partitions.me(), MirrorReport { problems, ..MirrorReport::default() }));

@@ -7,6 +7,7 @@ mod losses;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_broker::requests::Caller;
 use highwater_diagnostics::mirror_status;
@@ -14,6 +15,7 @@ use highwater_metadata::{AdminCommand, ClusterImage, Mirror, MirrorCommand, Sour
 use highwater_security::{Acl, AclFilter, Operation, PatternFilter, PatternType, Permission, ResourceType};
 use highwater_types::{ErrorCode, PartitionId, RequestError, TopicPartition};
 use highwater_views::{MirrorLoss, MirrorStatus, MirrorStep, MirrorVerification};
+use tokio::time::timeout;
 
 pub(crate) use self::adopt::check_adoption;
 pub use self::create::NewMirror;
@@ -24,6 +26,9 @@ use crate::patterns::{Patterns, or_all};
 use crate::service::{MirrorService, RunningMirror};
 use crate::source::source_topic;
 use crate::verify::Outcome;
+
+/// The longest time for which a fail-over waits for current facts about the source.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns whether an ACL applies to the resource with this name.
 fn applies_to(acl: &Acl, resource_type: ResourceType, name: &str) -> bool {
@@ -107,7 +112,7 @@ impl MirrorService {
         exclude: Option<String>,
         groups: Option<String>,
     ) -> Result<(), RequestError> {
-        self.authorized(caller, Operation::Alter, name).await?;
+        let mirror = self.authorized(caller, Operation::Alter, name).await?;
         let (topics, groups) = (topics.map(or_all), groups.map(or_all));
         let text = |pattern: &Option<String>| pattern.clone().unwrap_or_default();
         let given = Mirror {
@@ -117,7 +122,12 @@ impl MirrorService {
             ..Mirror::default()
         };
         Patterns::new(&given)?;
-        self.execute(caller, name, MirrorCommand::SetPatterns { topics, exclude, groups }).await
+        self.execute(caller, name, MirrorCommand::SetPatterns { topics, exclude, groups }).await?;
+        // The status then lists the added topics. If the source is away, it says that instead.
+        if mirror.source.problem().is_none() {
+            let _ = timeout(2 * self.broker.refresh_interval(), mirror.wait_for_manager()).await;
+        }
+        Ok(())
     }
 
     /// Limits the bytes that each broker fetches from the source in a second. `None` removes the limit.
@@ -131,7 +141,7 @@ impl MirrorService {
         self.execute(caller, name, MirrorCommand::SetRate { bytes_per_second_max }).await
     }
 
-    /// Promotes topics as they are, without a call to the source. Without `topics`, promotes all, and admits the members of
+    /// Promotes topics as they are, and needs no source for that. Without `topics`, promotes all, and admits the members of
     /// all groups. Returns the status just before, which says what was not copied.
     ///
     /// Fails if that status has a loss, unless `accepts_loss` is set.
@@ -144,7 +154,11 @@ impl MirrorService {
     ) -> Result<MirrorStatus, RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
         let ids = find_topics(&self.broker.api.image(), name, topics)?.iter().map(|topic| topic.id).collect();
-        let before = mirror.status().await.unwrap_or_default();
+        let mut before = mirror.status().await.unwrap_or_default();
+        if !accepts_loss && before.losses_of(MirrorStep::FailOver, topics).is_empty() {
+            // The source was there a moment ago, and may have got topics or partitions since the last round.
+            before = timeout(REFRESH_TIMEOUT, Box::pin(mirror.refreshed_status())).await.unwrap_or(before);
+        }
         check_accepted(&before.losses_of(MirrorStep::FailOver, topics), accepts_loss, "--yes")?;
         self.execute(caller, name, MirrorCommand::FailOver { topics: ids }).await.map(|()| before)
     }

@@ -62,6 +62,22 @@ fn m3_copies_follow_the_source_until_the_last_one_also_across_a_new_coordinator(
 }
 
 #[test]
+fn a_moved_partition_keeps_its_last_copy_across_commits_and_a_new_coordinator() {
+    for moves_by_commit in [false, true] {
+        let mut world = World::new();
+        let topic = topic(7, false);
+        world.copy(copy_of(topic, &[if moves_by_commit { 50 } else { 40 }]));
+        if !moves_by_commit {
+            world.copy(last_copy_of(topic, &[50]));
+        }
+        world.commit_here(90);
+        world.commit_here(95);
+        world.load();
+        assert_eq!(world.shard.mirror_target(&group()).marks[&tp(1, 0)].last_copy, Some(Offset::new(50)));
+    }
+}
+
+#[test]
 fn m3_a_commit_of_this_cluster_ends_the_copying_of_its_partitions_only() {
     for has_copy in [false, true] {
         let mut world = World::new();
