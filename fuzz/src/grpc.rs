@@ -23,19 +23,27 @@ pub fn check_stream(input: &[u8]) -> bool {
     let [kind, size, bytes @ ..] = input else { return false };
     let size = usize::from(*size) + 1;
     match kind % 5 {
-        0 => check_messages::<v1::ProduceRequest>(bytes, size),
-        1 => check_messages::<v1::FetchRequest>(bytes, size),
-        2 => check_messages::<v1::ShareRequest>(bytes, size),
-        3 => check_messages::<internal::ReplicaFetchRequest>(bytes, size),
-        _ => check_messages::<internal::ReplicaFetchResponse>(bytes, size),
+        0 => check_messages::<v1::ProduceRequest>(bytes, size, Inbound::of_request),
+        1 => check_messages::<v1::FetchRequest>(bytes, size, Inbound::of_request),
+        2 => check_messages::<v1::ShareRequest>(bytes, size, Inbound::of_request),
+        3 => check_messages::<internal::ReplicaFetchRequest>(bytes, size, Inbound::of_request),
+        _ => check_messages::<internal::ReplicaFetchResponse>(bytes, size, responses),
     }
 }
 
-fn check_messages<T: Message + Default + PartialEq + Debug>(bytes: &[u8], piece_size: usize) -> bool {
+fn responses<T: Message + Default>(body: Body, message_bytes_max: usize) -> Inbound<T> {
+    Inbound::of_response(tonic::codegen::http::Response::new(body), message_bytes_max).expect("the status is OK")
+}
+
+fn check_messages<T: Message + Default + PartialEq + Debug>(
+    bytes: &[u8],
+    piece_size: usize,
+    read: fn(Body, usize) -> Inbound<T>,
+) -> bool {
     let pieces: Vec<Result<_, Infallible>> =
         bytes.chunks(piece_size).map(|piece| Ok(Frame::data(Bytes::copy_from_slice(piece)))).collect();
     let body = Body::new(StreamBody::new(futures::stream::iter(pieces)));
-    let mut inbound = Inbound::<T>::of_request(body, MESSAGE_BYTES_MAX);
+    let mut inbound = read(body, MESSAGE_BYTES_MAX);
     let mut rest = bytes;
     loop {
         // An empty element of two bytes becomes a struct of several hundred, in a list that doubles as it grows.

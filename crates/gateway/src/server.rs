@@ -1,26 +1,18 @@
-//! The service as it is mounted into a server. Most of it is generated code. Publish requests have a decoder of their
-//! own, which limits the memory that they take.
-//!
-//! An empty record takes 2 bytes in a message and about 100 in memory, so a limit in bytes does not limit memory. A
-//! message of 16 MiB can have 8 million records. [`PublishDecoder`] counts records and headers before anything is
-//! allocated for them (T47: counts from the network are never trusted for allocation). The other requests are small,
-//! and a limit in bytes is enough for them.
+//! The service as it is mounted into a server. Most of it is generated code. Publish requests have limits of their own,
+//! on their size and on the number of their records and headers.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use highwater_client::ErrorCode;
-use highwater_proto::{status_from_error, v1};
+use highwater_proto::{RequestCodec, v1};
 use prost::bytes::Buf;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic::codegen::{Body, Service as HttpService, StdError, http};
 use tonic::server::{Grpc, NamedService};
 use tonic::{Request, Status, Streaming};
-use tonic_prost::ProstCodec;
 use tower::service_fn;
 use v1::records_server::{Records as _, RecordsServer};
 
@@ -93,109 +85,36 @@ where
     }
 }
 
+type LimitedCodec = RequestCodec<v1::PublishResponse, v1::PublishRequest>;
+
+/// Also notes the size of each request, for the budget of decompressed requests.
+#[derive(Clone)]
 struct PublishCodec {
     records_max: usize,
     largest: LargestRequest,
 }
 
-struct PublishDecoder {
-    records_max: usize,
-    largest: LargestRequest,
-    messages: <ProstCodec<v1::PublishResponse, v1::PublishRequest> as Codec>::Decoder,
-}
-
 impl Codec for PublishCodec {
     type Encode = v1::PublishResponse;
     type Decode = v1::PublishRequest;
-    type Encoder = <ProstCodec<v1::PublishResponse, v1::PublishRequest> as Codec>::Encoder;
-    type Decoder = PublishDecoder;
+    type Encoder = <LimitedCodec as Codec>::Encoder;
+    type Decoder = Self;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<v1::PublishResponse, v1::PublishRequest>::default().encoder()
+        LimitedCodec::default().encoder()
     }
 
-    fn decoder(&mut self) -> Self::Decoder {
-        PublishDecoder {
-            records_max: self.records_max,
-            largest: self.largest.clone(),
-            messages: ProstCodec::<v1::PublishResponse, _>::default().decoder(),
-        }
+    fn decoder(&mut self) -> Self {
+        self.clone()
     }
 }
 
-impl Decoder for PublishDecoder {
+impl Decoder for PublishCodec {
     type Item = v1::PublishRequest;
     type Error = Status;
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
         self.largest.note(message.remaining());
-        // The whole message is in one chunk. If it is malformed, the decoder below reports that.
-        let records = count_fields(message.chunk(), PUBLISH_REQUEST_RECORDS, &|record| {
-            1 + count_fields(record, PUBLISH_RECORD_HEADERS, &|_| 1)
-        });
-        if records > self.records_max {
-            let max = self.records_max;
-            let message =
-                format!("a request has at most {max} records and headers of records, not {records}: send several");
-            return Err(status_from_error(v1::Error::new(ErrorCode::InvalidRequest, message)));
-        }
-        self.messages.decode(message)
-    }
-}
-
-const PUBLISH_REQUEST_RECORDS: u32 = 2;
-const PUBLISH_RECORD_HEADERS: u32 = 3;
-
-/// Sums up `cost` over all length-delimited fields with this number. Stops at a malformed field.
-fn count_fields(mut message: &[u8], number: u32, cost: &dyn Fn(&[u8]) -> usize) -> usize {
-    let mut sum = 0;
-    while message.has_remaining() {
-        let Ok((found, wire_type)) = decode_key(&mut message) else { break };
-        if found == number && wire_type == WireType::LengthDelimited {
-            let length = decode_varint(&mut message).ok().and_then(|length| usize::try_from(length).ok());
-            let Some((field, rest)) = length.and_then(|length| message.split_at_checked(length)) else { break };
-            sum += cost(field);
-            message = rest;
-        } else if skip_field(wire_type, found, &mut message, DecodeContext::default()).is_err() {
-            break;
-        }
-    }
-    sum
-}
-
-#[cfg(test)]
-mod tests {
-    use prost::Message as _;
-
-    use super::*;
-
-    fn cost(request: &v1::PublishRequest) -> usize {
-        count_fields(&request.encode_to_vec(), PUBLISH_REQUEST_RECORDS, &|record| {
-            1 + count_fields(record, PUBLISH_RECORD_HEADERS, &|_| 1)
-        })
-    }
-
-    #[test]
-    fn records_and_headers_are_counted_before_memory_is_allocated_for_them() {
-        let header = v1::RecordHeader { name: "h".to_owned(), value: Some("2".into()) };
-        let record = v1::PublishRecord {
-            key: Some("k".into()),
-            value: Some(vec![0x12; 300].into()),
-            headers: vec![header; 2],
-            timestamp_ms: Some(-5),
-            partition: Some(7),
-        };
-        let request = v1::PublishRequest {
-            topic: "t".to_owned(),
-            records: vec![record, v1::PublishRecord::default()],
-            publisher_id: "p".to_owned(),
-            sequence: 9,
-            ..Default::default()
-        };
-        assert_eq!(cost(&request), 4);
-        let bytes = request.encode_to_vec();
-        for end in 0..bytes.len() {
-            assert!(count_fields(&bytes[..end], PUBLISH_REQUEST_RECORDS, &|_| 1) <= 2, "cut at {end}");
-        }
+        LimitedCodec::with_elements_max(self.records_max).decode(message)
     }
 }

@@ -8,7 +8,9 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use highwater_broker::BrokerParts;
 use highwater_broker::access::Caller;
-use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, ProtocolError, topic_id_bytes, v1, vectored};
+use highwater_proto::{
+    Inbound, MESSAGE_SIZE_MAX, PartitionKey, ProtocolError, RequestCodec, RequestMessage, topic_id_bytes, v1, vectored,
+};
 use highwater_replica::partition::{OFFSET_SEARCHES_PARALLEL_MAX, PartitionError, SearchDeadline};
 use highwater_transport::{ConnectionInfo, ConnectionMemory};
 use highwater_types::{IsolationLevel, LeaderEpoch, OffsetAt, TimestampMs};
@@ -16,7 +18,6 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::{Grpc, NamedService};
 use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
 use tower::service_fn;
 
 use super::caller::{caller_of_http, software_of};
@@ -41,16 +42,16 @@ impl NamedService for DataService {
     const NAME: &'static str = "highwater.v1.Data";
 }
 
-pub(super) fn grpc<Encode, Decode>() -> Grpc<ProstCodec<Encode, Decode>>
+pub(super) fn grpc<Encode, Decode>() -> Grpc<RequestCodec<Encode, Decode>>
 where
     Encode: prost::Message + Send + 'static,
-    Decode: prost::Message + Default + Send + 'static,
+    Decode: RequestMessage + 'static,
 {
-    Grpc::new(ProstCodec::default()).apply_max_message_size_config(Some(MESSAGE_SIZE_MAX), None)
+    Grpc::new(RequestCodec::default()).apply_max_message_size_config(Some(MESSAGE_SIZE_MAX), None)
 }
 
 /// Decodes the stream of messages in a request's body.
-pub(super) fn messages<T: prost::Message + Default>(request: http::Request<Body>) -> Inbound<T> {
+pub(super) fn messages<T: RequestMessage>(request: http::Request<Body>) -> Inbound<T> {
     Inbound::of_request(request.into_body(), MESSAGE_SIZE_MAX)
 }
 

@@ -9,7 +9,7 @@ use highwater_broker::requests::{AdminRequests, AlterGroupConfigs, Caller, Coord
 use highwater_broker::share::ShareRequests;
 use highwater_broker::{BrokerApi, BrokerParts};
 use highwater_proto::queue::queue_partition;
-use highwater_proto::{Inbound, PartitionKey, status_from_error, topic_id_bytes, v1, vectored};
+use highwater_proto::{Inbound, PartitionKey, RequestMessage, status_from_error, topic_id_bytes, v1, vectored};
 use highwater_types::share::Intervention;
 use highwater_types::{Offset, RequestError, TopicPartition};
 use highwater_views::ConfigEntry;
@@ -91,7 +91,7 @@ impl QueuesService {
     /// Decodes the only message of a call, and encodes the result of `handle`.
     fn unary<Q, R, F>(&self, request: http::Request<Body>, handle: fn(Self, Caller, Q) -> F) -> HttpCall
     where
-        Q: prost::Message + Default + Send + 'static,
+        Q: RequestMessage + 'static,
         R: prost::Message + Send + 'static,
         F: Future<Output = Result<R, RequestError>> + Send + 'static,
     {

@@ -1,6 +1,8 @@
 //! Generates `crates/proto/src/generated` from the files in `/proto`: `just generate`. The result is committed, so that
 //! users of the client compile no Protobuf compiler.
 
+mod request_fields;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::Path;
@@ -40,6 +42,8 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
 
     let collector = "opentelemetry/traces.proto".to_owned();
     let all = protox::compile(client.iter().chain(&internal).chain([&collector]), [PROTO])?;
+    let pool = protox::prost_reflect::DescriptorPool::from_file_descriptor_set(all.clone())?;
+    std::fs::write(out.join("request_fields.rs"), request_fields::implementations(&pool))?;
     // The fields of type `bytes` become `Bytes`: slices of the receive buffer instead of copies.
     // `access.rs` of `crates/proto` implements `Debug` for credentials, without their keys.
     let secrets = [".highwater.v1.ScramCredential", ".highwater.v1.CredentialChange"];
@@ -50,14 +54,14 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         .emit_rerun_if_changed(false)
         .compile_fds(all)?;
     for file in ["highwater.v1.rs", "highwater.internal.v1.rs"].map(|name| out.join(name)) {
-        std::fs::write(&file, share_unary_code(&std::fs::read_to_string(&file)?))?;
+        std::fs::write(&file, replace_codecs(&std::fs::read_to_string(&file)?))?;
     }
     Ok(())
 }
 
-/// Makes unary calls use `unary.rs` of `crates/proto`. tonic has no option for that. If a new version generates other text, the calls
-/// still work, and the compiler reports that module as unused.
-fn share_unary_code(generated: &str) -> String {
+/// Makes unary calls use `unary.rs` of `crates/proto`, and the other calls of servers its `RequestCodec`. tonic has no option
+/// for that. If a new version generates other text, the compiler reports `unary.rs` as unused.
+fn replace_codecs(generated: &str) -> String {
     // Each call creates its codec first.
     const CODEC: &str = "tonic_prost::ProstCodec::default()";
     let mut calls = generated.split(CODEC);
@@ -66,7 +70,13 @@ fn share_unary_code(generated: &str) -> String {
         let shared = call
             .replace("self.inner.unary(", "crate::unary::call(&mut self.inner, ")
             .replace("grpc.unary(method,", "grpc.unary(crate::unary::AnyMethod::new(method),");
-        code += if shared == call { CODEC } else { "crate::unary::AnyCodec" };
+        code += if shared != call {
+            "crate::unary::AnyCodec"
+        } else if call.contains("tonic::server::Grpc::new(codec)") {
+            "crate::RequestCodec::default()"
+        } else {
+            CODEC
+        };
         code += &shared;
     }
     code

@@ -24,6 +24,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
+use crate::request_limits::{Fields, REQUEST_ELEMENTS_MAX, RequestMessage, check_request};
+
 /// The length of the prefix of each gRPC message: 1 byte tells whether the message is compressed, and 4 bytes
 /// state its length.
 const PREFIX_BYTES: usize = 5;
@@ -34,14 +36,19 @@ pub struct Inbound<T> {
     arrived: ByteQueue,
     message_bytes_max: usize,
     is_request: bool,
+    /// The fields that count toward the limits of a request. Empty for responses.
+    limited_fields: Fields,
     ended: bool,
     message: PhantomData<fn() -> T>,
 }
 
 impl<T: Message + Default> Inbound<T> {
     /// Reads the requests of a client.
-    pub fn of_request(body: Body, message_bytes_max: usize) -> Self {
-        Self::new(body, message_bytes_max, true)
+    pub fn of_request(body: Body, message_bytes_max: usize) -> Self
+    where
+        T: RequestMessage,
+    {
+        Self { limited_fields: T::FIELDS, ..Self::new(body, message_bytes_max, true) }
     }
 
     /// Reads the responses of a server. Fails if the server responded with an error status instead of a stream.
@@ -81,7 +88,7 @@ impl<T: Message + Default> Inbound<T> {
     fn new(body: Body, message_bytes_max: usize, is_request: bool) -> Self {
         let arrived = ByteQueue::default();
         let message = PhantomData;
-        Self { body, arrived, message_bytes_max, is_request, ended: false, message }
+        Self { body, arrived, message_bytes_max, is_request, limited_fields: &[], ended: false, message }
     }
 
     /// Returns the next message, or `None` at the end of the stream. After an error the stream has ended. The
@@ -149,13 +156,14 @@ impl<T: Message + Default> Inbound<T> {
             return Ok(None);
         }
         self.arrived.advance(PREFIX_BYTES);
+        check_request(self.limited_fields, &self.arrived, len, REQUEST_ELEMENTS_MAX)?;
         let message = T::decode((&mut self.arrived).take(len));
         message.map(Some).map_err(|error| Status::invalid_argument(format!("a message can't be decoded: {error}")))
     }
 }
 
 /// A queue of bytes, kept in the pieces in which they arrived.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ByteQueue {
     pieces: VecDeque<Bytes>,
     len: usize,

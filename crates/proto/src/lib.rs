@@ -15,6 +15,7 @@ mod metadata_update;
 mod move_reason;
 pub mod queue;
 pub mod relay;
+mod request_limits;
 mod tier_status;
 mod unary;
 pub mod vectored;
@@ -34,6 +35,13 @@ mod generated {
     pub mod otlp {
         include!("generated/opentelemetry.proto.collector.trace.v1.rs");
     }
+    mod request_fields {
+        use crate::request_limits::Field::{List, Message, Numbers, String};
+        use crate::request_limits::{Fields, RequestMessage};
+        use crate::{internal, v1};
+
+        include!("generated/request_fields.rs");
+    }
 }
 
 /// The messages and services with which brokers and controllers call each other.
@@ -48,6 +56,7 @@ pub use delta_assembler::DeltaAssembler;
 pub use error::{ProtocolError, error_from_status, request_error, status_from_error};
 pub use ids::{PartitionKey, topic_id_bytes};
 pub use inbound::Inbound;
+pub use request_limits::{REQUEST_ELEMENTS_MAX, REQUEST_NUMBERS_MAX, RequestCodec, RequestMessage};
 
 /// The descriptors of the services for clients, which gRPC reflection serves.
 pub const CLIENT_DESCRIPTORS: &[u8] = include_bytes!("generated/highwater_descriptors.bin");

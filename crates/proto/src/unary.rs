@@ -13,6 +13,8 @@ use tonic::codegen::StdError;
 use tonic::server::UnaryService;
 use tonic::{Request, Response, Status};
 
+use crate::request_limits::{REQUEST_ELEMENTS_MAX, RequestMessage, check_request};
+
 type Outgoing = Box<dyn FnOnce(&mut EncodeBuf<'_>) -> Result<(), prost::EncodeError> + Send + Sync>;
 type Responding = BoxFuture<'static, Result<Response<Outgoing>, Status>>;
 
@@ -79,11 +81,12 @@ where
 pub(crate) struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> Result<Responding, Status> + Send>);
 
 impl AnyMethod {
-    pub fn new<M: Message + Default, R: Message + 'static>(
+    pub fn new<M: RequestMessage, R: Message + 'static>(
         mut method: impl UnaryService<M, Future = BoxFuture<'static, Result<Response<R>, Status>>> + Send + 'static,
     ) -> Self {
         Self(Box::new(move |request| {
             let (metadata, extensions, bytes) = request.into_parts();
+            check_request(M::FIELDS, &bytes, bytes.len(), REQUEST_ELEMENTS_MAX)?;
             Ok(erase_response(method.call(Request::from_parts(metadata, extensions, decode(bytes)?))))
         }))
     }
