@@ -144,6 +144,11 @@ impl Records {
         Self { has_headers: false, ..self }
     }
 
+    /// Returns the size of all records of the batch, after decompression.
+    pub fn body_bytes(&self) -> usize {
+        self.body.len()
+    }
+
     fn read(&mut self) -> Result<Record, RecordProblem> {
         let mut cursor = Cursor::new(&self.body, self.position);
         let layout = RecordLayout::read(&mut cursor)?;

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use highwater_record::{BatchError, Record, Records};
+use highwater_record::{BatchError, Compression, Record, Records};
 use highwater_types::{LeaderEpoch, PartitionId, TopicId, TopicName, TopicPartition};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
@@ -45,6 +45,10 @@ use crate::deadline::from_now;
 use crate::metadata::TopicMetadata;
 use crate::offsets::Retries;
 use crate::producer::PartitionNumber;
+
+/// A poll ends early once it has allocated this much for decompressed batches and for records. The limits of a poll do not
+/// bound that: a small record keeps its whole batch in memory, and a batch of 2 KiB can have 60 MiB.
+const POLL_MEMORY_MAX: usize = 16 << 20;
 
 /// Reads the partitions that the application assigns to it. The records of a partition come in the order of their
 /// offsets, once all in-sync replicas have them.
@@ -72,6 +76,20 @@ struct CurrentBatch {
     records: Records,
     /// The next record, if it did not fit into the last poll.
     held_back: Option<ConsumerRecord>,
+}
+
+/// The records of one poll.
+#[derive(Default)]
+struct PolledRecords {
+    records: Vec<ConsumerRecord>,
+    /// The bytes that were allocated for the records and for their decompressed batches.
+    allocated: usize,
+}
+
+impl PolledRecords {
+    fn is_full(&self) -> bool {
+        self.allocated >= POLL_MEMORY_MAX && !self.records.is_empty()
+    }
 }
 
 impl Drop for Consumer {
@@ -295,7 +313,7 @@ impl Consumer {
     }
 
     /// Returns records as soon as there are some, `poll_records_max` at most. Returns none if there are none within
-    /// `wait`.
+    /// `wait`. Decompresses no further batch once it has allocated 16 MiB.
     ///
     /// Fails if a partition can't be read any further. The records before the error are returned first.
     ///
@@ -370,13 +388,16 @@ impl Consumer {
 
     /// Takes records that were fetched, until the limit is reached.
     fn take_records(&mut self, mut limit: PollLimit) -> Vec<ConsumerRecord> {
-        let mut out = Vec::new();
-        while !limit.is_reached() {
+        let mut out = PolledRecords::default();
+        while !limit.is_reached() && !out.is_full() {
             if self.current.is_none() {
                 let Some(batch) = self.shared.lock().take_batch(&self.shared.config) else { break };
                 match CurrentBatch::new(&batch, self.shared.config.decompressed_bytes_max) {
                     Ok(current) => self.current = current,
                     Err(error) => self.on_undecodable_batch(&batch, error),
+                }
+                if batch.fetched.batch.header().attributes.compression() != Compression::None {
+                    out.allocated += self.current.as_ref().map_or(0, |current| current.records.body_bytes());
                 }
             }
             let Some(current) = &mut self.current else { continue };
@@ -392,7 +413,7 @@ impl Consumer {
                 }
             }
         }
-        out
+        out.records
     }
 
     /// Reports a batch that can't be decoded.
@@ -421,19 +442,20 @@ impl CurrentBatch {
     }
 
     /// Takes records until the limit is reached. Returns false if the batch has no more.
-    fn take_records_into(&mut self, limit: &mut PollLimit, out: &mut Vec<ConsumerRecord>) -> Result<bool, BatchError> {
+    fn take_records_into(&mut self, limit: &mut PollLimit, out: &mut PolledRecords) -> Result<bool, BatchError> {
         // The batch ends with its last record, so that the position passes the markers behind it.
-        while !limit.is_reached() || self.next.offset == self.end.offset {
+        while !(limit.is_reached() || out.is_full()) || self.next.offset == self.end.offset {
             let Some(record) = self.next_record()? else {
                 self.next = self.end;
                 return Ok(false);
             };
-            if !limit.admit(&record, out.is_empty()) {
+            if !limit.admit(&record, out.records.is_empty()) {
                 self.held_back = Some(record);
                 break;
             }
             self.next = Position { offset: record.offset.next(), leader_epoch: self.leader_epoch };
-            out.push(record);
+            out.allocated += record.overhead_bytes();
+            out.records.push(record);
         }
         Ok(true)
     }

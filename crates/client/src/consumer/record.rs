@@ -33,11 +33,26 @@ pub struct ConsumerRecord {
 }
 
 impl ConsumerRecord {
+    /// Returns about how many bytes the record takes in memory, without the rest of its batch. An empty header takes far
+    /// more there than in a batch.
+    pub fn memory_bytes(&self) -> usize {
+        self.content_bytes() + self.overhead_bytes()
+    }
+
+    /// Returns the bytes that decoding the record has allocated.
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(self.headers.as_slice())
+    }
+
     /// Returns about how many bytes the record takes in a message: its content, and a constant for each other field.
     pub(crate) fn size(&self) -> usize {
+        self.content_bytes() + 8 * self.headers.len() + self.topic.as_str().len() + 60
+    }
+
+    fn content_bytes(&self) -> usize {
         let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
-        let headers: usize = self.headers.iter().map(|header| header.name.len() + length(&header.value) + 8).sum();
-        length(&self.key) + length(&self.value) + headers + self.topic.as_str().len() + 60
+        let headers: usize = self.headers.iter().map(|header| header.name.len() + length(&header.value)).sum();
+        length(&self.key) + length(&self.value) + headers
     }
 }
 

@@ -39,11 +39,9 @@ pub(super) struct Acquired {
 }
 
 impl Acquired {
-    /// Returns the bytes of key, value and headers.
+    /// Returns the bytes that the record takes in memory.
     pub fn bytes(&self) -> usize {
-        let length = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
-        let headers = self.record.headers.iter().map(|header| header.name.len() + length(&header.value));
-        length(&self.record.key) + length(&self.record.value) + headers.sum::<usize>()
+        self.record.memory_bytes()
     }
 }
 

@@ -23,8 +23,8 @@ pub struct QueueConfig {
     /// slow work, choose the number of records that the application processes concurrently. For fast work, choose
     /// hundreds.
     pub prefetch: usize,
-    /// Fetching pauses while records of so many bytes wait for [`recv`](crate::QueueWorker::recv). Responses to
-    /// requests in flight may exceed this.
+    /// Fetching pauses while the records that wait for [`recv`](crate::QueueWorker::recv) take so much memory.
+    /// Responses to requests in flight may exceed this.
     pub prefetch_bytes: usize,
     /// With a number, the worker acquires only so many records, and those that
     /// [`add_credit`](crate::QueueWorker::add_credit) allows later. `None`: only `prefetch` limits it.

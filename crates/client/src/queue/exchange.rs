@@ -226,3 +226,45 @@ impl Exchange {
 fn worker_ended() -> AcknowledgeError {
     AcknowledgeError::new(ErrorCode::InvalidRecordState, "the worker was closed or dropped, and has given up its locks")
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use highwater_record::Header;
+    use highwater_types::{LeaderEpoch, PartitionId, TimestampMs, TopicId, TopicName};
+
+    use super::*;
+    use crate::ConsumerRecord;
+
+    #[test]
+    fn empty_headers_count_toward_the_prefetched_bytes() {
+        let (topic_id, partition, offset, leader_epoch) =
+            (TopicId::NIL, PartitionId::new(0), Offset::ZERO, LeaderEpoch::FIRST);
+        let record = ConsumerRecord {
+            topic: TopicName::new("t").unwrap(),
+            topic_id,
+            partition,
+            offset,
+            leader_epoch,
+            timestamp: TimestampMs::NONE,
+            key: None,
+            value: None,
+            headers: vec![Header { name: bytes::Bytes::new(), value: None }; 1 << 16],
+        };
+        let lock = Lock {
+            partition: TopicPartition::new(topic_id, partition),
+            offset,
+            fetch: 1,
+            session: 1,
+            leader_epoch,
+            delivery_count: 1,
+            requested_at: Instant::now(),
+            duration: Duration::from_secs(3600),
+        };
+        let exchange = Exchange::new(2 << 20);
+        exchange.add_records(vec![Acquired { record, lock }]);
+        assert!(!exchange.wants_records());
+        assert!(exchange.take_record().unwrap().is_some() && exchange.wants_records());
+    }
+}
