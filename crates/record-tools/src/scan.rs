@@ -11,6 +11,8 @@
 //!    partition 0 may be newer than record 499 of partition 1.
 //! 3. The next windows are eight times as large: 964 to 996 and 464 to 496. Now there are enough records.
 
+mod found;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use highwater_client::{
 use tokio::time::Instant;
 
 use crate::RecordSearch;
+use crate::scan::found::FoundRecords;
 
 /// The number of offsets in the first window of each partition. It is small, because the size of the records is not
 /// known yet.
@@ -54,7 +57,8 @@ pub enum Order {
 pub struct ScanLimits {
     /// The number of records that are wanted.
     pub records_max: usize,
-    /// About the largest number of bytes that are read, including those of records that do not match.
+    /// About the largest number of bytes that are read, including those of records that do not match. It also limits the
+    /// memory of the records that are returned, unless there is only one.
     pub bytes_max: u64,
     /// The timeout. `None`: there is none.
     pub time_max: Option<Duration>,
@@ -126,20 +130,20 @@ pub async fn scan(
     let deadline = limits.time_max.map(|time| Instant::now() + time);
     let mut merge = Merge::new(order, limits.records_max, ranges);
     let mut totals = ScanTotals::default();
+    let mut found = FoundRecords::new(order, limits.bytes_max);
     let mut window = FIRST_WINDOW;
     let mut is_timed_out = false;
     let mut stalled = Vec::new();
     loop {
         let windows = merge.next_windows(window);
-        if windows.is_empty() || totals.bytes >= limits.bytes_max {
+        if windows.is_empty() || totals.bytes >= limits.bytes_max || found.is_full {
             break;
         }
-        let mut read = read_windows(consumer, &windows, deadline, search, &mut totals).await?;
+        read_windows(consumer, &windows, deadline, search, &mut totals, &mut found).await?;
         for (id, window) in &windows {
-            let position = consumer.position(&id.0, id.1).map_or(window.start, |position| position.offset);
-            let reached = read.unsearched.get(id).copied().unwrap_or(position);
-            let records = read.found.remove(id).unwrap_or_default();
-            merge.add(id, OffsetRange { start: window.start, end: window.end.min(reached) }, *window, records);
+            found.end_at(id, consumer.position(&id.0, id.1).map_or(window.start, |position| position.offset));
+            let (read, records) = found.take(id);
+            merge.add(id, read, *window, records);
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             is_timed_out = !merge.next_windows(window).is_empty();
@@ -181,15 +185,6 @@ impl ScanTotals {
     }
 }
 
-/// The result of reading windows.
-#[derive(Default)]
-struct WindowsRead {
-    /// The records that match.
-    found: BTreeMap<NamedPartition, VecDeque<ConsumerRecord>>,
-    /// The first offsets that the consumer has returned after the deadline. The search has not seen them.
-    unsearched: BTreeMap<NamedPartition, Offset>,
-}
-
 /// Reads the windows to their ends, or until the deadline. That is checked for each record, because a record of a few
 /// bytes can take long to decode.
 async fn read_windows(
@@ -198,19 +193,18 @@ async fn read_windows(
     deadline: Option<Instant>,
     search: &mut RecordSearch,
     totals: &mut ScanTotals,
-) -> Result<WindowsRead, ConsumeError> {
+    found: &mut FoundRecords,
+) -> Result<(), ConsumeError> {
     let starts = windows.iter().map(|((topic, id), window)| (topic, *id, StartAt::Offset(window.start)));
     let starts: Vec<_> = starts.collect();
     consumer.assign(starts).await?;
-    let mut read = WindowsRead::default();
+    found.begin_windows(windows.clone());
     let mut turn_began = Instant::now();
-    let is_read = |consumer: &Consumer, (topic, id): &NamedPartition, window: &OffsetRange| {
-        consumer.position(topic, *id).is_some_and(|position| position.offset >= window.end)
-    };
     let mut unread = windows.clone();
     let mut stall_timeout = StallTimeout::default();
     while deadline.is_none_or(|deadline| Instant::now() < deadline) {
-        unread.retain(|id, window| !is_read(consumer, id, window));
+        unread
+            .retain(|id, _| consumer.position(&id.0, id.1).is_none_or(|position| found.is_wanted(id, position.offset)));
         if unread.is_empty() {
             break;
         }
@@ -223,18 +217,18 @@ async fn read_windows(
             }
             let id = (record.topic.to_string(), record.partition);
             if deadline.is_some_and(|deadline| now >= deadline) {
-                read.unsearched.entry(id).or_insert(record.offset);
+                found.end_at(&id, record.offset);
                 continue;
             }
             totals.add(&record);
-            let is_in_window = windows.get(&id).is_some_and(|window| record.offset < window.end);
+            let is_in_window = found.is_wanted(&id, record.offset);
             totals.searched += u64::from(is_in_window);
             if is_in_window && search.matches(&record).await {
-                read.found.entry(id).or_default().push_back(record);
+                found.add(id, record);
             }
         }
     }
-    Ok(read)
+    Ok(())
 }
 
 /// Merges the records of several partitions in one order. Says which offsets have to be read for that.
@@ -293,7 +287,7 @@ impl Merge {
             // come first.
             Order::NewestFirst if read.end < window.end => {}
             Order::NewestFirst => {
-                partition.left.end = window.start;
+                partition.left.end = read.start;
                 records.into_iter().rev().for_each(|record| partition.found.push_front(record));
             }
             Order::OldestFirst => {
