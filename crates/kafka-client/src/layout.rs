@@ -6,11 +6,14 @@
 //! A message is only decoded if its bytes match.
 //!
 //! **Invariant**: a message that passed the check has all array elements and tagged fields that it states. A request has
-//! at most [`ELEMENTS_MAX`] of them.
+//! at most [`ELEMENTS_MAX`] of them. No string is longer than [`TEXT_BYTES_MAX`].
 
 /// The largest number of array elements and tagged fields in one request. A decoded element takes far more memory than
 /// its bytes in the request.
 pub const ELEMENTS_MAX: usize = 50_000;
+/// The longest string. Flexible versions can encode longer ones, but Kafka rejects them too. An error message that quotes
+/// a string takes up to twenty times its size.
+pub const TEXT_BYTES_MAX: usize = i16::MAX as usize;
 
 /// The type of a field.
 #[derive(Debug, Clone, Copy)]
@@ -34,11 +37,12 @@ pub enum FieldType {
 /// A field of a message, and the versions of the API that have it.
 #[derive(Debug, Clone, Copy)]
 pub struct Field {
-    pub(crate) field_type: FieldType,
+    /// The type of the value.
+    pub field_type: FieldType,
     first_version: i16,
     last_version: i16,
     /// `Some` for a tagged field.
-    pub(crate) tag: Option<u32>,
+    pub tag: Option<u32>,
 }
 
 impl Field {
@@ -57,7 +61,8 @@ impl Field {
     pub const fn tagged(self, tag: u32) -> Self {
         Self { tag: Some(tag), ..self }
     }
-    pub(crate) const fn is_in(&self, version: i16) -> bool {
+    /// Returns whether this version has the field.
+    pub const fn is_in(&self, version: i16) -> bool {
         self.first_version <= version && version <= self.last_version
     }
 }
@@ -144,6 +149,9 @@ pub enum LayoutError {
     /// The message has more array elements and tagged fields than this limit.
     #[error("the message has more than {0} array elements")]
     TooManyElements(usize),
+    /// A string has this many bytes, which is more than [`TEXT_BYTES_MAX`].
+    #[error("a string has {0} bytes, and at most {TEXT_BYTES_MAX} are allowed")]
+    TextTooLong(usize),
     /// The type of a tagged field and its stated length disagree.
     #[allow(missing_docs, reason = "the text explains the fields")]
     #[error("tagged field {tag} has {found} bytes, but states a length of {stated}")]
@@ -284,7 +292,11 @@ impl LayoutChecker<'_> {
     fn check_value(&mut self, field_type: FieldType) -> Result<(), LayoutError> {
         match field_type {
             FieldType::Fixed(length) => self.skip(length),
-            FieldType::Text => self.read_length(false)?.map_or(Ok(()), |length| self.skip(length)),
+            FieldType::Text => {
+                let length = self.read_length(false)?.unwrap_or(0);
+                self.skip(length)?;
+                if length > TEXT_BYTES_MAX { Err(LayoutError::TextTooLong(length)) } else { Ok(()) }
+            }
             FieldType::Blob => self.read_length(true)?.map_or(Ok(()), |length| self.skip(length)),
             FieldType::List(element) => {
                 let count = self.read_length(true)?.unwrap_or(0);
@@ -334,6 +346,15 @@ mod tests {
         let mut many = vec![0, 1, 0, 0];
         many.resize(4 + (1 << 16) * 6, 0);
         assert_eq!(LAYOUT.check(0, &many), Err(LayoutError::TooManyElements(ELEMENTS_MAX)));
+    }
+
+    #[test]
+    fn a_flexible_version_has_no_longer_strings_than_others() {
+        const ONE_TEXT: Layout = Layout { flexible: 0, fields: &[text()] };
+        // The varint is the length plus one.
+        let check = |varint: [u8; 3], length| ONE_TEXT.check(0, &[&varint[..], &vec![b't'; length], &[0]].concat());
+        assert_eq!(check([0x80, 0x80, 2], 32_767), Ok(32_771));
+        assert_eq!(check([0x81, 0x80, 2], 32_768), Err(LayoutError::TextTooLong(32_768)));
     }
 
     #[test]

@@ -27,7 +27,7 @@ mod response_writer;
 use highwater_kafka_client::layout;
 
 pub use apis::configs::setting_of_broker_config;
-pub use apis::{SUPPORTED, Supported, can_be_read};
+pub use apis::{SUPPORTED, Supported, can_be_read, request_layout};
 pub use frame::read_frames;
 pub use listener::{KafkaConnections, serve};
 pub use login::{decode_oauth_bearer, decode_plain};

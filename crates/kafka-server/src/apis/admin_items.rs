@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use highwater_types::{KafkaConfigError, RequestError};
+use highwater_types::{KafkaConfigError, RequestError, TopicName};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use tokio::time::{Instant, timeout_at};
@@ -37,7 +37,12 @@ impl ItemError {
     }
 
     pub(super) fn unknown_topic(name: &str) -> Self {
-        Self::new(ResponseError::UnknownTopicOrPartition, format!("there is no topic {name:?}"))
+        // A response repeats the message for each partition, and a name that is not valid can be long.
+        let message = match TopicName::new(name) {
+            Ok(_) => format!("there is no topic {name:?}"),
+            Err(_) => "there is no such topic, because its name is not valid".to_owned(),
+        };
+        Self::new(ResponseError::UnknownTopicOrPartition, message)
     }
 }
 
@@ -95,10 +100,10 @@ impl Deadline {
     }
 }
 
-/// Runs up to [`CONCURRENT_ITEMS_MAX`] of the futures at the same time. Returns their results in the order of the
-/// futures.
-pub(super) async fn run_concurrently<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
-    stream::iter(futures).buffered(CONCURRENT_ITEMS_MAX).collect().await
+/// Calls `run` for up to [`CONCURRENT_ITEMS_MAX`] items at the same time. Returns the results in the order of the items.
+/// A future can take kilobytes, so each one is created only when it is run.
+pub(super) async fn run_concurrently<T, F: Future>(items: Vec<T>, run: impl FnMut(T) -> F) -> Vec<F::Output> {
+    stream::iter(items).map(run).buffered(CONCURRENT_ITEMS_MAX).collect().await
 }
 
 /// Returns one item for each key, in their order, and whether the key occurred more than once.

@@ -40,7 +40,7 @@ impl Handler for CreatePartitions {
             let result = CreatePartitionsTopicResult::default().with_name(topic.name);
             result.with_error_code(code).with_error_message(message)
         };
-        let results = run_concurrently(topics.into_iter().map(add).collect()).await;
+        let results = run_concurrently(topics, add).await;
         Ok(CreatePartitionsResponse::default()
             .with_results(results)
             .with_throttle_time_ms(throttle_time_ms(call, quota)))

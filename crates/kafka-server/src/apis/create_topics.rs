@@ -57,7 +57,7 @@ impl Handler for CreateTopics {
             let result = topic_result(created, request.validate_only).with_name(name);
             if may_see_configs { result } else { without_configs(result) }
         };
-        let topics = run_concurrently(topics.into_iter().map(create).collect()).await;
+        let topics = run_concurrently(topics, create).await;
         Ok(CreateTopicsResponse::default().with_topics(topics).with_throttle_time_ms(throttle_time_ms(call, quota)))
     }
 }

@@ -35,7 +35,7 @@ impl Handler for DeleteRecords {
                     .with_error_code(code_and_message(&deleted).0)
                     .with_low_watermark(deleted.unwrap_or(-1))
             };
-            let partitions = run_concurrently(topic.partitions.into_iter().map(delete).collect()).await;
+            let partitions = run_concurrently(topic.partitions, delete).await;
             let result = DeleteRecordsTopicResult::default().with_name(topic.name.clone());
             response.topics.push(result.with_partitions(partitions));
         }

@@ -46,7 +46,7 @@ impl Handler for DeleteTopics {
                 result.with_error_code(code).with_error_message(message)
             }
         };
-        let responses = run_concurrently(topics.into_iter().zip(identities).map(delete).collect()).await;
+        let responses = run_concurrently(topics.into_iter().zip(identities).collect(), delete).await;
         let throttle_time_ms = throttle_time_ms(call, quota);
         let mut response =
             DeleteTopicsResponse::default().with_responses(responses).with_throttle_time_ms(throttle_time_ms);

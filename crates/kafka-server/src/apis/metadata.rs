@@ -15,6 +15,7 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{ApiKey, MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::StrBytes;
 
+use super::admin_items::distinct;
 use super::topics::uuid_of;
 use super::{Call, CloseConnection, Handler, operations};
 use crate::error::{self, Responder};
@@ -44,6 +45,10 @@ impl Handler for Metadata {
     async fn handle(call: &Call, request: MetadataRequest) -> Result<MetadataResponse, CloseConnection> {
         let link = &call.listener.api.link;
         let topics = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
+        // A topic with an id is identified by that alone.
+        let identity =
+            |topic: &MetadataRequestTopic| (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_nil()));
+        let topics = topics.map(|topics| distinct(topics, identity));
         let mut failed = BTreeMap::new();
         if let Some(topics) = &topics
             && request.allow_auto_topic_creation

@@ -401,6 +401,11 @@ pub(crate) fn decode<M: Decodable>(
     M::decode(&mut body, version).map_err(|error| CloseConnection::Decode { api, version, message: error.to_string() })
 }
 
+/// Returns the layout of the requests of an API that is served, for tests.
+pub fn request_layout(key: i16) -> Option<Layout> {
+    APIS.iter().find(|api| api.key as i16 == key).map(|api| api.layout)
+}
+
 /// Returns whether a request can be decoded, for tests. `frame` is the request without its length.
 pub fn can_be_read(frame: Bytes) -> bool {
     let Some(frame) = Frame::parse(frame, BudgetShare::default()) else { return false };

@@ -135,7 +135,7 @@ async fn alter<C>(
             (resource_type, name, altered)
         }
     };
-    run_concurrently(resources.into_iter().map(alter_one).collect()).await
+    run_concurrently(resources, alter_one).await
 }
 
 /// Fails if the client may not change the configs of a resource. This check precedes all others on the resource.
