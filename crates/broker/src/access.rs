@@ -23,7 +23,7 @@ use highwater_security::{
     Acl, AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, Relay, ResourceType,
 };
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, RequestError};
+use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, RequestError, TEXT_ID_BYTES_MAX};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -315,8 +315,11 @@ impl AccessControl {
     fn reject(&self, caller: &Caller, operation: Operation, resource: ResourceType, name: &str) -> RequestError {
         let principal = &caller.principal;
         let denies = |index: &AclIndex| index.denies(principal, caller.address, operation, resource, name);
+        let is_denied_by_acl = self.with_newest(denies);
+        // No valid name is longer, and a request can be denied once for each of its partitions.
+        let name = &name[..name.floor_char_boundary(TEXT_ID_BYTES_MAX)];
         let rejected = format!("{principal} may not {operation} {resource} {name:?}");
-        let rejection = match self.with_newest(denies) {
+        let rejection = match is_denied_by_acl {
             Some(true) => Rejection {
                 reason: format!("{rejected}; an ACL denies it"),
                 remedy: Some(("this lists it", format!("highwater acl list {}", flag_of(resource, name)))),

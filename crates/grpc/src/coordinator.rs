@@ -193,8 +193,8 @@ impl CoordinatorService {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let partitions = wire::partitions(&request.partitions)?;
-        let deleted = wire::commit_results(partitions.iter().map(|tp| (*tp, Ok(()))).collect());
-        self.requests.delete_offsets(&caller, names::group_id(&request.group_id)?, partitions).await?;
+        self.requests.delete_offsets(&caller, names::group_id(&request.group_id)?, partitions.clone()).await?;
+        let deleted = wire::commit_results(partitions.into_iter().map(|tp| (tp, Ok(()))).collect());
         Ok(DeleteOffsetsResponse { partitions: deleted })
     }
 

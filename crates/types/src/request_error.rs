@@ -41,6 +41,8 @@ impl RequestError {
         if message.len() > MESSAGE_BYTES_MAX {
             let end = message.floor_char_boundary(MESSAGE_BYTES_MAX);
             message.replace_range(end.., " …");
+            // A response can have an error for each element of a request.
+            message.shrink_to_fit();
         }
         Self { code, message, outcome: code.outcome(), leader: None, valid_offsets: None }
     }

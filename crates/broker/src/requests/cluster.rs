@@ -15,6 +15,8 @@ use crate::controller_link::Quorum;
 
 /// The longest time that a request can wait for an unclean election.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The most brokers that a request for data dirs can name. Each gets a result, also if it does not exist.
+const NAMED_BROKERS_MAX: usize = 10_000;
 
 /// The data dirs of one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +106,10 @@ impl AdminRequests {
         without_replicas: bool,
     ) -> Result<Vec<BrokerLogDirs>, RequestError> {
         self.access.check_cluster(caller, Operation::Describe)?;
+        if brokers.len() > NAMED_BROKERS_MAX {
+            let message = format!("{} brokers in one request; at most {NAMED_BROKERS_MAX} are allowed", brokers.len());
+            return Err(RequestError::invalid(message));
+        }
         if caller.is_forwarding_broker {
             let me = self.link.broker();
             return Ok(vec![self.log_dirs_of(&self.link.image(), me, without_replicas).await]);

@@ -17,6 +17,9 @@ use crate::audit::partition_name;
 /// Up to this number of partitions in the cluster, moves are planned on the calling thread. The simulated cluster is
 /// that small, and another thread would make its runs non-deterministic.
 const PLANNED_IN_PLACE_MAX: usize = 128;
+/// The most partitions of a reassignment, unless the cluster has more. The controller keeps a result for each, also for
+/// those that do not exist.
+const REASSIGNED_PARTITIONS_MAX: usize = 10_000;
 
 /// The replicas that partitions should have, the preferred leader first. `None` cancels the current move.
 pub type ReplicaTargets = Vec<(TopicPartition, Option<Vec<BrokerId>>)>;
@@ -57,6 +60,10 @@ impl AdminRequests {
         self.access.check_cluster(caller, Operation::Alter)?;
         if partitions.is_empty() {
             return Ok(Vec::new());
+        }
+        let (count, max) = (partitions.len(), self.link.image().partitions().count().max(REASSIGNED_PARTITIONS_MAX));
+        if count > max {
+            return Err(RequestError::invalid(format!("{count} partitions in one request; at most {max} are allowed")));
         }
         let command = AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned };
         let partitions = match self.execute(caller, command).await? {
