@@ -32,11 +32,17 @@ unsafe impl GlobalAlloc for Counting {
 /// Calls `run`, and panics if it held more than `bytes_max` bytes at any moment. Calls may be nested.
 #[track_caller]
 pub fn with_memory_limit<T>(bytes_max: usize, run: impl FnOnce() -> T) -> T {
+    let (result, used) = measure_peak(run);
+    assert!(used <= bytes_max, "{used} bytes were allocated, and the limit is {bytes_max}");
+    result
+}
+
+/// Calls `run`. Returns its result, and the most bytes that it held at any moment.
+pub fn measure_peak<T>(run: impl FnOnce() -> T) -> (T, usize) {
     let before = HELD.get();
     let outer_peak = PEAK.replace(before);
     let result = run();
     let used = PEAK.get() - before;
     PEAK.set(PEAK.get().max(outer_peak));
-    assert!(used <= bytes_max, "{used} bytes were allocated, and the limit is {bytes_max}");
-    result
+    (result, used)
 }

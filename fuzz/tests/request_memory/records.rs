@@ -1,0 +1,99 @@
+//! Reads batches of a few hundred bytes that take 4 MiB each once they are decompressed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use highwater_client::{ConsumerConfig, Offset, PartitionId, StartAt, TimestampMs};
+use highwater_env::Env;
+use highwater_proto::v1::records_client::RecordsClient;
+use highwater_proto::{topic_id_bytes, v1};
+use highwater_record::{BatchBuilder, Compression};
+use highwater_record_tools::{OffsetRange, Order, RecordDecoder, RecordFilter, RecordSearch, ScanLimits, scan};
+use highwater_schema::{DataFormat, SchemaSources, Schemas};
+use prost::Message as _;
+
+use crate::grpc;
+use crate::node::{NAME, PARTITIONS, Permissions, TestNode};
+
+/// A third of what the batches of all partitions take.
+const MEMORY_MAX: usize = 85 << 20;
+
+/// Starts a node whose partitions have one batch each, with a large record and a small one.
+fn node_with_batches() -> TestNode {
+    let node = TestNode::start(Permissions::All);
+    let mut batch = BatchBuilder::new(Compression::Zstd, None);
+    for value in [&vec![0; 4 << 20][..], b"small"] {
+        batch.append(TimestampMs::new(Env::real().clock.now_ms()), None, Some(value), &[]).unwrap();
+    }
+    let records = batch.build().unwrap();
+    let channel = grpc::connect(&node);
+    for partition in 0..PARTITIONS {
+        let topic_id = topic_id_bytes(node.topic_id);
+        let partitions = vec![v1::ProducePartition { topic_id, partition, leader_epoch: -1, records: records.clone() }];
+        let request =
+            v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms: 60_000, partitions, ..Default::default() };
+        let produce = grpc::call(channel.clone(), "/highwater.v1.Data/Produce".to_owned(), request.encode_to_vec());
+        node.serve(produce).0.unwrap();
+    }
+    node
+}
+
+#[test]
+fn a_poll_decompresses_few_batches() {
+    let node = node_with_batches();
+    let client = node.connect();
+    let ((), peak) = node.run(Box::pin(async {
+        let mut consumer = client.consumer(ConsumerConfig::default());
+        consumer.assign_topic(NAME, StartAt::Beginning).await.unwrap();
+        let mut records = 0;
+        while records < 2 * PARTITIONS as usize {
+            records += consumer.poll(Duration::from_secs(10)).await.unwrap().len();
+        }
+    }));
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[test]
+fn small_records_of_a_read_keep_few_batches_in_memory() {
+    let node = node_with_batches();
+    let mut client = RecordsClient::new(grpc::connect(&node));
+    let start = Some(v1::ReadStart { at: Some(v1::read_start::At::Offset(1)) });
+    let (records, peak) = node.serve(async move {
+        let request = v1::ReadRequest { topic: NAME.to_owned(), start, ..Default::default() };
+        let mut responses = client.read(request).await.unwrap().into_inner();
+        let mut records = 0;
+        while let Some(response) = responses.message().await.unwrap() {
+            records += response.records.len();
+        }
+        records
+    });
+    assert_eq!(records, PARTITIONS as usize);
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[test]
+fn a_scan_keeps_few_batches_in_memory() {
+    let node = node_with_batches();
+    let client = node.connect();
+    let limits = ScanLimits { records_max: 1000, bytes_max: 10 << 20, time_max: None };
+    for (order, start) in [(Order::NewestFirst, 0), (Order::OldestFirst, 0), (Order::NewestFirst, 1)] {
+        let range = OffsetRange { start: Offset::new(start), end: Offset::new(2) };
+        let ranges: BTreeMap<_, _> =
+            (0..PARTITIONS).map(|id| ((NAME.to_owned(), PartitionId::new(id)), range)).collect();
+        let (result, peak) = node.run(Box::pin(async {
+            let schemas = Schemas::load(SchemaSources::default(), Env::real().net, 1 << 20).unwrap();
+            let decoder = RecordDecoder::new(schemas.into(), DataFormat::Auto, DataFormat::Auto).unwrap();
+            let mut search = RecordSearch::new(decoder, RecordFilter::default());
+            scan(&mut client.consumer(ConsumerConfig::default()), ranges, order, limits, &mut search).await.unwrap()
+        }));
+        assert!(peak <= MEMORY_MAX, "{order:?} from {start}: {} MiB", peak >> 20);
+        assert!(!result.records.is_empty(), "{order:?} from {start}");
+        // Each record is either returned or left for the next scan.
+        let mut seen: BTreeSet<_> =
+            result.records.iter().map(|record| (record.partition, record.offset.get())).collect();
+        for ((_, partition), rest) in result.rest {
+            assert!((rest.start.get()..rest.end.get()).all(|offset| seen.insert((partition, offset))));
+        }
+        assert_eq!(seen.len() as i64, (2 - start) * i64::from(PARTITIONS), "{order:?} from {start}");
+    }
+}
