@@ -215,7 +215,7 @@ impl RequestMessage for v1::GetPublisherRequest {
     const FIELDS: Fields = &[(1, String), (2, String)];
 }
 impl RequestMessage for v1::GroupHeartbeatRequest {
-    const FIELDS: Fields = &[(1, String), (2, String), (4, String), (5, String), (7, Message(&[(1, List(&String)), (2, String)])), (8, String), (9, Message(&[(1, List(&Message(&[(2, Numbers)])))])), (10, String), (11, String), (13, String)];
+    const FIELDS: Fields = &[(1, String), (2, String), (4, String), (5, String), (7, Message(&[(1, List(&String)), (2, String)])), (8, String), (9, Message(&[(1, List(&Message(&[(2, Numbers)])))])), (10, String)];
 }
 impl RequestMessage for v1::InitProducerIdRequest {
     const FIELDS: Fields = &[(1, String)];

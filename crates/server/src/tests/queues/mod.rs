@@ -308,7 +308,7 @@ async fn a_user_that_opens_all_sessions_that_it_can_leaves_some_for_others() {
     eventually(|| !node.handle.api().image().brokers.is_empty()).await;
     let open_all = |user: &str| {
         let caller = highwater_broker::requests::Caller::local().acting_for(super::access::identity(user));
-        let member = |number| highwater_types::MemberId::new(&format!("{user}-{number}")).unwrap();
+        let member = |number| highwater_types::MemberId::new(format!("{user}-{number}")).unwrap();
         let open =
             |number| node.handle.api().shares.open_session(&caller, GroupId::new(GROUP).unwrap(), member(number), 0);
         (0..8).map_while(|number| open(number).ok()).collect::<Vec<_>>()
