@@ -140,6 +140,8 @@ pub async fn reset(Extension(context): Extension<PageContext>, RawForm(form): Ra
     let form = Params::parse(&form);
     let id = form.exact("id");
     let topic = form.get("topic");
+    // The coordinator decides. Checking first keeps the errors below from saying which topics exist.
+    check_may_reset(&context, id, topic)?;
     let offsets = parse_offsets(form.get("offsets"));
     if offsets.is_empty() {
         return Err(Problem::bad_entry("No offsets specified."));
