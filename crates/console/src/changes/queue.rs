@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use highwater_broker::AdminChange;
 use highwater_client::Intervention;
-use highwater_record_tools::{QueueRecord, QueueRecordError, Redrive, RedriveError, RedriveReport, redrive_group};
+use highwater_record_tools::{
+    MissingReason, QueueRecord, QueueRecordError, Redrive, RedriveError, RedriveReport, redrive_group,
+};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::share::RecordState;
 use highwater_types::shell::quote;
@@ -106,6 +107,7 @@ impl Change for RedriveDeadLetters {
         let _permit = context.wait_to_read().await?;
         let mut report = RedriveReport::default();
         Box::pin(dry_run.run(&context.client().await?, &mut report)).await.map_err(redrive_error)?;
+        check_sees_originals(&report)?;
         let missing = report
             .missing_originals
             .first()
@@ -136,7 +138,6 @@ impl Change for RedriveDeadLetters {
         let redrive = self.authorize_topics(context).await?;
         let client = context.client().await?;
         let permit = context.wait_to_read().await?;
-        let change = AdminChange::new(&context.caller, "redrive", self.queue.as_str());
         // The task outlives a request that is canceled. After an interrupted redrive, the next one would repeat records.
         let task = tokio::spawn(async move {
             let _permit = permit;
@@ -146,14 +147,24 @@ impl Change for RedriveDeadLetters {
         });
         let (report, result) = task.await.map_err(|error| Problem::later(error.to_string()))?;
         let redriven = count(report.redriven, "dead letter");
-        let result = result.map_err(redrive_error).map_err(|error| RequestError {
+        result.map_err(redrive_error).map_err(|error| RequestError {
             message: format!("The redrive stopped after {redriven}: {}", error.message),
             ..error
-        });
-        change.with_details(redriven).end(result)?;
+        })?;
+        check_sees_originals(&report)?;
         let done = if report.missing == 0 { Done::Redriven } else { Done::RedriveBlocked };
         Ok(Applied(done, queue_link(self.queue.as_str())))
     }
+}
+
+/// Fails if a redrive has stopped at its first dead letter, because the viewer may not see the original's topic.
+fn check_sees_originals(report: &RedriveReport) -> Result<(), Problem> {
+    let is_hidden =
+        report.missing_originals.first().is_some_and(|first| first.reason == MissingReason::TopicNotAuthorized);
+    if is_hidden && report.redriven == 0 {
+        return Err(Problem::not_allowed("A redrive requires `Read` on all topics of the queue."));
+    }
+    Ok(())
 }
 
 fn redrive_error(error: RedriveError) -> RequestError {
