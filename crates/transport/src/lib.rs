@@ -4,7 +4,6 @@
 //! - `connections`: limits the number of connections and their memory, and closes those that are too slow.
 //! - `slots`: evicts connections that have not authenticated, at brokers and controllers.
 //! - `budget`: limits the memory of requests.
-//! - `per_address_limiter`: shares expensive work fairly between the addresses of clients.
 //! - `http`: the client for HTTP/1.1.
 //! - `peers`: gRPC channels to other nodes.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
