@@ -164,8 +164,13 @@ impl Restore {
             .max_by_key(|backup| backup.written_at);
         let from = newest.ok_or("the bucket has no backup")?.name;
         let restored = admin.restore_cluster(&RestoreOptions { from, configs, ..RestoreOptions::default() }).await?;
-        let first_with =
-            |records| restored.topics.iter().find(|topic| topic.records == records).map(|topic| topic.name.clone());
+        let first_with = |records| {
+            restored
+                .topics
+                .iter()
+                .find(|topic| topic.records == records && takes_records(&topic.name))
+                .map(|topic| topic.name.clone())
+        };
         let to_undelete = [BackedUpRecords::Tiered, BackedUpRecords::Snapshots].map(first_with);
         let topics: BTreeSet<String> = restored.topics.into_iter().map(|topic| topic.name).collect();
         if !restored.failures.iter().all(|failure| copy.is_about_deleted_topic(failure))
@@ -243,7 +248,7 @@ async fn read_and_continue(client: Client, topic: String) -> Fallible<Vec<Restor
         }
     }
     let producer = client.producer(ProducerConfig::default())?;
-    for (name, restored) in &partitions {
+    for (name, restored) in partitions.iter().filter(|_| takes_records(&topic)) {
         let record = ProducerRecord::new(topic.as_str()).partition(name.partition).key("restored").value("yes");
         let offset = producer.send(record).await?.await?.offset;
         let end = restored.offsets.end;
@@ -252,6 +257,11 @@ async fn read_and_continue(client: Client, topic: String) -> Fallible<Vec<Restor
         }
     }
     Ok(partitions.into_values().collect())
+}
+
+/// Returns false for a dead-letter topic, to which only queues write.
+fn takes_records(topic: &str) -> bool {
+    !topic.starts_with(highwater_types::share::dead_letter::TOPIC_PREFIX)
 }
 
 fn keys_in(bucket: &SimulatedBucket, directory: &str) -> BTreeSet<String> {
