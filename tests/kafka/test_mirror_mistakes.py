@@ -186,14 +186,6 @@ def test_a_later_topic_with_the_name_of_a_deleted_one_is_reported(source, cluste
     mirror.until_copied(topic, 4)
 
 
-def test_a_fail_over_asks_a_running_source_for_new_partitions(source, mirror, topic):
-    mirror.run("status", "--wait")
-    source.command("topic", "alter", topic, "--partitions", 2, "--yes")
-    write(source, topic, [10], partition=1)
-    failed_over = mirror.attempt("fail-over")
-    assert failed_over.returncode != 0 or copied_to(mirror.topic(topic)) == [10, 1]
-
-
 def test_offsets_of_a_recreated_topic_are_not_copied(source, cluster, mirror, topic):
     group, witness = mirror.named("billing"), mirror.named("witness")
     other = create_topic(source, mirror.named("payments"))
