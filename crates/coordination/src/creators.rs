@@ -21,7 +21,7 @@ const SEARCH_IDS_MIN: usize = 1024;
 /// The ids that each user has created in one shard.
 #[derive(Debug, Default)]
 pub struct Creators {
-    /// Also has ids that were deleted since the last search, or whose requests have failed.
+    /// The sets also have ids that were deleted since the last search, or whose requests have failed.
     ids: BTreeMap<ShareOwner, BTreeSet<Box<str>>>,
     /// The number of ids that can be added before the next search.
     until_search: usize,

@@ -85,7 +85,7 @@ pub(crate) fn check_request(
     counted.map_err(|rejection| status_from_error(v1::Error::new(ErrorCode::InvalidRequest, rejection.to_string())))
 }
 
-/// What a request has up to some position.
+/// The elements, numbers and string bytes of a request, up to some position.
 #[derive(Default)]
 struct Counts {
     elements: usize,

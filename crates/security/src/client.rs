@@ -39,7 +39,7 @@ impl ClientIdentity {
 pub enum Relay {
     /// The gRPC service `Records`.
     Gateway,
-    /// That service, for a publisher with an id. It may also use the group and the transactional id that it keeps for the
+    /// `Records`, for a publisher with an id. It may also use the group and the transactional id that it keeps for the
     /// publisher.
     Publisher,
     /// The web console.

@@ -45,7 +45,7 @@ pub struct MirrorLoss {
     pub kind: MirrorLossKind,
     /// The mirrored topics that it concerns. Empty: the mirror as a whole.
     pub topics: Vec<String>,
-    /// What would be lost, and how to avoid that. A sentence without a full stop.
+    /// The loss and its remedy. A sentence without a full stop.
     pub description: String,
 }
 
@@ -176,7 +176,7 @@ pub struct MirrorPlan {
     pub groups: Vec<String>,
     /// What is not copied or not supported, and what to do about it. Each is a sentence without a full stop.
     pub warnings: Vec<String>,
-    /// What a cut-over would lose, even with all records copied.
+    /// The losses of a cut-over, even with all records copied.
     pub losses: Vec<MirrorLoss>,
 }
 

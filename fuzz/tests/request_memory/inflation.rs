@@ -30,12 +30,12 @@ impl Field {
 /// The elements of an inflated list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Elements {
-    /// They are as short as the protocol allows.
+    /// The elements are as short as the protocol allows.
     Empty,
-    /// They all name the same existing topic, group or partition.
+    /// All elements name the same existing topic, group or partition.
     #[default]
     Equal,
-    /// Their names and numbers differ.
+    /// The names and numbers of the elements differ.
     Distinct,
 }
 

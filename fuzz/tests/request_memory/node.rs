@@ -19,7 +19,7 @@ pub const NAME: &str = "t";
 pub const PARTITIONS: u32 = 64;
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// What the node's clients may do.
+/// The permissions of the node's clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Permissions {
     All,

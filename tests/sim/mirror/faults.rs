@@ -35,13 +35,13 @@ pub enum Fault {
     FullDisks(Vec<String>),
     /// The node's wall clock is off by these milliseconds.
     WrongClock(String, i64),
-    /// The broker is killed, and finds this damage when it starts again.
-    BadDisk(String, Damage),
+    /// The broker is killed, and finds this corruption when it starts again.
+    BadDisk(String, Corruption),
 }
 
-/// What happens to the one bad disk of a run.
+/// The fault of the one bad disk of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Damage {
+pub enum Corruption {
     Emptied,
     /// The disk is restored from a snapshot that was taken when random faults began.
     Restored,
@@ -122,7 +122,7 @@ impl fmt::Display for Fault {
             Self::SlowDisk(host) => write!(f, "slow disk of {host}"),
             Self::FullDisks(hosts) => write!(f, "full disk of {}", hosts.join(", ")),
             Self::WrongClock(host, ms) => write!(f, "clock of {host} off by {ms} ms"),
-            Self::BadDisk(host, damage) => write!(f, "bad disk of {host}: {damage:?}"),
+            Self::BadDisk(host, corruption) => write!(f, "bad disk of {host}: {corruption:?}"),
         }
     }
 }
@@ -220,8 +220,8 @@ impl Faults {
             12 => Fault::FullDisks(some(cluster.brokers())),
             13 if !has_wrong_clock => Fault::WrongClock(host, rng.pick(&[-2 * DAY_MS, -60_000, 60_000, 2 * DAY_MS])),
             14 if !self.has_bad_disk.replace(true) => {
-                let damage = rng.pick(&[Damage::Emptied, Damage::Restored, Damage::FlippedBit]);
-                Fault::BadDisk(rng.pick(&target.brokers()), damage)
+                let corruption = rng.pick(&[Corruption::Emptied, Corruption::Restored, Corruption::FlippedBit]);
+                Fault::BadDisk(rng.pick(&target.brokers()), corruption)
             }
             _ => separation(some(source.brokers()), some(target.brokers())),
         }
@@ -233,9 +233,9 @@ impl Faults {
             Fault::Kill(hosts) => hosts.iter().for_each(|host| self.kill(sim, host, false)),
             Fault::PowerLoss(hosts) => hosts.iter().for_each(|host| self.kill(sim, host, true)),
             Fault::ShutDown(hosts) => hosts.iter().for_each(|host| self.clusters.node(host).switch.stop()),
-            Fault::BadDisk(host, damage) => {
+            Fault::BadDisk(host, corruption) => {
                 self.kill(sim, host, false);
-                self.damage(self.clusters.node(host).disk().expect("a broker has a disk"), *damage);
+                self.corrupt(self.clusters.node(host).disk().expect("a broker has a disk"), *corruption);
             }
             Fault::WrongClock(host, ms) => self.set_skew(host, *ms),
             Fault::Cut(..) | Fault::Hold(..) | Fault::Pause(..) | Fault::SlowDisk(_) | Fault::FullDisks(_) => {}
@@ -244,14 +244,14 @@ impl Faults {
         self.update_disks(fault);
     }
 
-    fn damage(&self, disk: &SimDisk, damage: Damage) {
-        match damage {
-            Damage::Emptied => disk.replace(),
-            Damage::Restored => {
+    fn corrupt(&self, disk: &SimDisk, corruption: Corruption) {
+        match corruption {
+            Corruption::Emptied => disk.replace(),
+            Corruption::Restored => {
                 disk.put_back();
                 disk.sync_all();
             }
-            Damage::FlippedBit => {
+            Corruption::FlippedBit => {
                 let mut segments = disk.files();
                 segments.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
                 if let Some(segment) = disk.one_of(&segments) {

@@ -33,7 +33,7 @@ pub struct MirrorReport {
     pub partitions: Vec<MirroredPartition>,
     /// The mirror's groups that the broker coordinates.
     pub groups: Vec<MirroredGroup>,
-    /// What applications need, and the mirror does not copy.
+    /// The topics, configs and offsets that applications need, and that the mirror does not copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omissions: Vec<Omission>,
 }

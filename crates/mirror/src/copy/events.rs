@@ -47,7 +47,7 @@ pub(super) enum Event {
     Stopped,
 }
 
-/// How many of the source's new records a response had.
+/// The share of the source's new records that a response had.
 enum Yield {
     Nothing,
     Part,

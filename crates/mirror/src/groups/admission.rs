@@ -170,7 +170,7 @@ async fn check_has_its_topics(
     offsets: &[SourceOffset],
 ) -> Result<(), Obstacle> {
     let is_of_topics = |omission: &Omission| matches!(omission, Omission::Topics { .. });
-    // The list of all topics can be large, so it is not requested while the last round's answer holds members back.
+    // The list of all topics can be large, so it is not requested while the last round's result holds members back.
     let known = mirror
         .groups
         .listed

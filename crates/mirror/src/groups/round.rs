@@ -34,7 +34,7 @@ pub(super) enum Scope {
     All,
 }
 
-/// What one round leaves for the next.
+/// The state that one round leaves for the next.
 #[derive(Default)]
 pub(super) struct Memory {
     /// When each unrelated group was last read.

@@ -17,7 +17,7 @@ use crate::source::SourceGroup;
 pub(super) const PROBLEM: &str = "the group has moved here, and is still in use at the source; if this cluster is right, stop \
      it at the source, and delete it there; to follow the source again, stop its members here, and delete it here";
 
-/// What the rounds have seen of one group.
+/// The observations of one group in all rounds so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SplitWatch {
     /// The source's offsets when a round first saw them, for the partitions that have moved without a copy.
@@ -25,7 +25,7 @@ pub(super) struct SplitWatch {
     pub is_split: bool,
 }
 
-/// What a round knows about both clusters.
+/// The state of both clusters in one round.
 pub(super) struct Sides<'a> {
     pub topics: &'a GroupTopics<'a>,
     pub evidence: &'a Evidence,

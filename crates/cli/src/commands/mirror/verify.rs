@@ -55,7 +55,7 @@ pub(super) struct VerificationOut {
     pub differences: BTreeMap<String, DifferenceOut>,
     /// `None`: the groups could not be compared.
     pub groups: Option<MirrorVerification>,
-    /// What the mirror lacks besides these differences.
+    /// The mirror's losses besides these differences.
     pub losses: Vec<String>,
     /// The number of comparisons that have no result.
     pub failures: usize,
