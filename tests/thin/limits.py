@@ -145,6 +145,18 @@ def check_full_buffer_delays_only_its_level_of_acks(cluster):
     assert client.first_values("buffer", 3) == [b"first", b"overtakes", b"delayed"]
 
 
+def check_one_address_gets_three_quarters_of_the_buffer(cluster):
+    records = [{"partition": FREE, "value": b"admitted"}, {"partition": BLOCKED, "value": bytes(MIB * 6 // 10)}]
+    requests = [records_pb2.PublishRequest(topic="share", records=records)] * 4
+    with blocked_topic(cluster, "share") as client:
+        stream = client.PublishStream(iter(requests), timeout=SOON_S)
+        client.first_values("share", 2)
+        with from_other_host(cluster.brokers[LIMITED]) as proxy:
+            response = connect(proxy).publish("share", bytes(MIB * 4 // 10), partition=FREE)
+            assert response.results[0].offset == 2, response
+    assert [response.HasField("error") for response in stream] == [False] * len(requests)
+
+
 def check_only_an_idle_publisher_is_evicted(cluster):
     client = limited_client(cluster, "publishers", [[SLOW]])
     requests = [publish_request("publishers", b"", publisher_id=name, sequence=1) for name in ("one", "two")]
@@ -199,6 +211,7 @@ CHECKS = (
     check_response_sizes,
     check_stream_with_many_pending_requests_is_not_read,
     check_full_buffer_delays_only_its_level_of_acks,
+    check_one_address_gets_three_quarters_of_the_buffer,
     check_worker_holds_a_limited_number_of_records,
     check_abandoned_records_stop_counting_for_a_worker,
     check_only_an_idle_publisher_is_evicted,

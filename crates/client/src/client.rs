@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Env;
-use highwater_security::{Authorizer, ClientIdentity, Relay};
+use highwater_env::{ByteShare, Env};
+use highwater_security::{Authorizer, ClientIdentity, Relay, ShareOwner};
 use highwater_types::{BrokerId, HostPort, PartitionId, TopicName};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -19,6 +19,7 @@ use crate::connector::{BrokerChannel, Connector, Login, TokenSource};
 use crate::deadline::from_now;
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::missing_topics::MissingTopics;
+use crate::read_memory::ReadMemory;
 use crate::rejection_log::RejectionLog;
 use crate::relayed::RelayedUser;
 use crate::{
@@ -73,6 +74,7 @@ pub(crate) struct ClientInner {
     pub rejection_log: Arc<RejectionLog>,
     missing_topics: Arc<MissingTopics>,
     on_behalf_of: Option<RelayedUser>,
+    pub read_memory: ReadMemory,
     image: watch::Sender<Arc<ClusterMetadata>>,
     /// While no broker can be reached: the addresses that were tried, each with its error. `None` otherwise.
     unreachable: watch::Sender<Option<String>>,
@@ -131,6 +133,15 @@ impl Client {
     pub fn on_behalf_of(&self, service: Relay, user: ClientIdentity, access: Arc<dyn Authorizer>) -> Self {
         let on_behalf_of = Some(RelayedUser::new(service, user, access));
         Self { inner: Arc::new(ClientInner { on_behalf_of, ..ClientInner::clone(&self.inner) }) }
+    }
+
+    /// Returns a client whose consumers and queue workers decode records only while `share` has room, and charge it for
+    /// what they decompress. This is for the services of a broker.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reading_within(&self, share: ByteShare<ShareOwner>) -> Self {
+        let read_memory = ReadMemory(Some(share));
+        Self { inner: Arc::new(ClientInner { read_memory, ..ClientInner::clone(&self.inner) }) }
     }
 
     /// Creates a producer. It can be cloned, to send from several tasks. Fails if a setting can't be used.
@@ -311,6 +322,7 @@ impl ClientBuilder {
             rejection_log: Arc::default(),
             missing_topics: Arc::default(),
             on_behalf_of: None,
+            read_memory: ReadMemory::default(),
             image,
             unreachable: watch::Sender::new(None),
             rejected: watch::Sender::new(None),

@@ -48,6 +48,7 @@ mod missing_topics;
 mod offsets;
 mod producer;
 mod queue;
+mod read_memory;
 mod rejection_log;
 mod relayed;
 mod setters;

@@ -9,6 +9,7 @@
 mod backoff;
 mod clock;
 mod entropy;
+mod fair_bytes;
 mod fair_limiter;
 mod fair_slots;
 mod first_bytes;
@@ -25,6 +26,7 @@ mod tls_rejection;
 pub use backoff::Backoff;
 pub use clock::{SystemClock, WallClock};
 pub use entropy::{Entropy, OsEntropy, SeededEntropy};
+pub use fair_bytes::{ByteShare, Charge, FairBytes};
 pub use fair_limiter::{FairLimiter, FairPermit};
 pub use fair_slots::{FairSlots, Slot};
 pub use first_bytes::{ClientProtocol, FIRST_BYTES, reject_http1};

@@ -2,17 +2,21 @@
 
 use futures::future::join_all;
 use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, RecordMetadata, TopicRef};
+use highwater_env::Charge;
 use highwater_proto::v1;
+use highwater_security::ShareOwner;
+use prost::Message as _;
 
 use crate::error::{IntoError as _, invalid};
-use crate::state::GatewayState;
+use crate::state::{GatewayState, SharedProducer};
 use crate::thin_client::ThinClient;
 use crate::{publisher, wire};
 
 /// The records of a request that producers have accepted, in the request's order. The outcome of each may still be
 /// unknown.
 pub(crate) enum Accepted {
-    Sent(Vec<Result<Delivery, v1::Error>>),
+    /// The records count against their user's share of the producer's buffer until all outcomes are known.
+    Sent(Vec<Result<Delivery, v1::Error>>, Charge<ShareOwner>),
     /// The request came from a publisher with an id, and its records are stored.
     Stored(publisher::StoredRequest),
 }
@@ -20,6 +24,9 @@ pub(crate) enum Accepted {
 /// Limits the error messages of one response, all together. Most gRPC clients accept responses of up to 4 MiB. The
 /// response must arrive, because it says which records are stored.
 const MESSAGES_BYTES_MAX: usize = 1 << 20;
+
+/// The most that a producer's buffer counts for a record, beyond its key, value and headers.
+const RECORD_OVERHEAD_BYTES: usize = 36;
 
 /// Fails if the request has no records, or if the client may not write to its topic.
 pub(crate) fn check(thin_client: &ThinClient, request: &v1::PublishRequest) -> Result<(), v1::Error> {
@@ -29,7 +36,7 @@ pub(crate) fn check(thin_client: &ThinClient, request: &v1::PublishRequest) -> R
     thin_client.check_topic(Operation::Write, &request.topic)
 }
 
-/// Hands the records of a request to the producer, in order. Waits while the producer's buffer is full.
+/// Hands the records of a request to the producer, in order. Waits while the user has its share of the buffer.
 /// `failed_before` is the lowest sequence number of the request's publisher that has failed on the same stream.
 pub(crate) async fn accept(
     state: &GatewayState,
@@ -45,10 +52,14 @@ pub(crate) async fn accept(
     if request.sequence != 0 {
         return Err(invalid("a sequence needs a publisher_id; without one, a repeated request is stored again"));
     }
-    let producer = state.producer(wire::parse_acks(request.acks)?).await?;
+    let SharedProducer { producer, buffer } = state.producer(wire::parse_acks(request.acks)?).await?;
     state.find_topic(&request.topic).await?;
     let client = state.node_client().await?;
     let topic = TopicRef::from(request.topic.clone());
+    let share = buffer.share(thin_client.share_owner());
+    let bytes = request.encoded_len() + request.records.len() * RECORD_OVERHEAD_BYTES;
+    share.wait_for_room(bytes).await;
+    let charge = share.charge(bytes);
     let mut out = Vec::with_capacity(request.records.len());
     // The producer waits a moment for a missing topic or partition. The other records do not wait again.
     let mut missing: Option<v1::Error> = None;
@@ -68,7 +79,7 @@ pub(crate) async fn accept(
         }
         out.push(accepted);
     }
-    Ok(Accepted::Sent(out))
+    Ok(Accepted::Sent(out, charge))
 }
 
 /// A request whose response is still to come.
@@ -121,7 +132,7 @@ impl Accepted {
             }
         };
         let (mut results, is_duplicate) = match self {
-            Self::Sent(deliveries) => (join_all(deliveries.into_iter().map(settle)).await, false),
+            Self::Sent(deliveries, _charge) => (join_all(deliveries.into_iter().map(settle)).await, false),
             Self::Stored(stored) => (stored.results, stored.before),
         };
         let error = failure(&results);

@@ -1,21 +1,25 @@
 //! The service as it is mounted into a server. Most of it is generated code. Publish requests have limits of their own,
-//! on their size and on the number of their records and headers.
+//! on their size and on the number of their records and headers. Responses with records count against their user's
+//! share of the memory until they are sent.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
-use highwater_proto::{RequestCodec, v1};
+use highwater_proto::vectored::{self, VectoredMessage};
+use highwater_proto::{RequestCodec, RequestMessage, v1};
 use prost::bytes::Buf;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic::codegen::{Body, Service as HttpService, StdError, http};
 use tonic::server::{Grpc, NamedService};
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 use v1::records_server::{Records as _, RecordsServer};
 
+use crate::availability::ResponseStream;
 use crate::decompressed::LargestRequest;
 use crate::service::Service;
 
@@ -59,7 +63,8 @@ where
 
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
         let largest = LargestRequest::default();
-        if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
+        let has_unknown_encoding = encoding(&request).is_some_and(|encoding| encoding != "gzip");
+        if encoding(&request).is_some() {
             request.extensions_mut().insert(largest.clone());
         }
         let codec = PublishCodec { records_max: self.records_max, largest };
@@ -80,9 +85,56 @@ where
                 });
                 Ok(grpc.streaming(publish, request).await)
             }),
+            _ if has_unknown_encoding => self.others.call(request),
+            "/highwater.v1.Records/Read" => respond_with_records(service, request, |service, call| async move {
+                let (metadata, extensions, mut requests) = call.into_parts();
+                let request = requests.message().await?.ok_or_else(|| Status::internal("the call has no request"))?;
+                service.read(Request::from_parts(metadata, extensions, request)).await
+            }),
+            "/highwater.v1.Records/Subscribe" => {
+                respond_with_records(service, request, |service, call| async move { service.subscribe(call).await })
+            }
+            "/highwater.v1.Records/Work" => {
+                respond_with_records(service, request, |service, call| async move { service.work(call).await })
+            }
             _ => self.others.call(request),
         }
     }
+}
+
+/// Returns the compression of a call's requests. `None` if they are not compressed.
+fn encoding<B>(request: &http::Request<B>) -> Option<&http::HeaderValue> {
+    request.headers().get("grpc-encoding").filter(|encoding| *encoding != "identity")
+}
+
+/// Serves a call whose responses have records. Each response gets a buffer of its own. tonic's encoder would keep the
+/// buffer of the largest one for as long as the stream exists.
+fn respond_with_records<B, Q, R, F>(
+    service: Arc<Service>,
+    request: http::Request<B>,
+    handle: impl FnOnce(Arc<Service>, Request<Streaming<Q>>) -> F,
+) -> BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>
+where
+    B: Body + Send + 'static,
+    B::Error: Into<StdError> + Send + 'static,
+    Q: RequestMessage + 'static,
+    R: prost::Message + 'static,
+    F: Future<Output = Result<Response<ResponseStream<R>>, Status>> + Send + 'static,
+{
+    let compression = encoding(&request).map(|_| Gzip);
+    let decoder = RequestCodec::<R, Q>::default().decoder();
+    let decode = |body| Streaming::new_request(decoder, body, compression, Some(REQUEST_BYTES_MAX));
+    let call = Request::from_http(request.map(decode));
+    let share = service.read_memory(&call);
+    let encode = move |response: R| {
+        let mut message = VectoredMessage::encode(&response);
+        message.keep_until_sent(share.charge(message.encoded_len()));
+        message
+    };
+    let responses = handle(service, call);
+    Box::pin(async move {
+        Ok(responses.await.map_or_else(Status::into_http, |all| vectored::response(all.into_inner().map_ok(encode))))
+    })
 }
 
 type LimitedCodec = RequestCodec<v1::PublishResponse, v1::PublishRequest>;

@@ -6,9 +6,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_env::ByteShare;
 use highwater_proto::v1;
 use highwater_proto::v1::records_server::Records;
-use highwater_security::{Operation, QuotaKey};
+use highwater_security::{Operation, QuotaKey, ShareOwner};
 use highwater_types::ErrorCode;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -37,6 +38,11 @@ pub(crate) struct Service {
 impl Service {
     pub fn new(state: Arc<GatewayState>, joins_traces: bool) -> Self {
         Self { state, joins_traces }
+    }
+
+    /// Returns the share of the memory for readers that the sender of `call` has.
+    pub fn read_memory<T>(&self, call: &Request<T>) -> ByteShare<ShareOwner> {
+        self.state.read_memory.share(self.state.thin_client(call).share_owner())
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig, TopicId};
-use highwater_env::{Env, FairSlots, LogLimiter, Slot};
+use highwater_env::{Env, FairBytes, FairSlots, LogLimiter, Slot};
 use highwater_proto::v1;
 use highwater_security::{ClientIdentity, Relay, ShareOwner};
 use tokio::sync::OnceCell;
@@ -37,6 +37,13 @@ pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The slot of a call or a stream. Only clients that are authorized for something get one.
 pub(crate) type CallSlot = Slot<ShareOwner>;
 
+/// A producer for the requests of all users that have no publisher id.
+pub(crate) struct SharedProducer {
+    pub producer: Producer,
+    /// Each user's share of the producer's buffer.
+    pub buffer: FairBytes<ShareOwner>,
+}
+
 pub(crate) struct GatewayState {
     pub limits: GatewayLimits,
     pub ending: CancellationToken,
@@ -45,12 +52,14 @@ pub(crate) struct GatewayState {
     control: ClientControl,
     env: Env,
     client: OnceCell<Client>,
-    unacknowledged: OnceCell<Producer>,
-    by_leader: OnceCell<Producer>,
-    by_all: OnceCell<Producer>,
+    unacknowledged: OnceCell<SharedProducer>,
+    by_leader: OnceCell<SharedProducer>,
+    by_all: OnceCell<SharedProducer>,
     /// Publishers with an id.
     pub publishers: Publishers,
     pub decompressed: DecompressionBudget,
+    /// Decompressed records, and responses that are not sent yet.
+    pub read_memory: FairBytes<ShareOwner>,
     missing: Mutex<MissingTopics>,
     calls: FairSlots<ShareOwner>,
     streams: FairSlots<ShareOwner>,
@@ -68,6 +77,7 @@ impl GatewayState {
         Self {
             publishers: Publishers::new(limits.publishers_max),
             decompressed: DecompressionBudget::new(&limits),
+            read_memory: FairBytes::new(limits.read_bytes_max),
             missing: Mutex::default(),
             calls: FairSlots::new(limits.calls_max),
             streams: FairSlots::new(limits.streams_max),
@@ -90,9 +100,10 @@ impl GatewayState {
         ThinClient::new(request.extensions(), self.control.clone())
     }
 
-    /// Returns a client of the cluster that has the permissions of `thin_client`.
+    /// Returns a client of the cluster that has the permissions of `thin_client`, and its share of the memory.
     pub async fn client_for(&self, thin_client: &ThinClient) -> Result<Client, v1::Error> {
-        Ok(thin_client.cluster_client(self.node_client().await?, Relay::Gateway))
+        let client = thin_client.cluster_client(self.node_client().await?, Relay::Gateway);
+        Ok(client.reading_within(self.read_memory.share(thin_client.share_owner())))
     }
 
     /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries again.
@@ -123,7 +134,7 @@ impl GatewayState {
     }
 
     /// The producer that all requests with these `acks` share.
-    pub async fn producer(&self, acks: Acks) -> Result<&Producer, v1::Error> {
+    pub async fn producer(&self, acks: Acks) -> Result<&SharedProducer, v1::Error> {
         let cell = match acks {
             Acks::None => &self.unacknowledged,
             Acks::Leader => &self.by_leader,
@@ -133,7 +144,8 @@ impl GatewayState {
             let buffer_bytes = self.limits.publish_bytes_max;
             let config =
                 ProducerConfig::default().acks(acks).buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT);
-            self.node_client().await?.producer(config).map_err(|error| error.into_error())
+            let producer = self.node_client().await?.producer(config).map_err(|error| error.into_error())?;
+            Ok(SharedProducer { producer, buffer: FairBytes::new(buffer_bytes) })
         };
         cell.get_or_try_init(make).await
     }

@@ -63,7 +63,9 @@ impl VectoredMessage {
 
     /// Adds the fields of `message` to this message.
     pub fn fields(&mut self, message: &impl Message) {
-        self.len += message.encoded_len();
+        let len = message.encoded_len();
+        self.len += len;
+        self.tail.reserve(len);
         // Encoding fails only if the buffer is too small, and a `BytesMut` grows.
         let _ = message.encode(&mut self.tail);
     }

@@ -14,6 +14,9 @@ use crate::record::RecordLayout;
 use crate::varint::Cursor;
 use crate::{Batch, BatchError, RecordProblem};
 
+/// A copy of up to this size is worth its bytes, because it saves a worker the decompression of the whole batch.
+const SMALL_COPY_BYTES: usize = 1 << 20;
+
 /// A decompressed batch, with the position of each record.
 #[derive(Debug, Clone)]
 pub struct IndexedBatch {
@@ -103,14 +106,16 @@ impl IndexedBatch {
         })
     }
 
-    /// Returns a batch with the records at `offsets`, which ascend. That is the original if it has no other records, and
-    /// an uncompressed copy otherwise.
+    /// Returns a batch with the records at `offsets`, which ascend. That is usually an uncompressed copy. It is the
+    /// original if that has no other records, or if the copy would be larger than both the original and 1 MiB. Workers
+    /// skip the records that they have not acquired.
     pub fn cut(&self, offsets: &[Offset]) -> Bytes {
         let positions: Vec<Range<usize>> = offsets.iter().filter_map(|offset| self.position_of(*offset)).collect();
-        if positions.len() == self.ends.len() {
+        let bytes = HEADER_LEN + positions.iter().map(Range::len).sum::<usize>();
+        if positions.len() == self.ends.len() || bytes > self.batch.bytes().len().max(SMALL_COPY_BYTES) {
             return self.batch.bytes().clone();
         }
-        let mut out = Vec::with_capacity(HEADER_LEN + positions.iter().map(Range::len).sum::<usize>());
+        let mut out = Vec::with_capacity(bytes);
         out.extend_from_slice(&self.batch.bytes()[..HEADER_LEN]);
         header::put(&mut out, at::ATTRIBUTES, self.header().attributes.uncompressed().bits().to_be_bytes());
         let count = positions.len() as i32;
@@ -141,6 +146,18 @@ mod tests {
 
     fn records(bytes: Bytes) -> Vec<Record> {
         Batch::from_bytes(bytes).unwrap().records(1 << 20).unwrap().map(Result::unwrap).collect()
+    }
+
+    #[test]
+    fn a_large_record_stays_compressed() {
+        let mut builder = BatchBuilder::new(Compression::Zstd, None);
+        for value in [&vec![0; SMALL_COPY_BYTES][..], b"small"] {
+            builder.append(TimestampMs::new(0), None, Some(value), &[]).unwrap();
+        }
+        let whole = Batch::from_bytes(builder.build().unwrap()).unwrap();
+        let indexed = IndexedBatch::new(whole.clone(), usize::MAX).unwrap();
+        assert!(indexed.cut(&[Offset::new(0)]) == *whole.bytes());
+        assert_eq!(records(indexed.cut(&[Offset::new(1)])).len(), 1);
     }
 
     #[test]

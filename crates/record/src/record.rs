@@ -132,6 +132,17 @@ pub struct Records {
     has_headers: bool,
 }
 
+struct GuardedBody<G> {
+    body: Bytes,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for GuardedBody<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
 impl Records {
     pub(crate) fn new(header: BatchHeader, body: Bytes) -> Self {
         // The parsed header guarantees that the record count is not negative.
@@ -142,6 +153,12 @@ impl Records {
     #[must_use]
     pub fn without_headers(self) -> Self {
         Self { has_headers: false, ..self }
+    }
+
+    /// Keeps `guard` until this iterator, its records and all their keys, values and headers are dropped.
+    #[must_use]
+    pub fn keep_with_body(self, guard: impl Send + 'static) -> Self {
+        Self { body: Bytes::from_owner(GuardedBody { body: self.body, _guard: guard }), ..self }
     }
 
     /// Returns the size of all records of the batch, after decompression.

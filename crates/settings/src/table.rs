@@ -499,7 +499,12 @@ settings! {
         /// the response below 4 MiB, the default limit of gRPC clients.
         records_max: usize = 100_000, allowed 1..=100_000;
 
-        /// Maximum bytes of buffered records for each acks level. Beyond it, publishing blocks.
+        /// Memory for decompressed records and unsent responses of all Read, Subscribe and Work streams. The streams of a
+        /// user wait while that user has three quarters of what other users leave.
+        read_bytes_max: usize = 256 << 20, allowed 1..;
+
+        /// Maximum bytes of buffered records for each acks level, shared among users like read_bytes_max. Beyond it,
+        /// publishing blocks.
         publish_bytes_max: usize = 32 << 20, allowed 1..;
 
         /// Maximum in-flight requests per publish stream. Beyond it, the broker applies backpressure.

@@ -107,6 +107,7 @@ fn setup(permissions: Permissions) -> NodeSetup {
     // Heartbeats share the thread with large requests, which take long in a debug build.
     controller.settings.session_timeout_ms = 120_000;
     broker.limits.keepalive_ms = 120_000;
+    broker.gateway.read_bytes_max = 16 << 20;
     if permissions == Permissions::None {
         broker.security.super_users = vec!["User:admin".parse().unwrap()];
     }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_client::{ConsumerConfig, Offset, PartitionId, StartAt, TimestampMs};
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use highwater_client::{ConsumerConfig, GroupAlteration, Offset, PartitionId, StartAt, TimestampMs};
 use highwater_env::Env;
 use highwater_proto::v1::records_client::RecordsClient;
 use highwater_proto::{topic_id_bytes, v1};
@@ -69,6 +71,52 @@ fn small_records_of_a_read_keep_few_batches_in_memory() {
     });
     assert_eq!(records, PARTITIONS as usize);
     assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[test]
+fn reads_of_one_user_share_a_budget() {
+    let node = node_with_batches();
+    let read = |partition| {
+        let mut client = RecordsClient::new(grpc::connect(&node)).max_decoding_message_size(usize::MAX);
+        async move {
+            let partitions = vec![v1::PartitionStart { partition, ..Default::default() }];
+            let request = v1::ReadRequest { topic: NAME.to_owned(), partitions, follow: true, ..Default::default() };
+            let mut responses = client.read(request).await.unwrap().into_inner();
+            let mut records = 0;
+            while records < 2 {
+                records += responses.message().await.unwrap().unwrap().records.len();
+            }
+            // An idle stream must not keep the buffer of its largest response.
+            responses
+        }
+    };
+    let (_, peak) = node.serve(join_all((0..PARTITIONS).map(read)));
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[test]
+fn workers_of_one_user_share_a_budget() {
+    /// The leader of the queues has a cache of 128 MiB.
+    const WITH_CACHE_MAX: usize = MEMORY_MAX + (128 << 20);
+    let node = node_with_batches();
+    let admin = node.connect().admin();
+    let work = |queue: u32| {
+        let mut client = RecordsClient::new(grpc::connect(&node)).max_decoding_message_size(usize::MAX);
+        let admin = admin.clone();
+        async move {
+            let group_id = format!("queue-{queue}");
+            let from_start = GroupAlteration::new().set("share.auto.offset.reset", "earliest");
+            admin.alter_group_configs(&group_id, from_start).await.unwrap();
+            let join = v1::WorkJoin { group_id, topics: vec![NAME.to_owned()], ..Default::default() };
+            let join = v1::WorkRequest { request: Some(v1::work_request::Request::Join(join)) };
+            let requests = stream::iter([join]).chain(stream::pending());
+            let mut responses = client.work(requests).await.unwrap().into_inner();
+            while responses.message().await.unwrap().unwrap().deliveries.is_empty() {}
+            responses
+        }
+    };
+    let (_, peak) = node.serve(join_all((0..48).map(work)));
+    assert!(peak <= WITH_CACHE_MAX, "{} MiB", peak >> 20);
 }
 
 #[test]

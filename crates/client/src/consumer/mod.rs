@@ -84,6 +84,8 @@ struct PolledRecords {
     records: Vec<ConsumerRecord>,
     /// The bytes that were allocated for the records and for their decompressed batches.
     allocated: usize,
+    /// Whether the poll has ended because the client's [`ReadMemory`](crate::read_memory::ReadMemory) has no room.
+    lacks_memory: bool,
 }
 
 impl PolledRecords {
@@ -344,7 +346,7 @@ impl Consumer {
         self.before_last_poll.clear();
         loop {
             self.check_errors()?;
-            let records = self.take_records(limit);
+            let PolledRecords { records, lacks_memory, .. } = self.take_records(limit);
             if !records.is_empty() {
                 return Ok(records);
             }
@@ -353,7 +355,15 @@ impl Consumer {
             if self.shared.lock().evict_paused(&self.shared.config) {
                 self.shared.attention.notify_one();
             }
-            if timeout_at(deadline, self.shared.arrived.notified()).await.is_err() {
+            let woken = async {
+                if lacks_memory {
+                    self.shared.client.read_memory.wait_for_room().await;
+                } else {
+                    self.shared.arrived.notified().await;
+                }
+            };
+            // Other readers may take the room first each time, so the deadline is checked even without a wait.
+            if timeout_at(deadline, woken).await.is_err() || (lacks_memory && deadline <= Instant::now()) {
                 return Ok(Vec::new());
             }
         }
@@ -387,12 +397,16 @@ impl Consumer {
     }
 
     /// Takes records that were fetched, until the limit is reached.
-    fn take_records(&mut self, mut limit: PollLimit) -> Vec<ConsumerRecord> {
+    fn take_records(&mut self, mut limit: PollLimit) -> PolledRecords {
         let mut out = PolledRecords::default();
         while !limit.is_reached() && !out.is_full() {
             if self.current.is_none() {
+                if !self.shared.client.read_memory.has_room() {
+                    out.lacks_memory = true;
+                    break;
+                }
                 let Some(batch) = self.shared.lock().take_batch(&self.shared.config) else { break };
-                match CurrentBatch::new(&batch, self.shared.config.decompressed_bytes_max) {
+                match CurrentBatch::new(&batch, &self.shared) {
                     Ok(current) => self.current = current,
                     Err(error) => self.on_undecodable_batch(&batch, error),
                 }
@@ -413,7 +427,7 @@ impl Consumer {
                 }
             }
         }
-        out.records
+        out
     }
 
     /// Reports a batch that can't be decoded.
@@ -424,12 +438,12 @@ impl Consumer {
 
 impl CurrentBatch {
     /// Begins to decode a batch. `None` for a control batch, which has no records for applications.
-    fn new(batch: &NextBatch, limit: usize) -> Result<Option<Self>, BatchError> {
+    fn new(batch: &NextBatch, shared: &ConsumerShared) -> Result<Option<Self>, BatchError> {
         let header = batch.fetched.batch.header();
         if header.attributes.is_control() {
             return Ok(None);
         }
-        let records = batch.fetched.batch.records(limit)?;
+        let records = shared.client.read_memory.decode(&batch.fetched.batch, shared.config.decompressed_bytes_max)?;
         Ok(Some(Self {
             id: batch.id,
             topic: batch.topic.clone(),

@@ -8,6 +8,7 @@ use highwater_types::{LeaderEpoch, Offset, TopicName, TopicPartition};
 use tokio::time::Instant;
 
 use crate::ConsumerRecord;
+use crate::read_memory::ReadMemory;
 
 /// The lock of one delivery.
 #[derive(Debug, Clone, Copy)]
@@ -51,12 +52,13 @@ pub(super) fn decode(
     response: v1::AcquiredPartition,
     topic: &TopicName,
     common: Lock,
+    memory: &ReadMemory,
     decompressed_bytes_max: usize,
 ) -> Result<Vec<Acquired>, BatchError> {
     let mut ranges = response.acquired.iter().peekable();
     let mut acquired = Vec::new();
     for batch in highwater_record::split(response.records)? {
-        for record in batch.records(decompressed_bytes_max)? {
+        for record in memory.decode(&batch, decompressed_bytes_max)? {
             let record = record?;
             let offset = record.offset;
             while ranges.next_if(|range| range.last_offset < offset.get()).is_some() {}

@@ -17,6 +17,7 @@ use crate::call::queues_client;
 use crate::channels::StreamChannel;
 use crate::queue::partition::Ack;
 use crate::queue::turns::Turn;
+use crate::read_memory::ReadMemory;
 
 /// The session ends if its stream is silent for so much longer than a request may wait for records. A leader itself
 /// waits for the coordinator for up to 5 s.
@@ -52,13 +53,21 @@ pub(super) struct SentAcks {
 }
 
 impl Session {
-    /// Creates a session. Its stream is opened once it is polled.
-    pub fn new(channel: StreamChannel, open: v1::OpenShareSession) -> Self {
+    /// Creates a session. Its stream is opened once it is polled. A response with records waits until `memory` has room
+    /// for decoding them.
+    pub fn new(channel: StreamChannel, open: v1::OpenShareSession, memory: ReadMemory) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
         let mut client = queues_client(channel.channel.clone());
         let opening =
             async move { client.share_fetch(UnboundedReceiverStream::new(receiver)).await.map(Response::into_inner) };
-        let responses = futures::stream::once(opening).try_flatten().boxed();
+        let admit = move |response: v1::ShareResponse| {
+            let memory = has_records(&response).then(|| memory.clone());
+            async move {
+                memory.unwrap_or_default().wait_for_room().await;
+                Ok(response)
+            }
+        };
+        let responses = futures::stream::once(opening).try_flatten().and_then(admit).boxed();
         let number = open.number;
         let open = Some(open);
         Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, connection: channel }
@@ -90,4 +99,9 @@ impl Session {
         self.send(v1::ShareRequest { request_id, close: true, discarded_fetch_id, ..Default::default() });
         while let Some(Ok(_)) = self.responses.next().await {}
     }
+}
+
+fn has_records(response: &v1::ShareResponse) -> bool {
+    let Some(v1::share_response::Result::Fetched(fetched)) = &response.result else { return false };
+    fetched.partitions.iter().any(|partition| !partition.records.is_empty())
 }

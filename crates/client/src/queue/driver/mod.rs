@@ -102,11 +102,14 @@ impl Driver {
     pub async fn run(mut self, mut assignment: watch::Receiver<Partitions>) {
         let mut image = self.client.watch_image();
         let exchange = Arc::clone(&self.exchange);
+        let memory = self.client.read_memory.clone();
         let ending = loop {
             let now = Instant::now();
+            // Records that can't be decoded would lose a delivery when their locks expire.
+            let may_fetch = memory.has_room();
             self.read_inbox(now);
             self.handle_timeouts(now);
-            self.send_requests(now);
+            self.send_requests(may_fetch, now);
             self.drop_unused();
             *exchange.stalls.lock() =
                 self.partitions.iter().filter_map(|(id, partition)| partition.stall(*id)).collect();
@@ -122,6 +125,7 @@ impl Driver {
                 Ok(()) = image.changed() => self.refresh(&assignment.borrow()),
                 (broker, response) = next_response(&mut self.leaders) => self.on_response(broker, response),
                 () = exchange.wake.notified() => {}
+                () = memory.wait_for_room(), if !may_fetch => {}
                 () = timer => {}
             }
         };
@@ -222,10 +226,12 @@ impl Driver {
         all.filter(|at| *at > now).min().unwrap_or(now + Duration::from_secs(3600))
     }
 
-    fn send_requests(&mut self, now: Instant) {
+    fn send_requests(&mut self, may_fetch: bool, now: Instant) {
         let due = self.partitions.values().filter(|partition| partition.has_due_acks(now));
         let mut requests: BTreeMap<_, _> = due.filter_map(|partition| Some((partition.target(now)?, None))).collect();
-        requests.extend(self.plan_fetches(now).into_iter().map(|turn| (turn.broker, Some(turn))));
+        if may_fetch {
+            requests.extend(self.plan_fetches(now).into_iter().map(|turn| (turn.broker, Some(turn))));
+        }
         for (broker, turn) in requests {
             if self.open_session(broker) {
                 self.send_request(broker, turn, now);
@@ -268,7 +274,8 @@ impl Driver {
         let group_id = self.config.group_id.clone();
         let member_id = self.member_id.clone();
         let open = v1::OpenShareSession { group_id, member_id, number: self.next_number() };
-        self.leaders.entry(broker).or_default().session = Some(Session::new(channel, open));
+        let memory = self.client.read_memory.clone();
+        self.leaders.entry(broker).or_default().session = Some(Session::new(channel, open, memory));
         true
     }
 

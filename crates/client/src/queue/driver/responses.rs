@@ -117,8 +117,8 @@ impl Driver {
     /// Passes the records of one partition to the application. `common` has the offset of the first one.
     fn add_records(&mut self, response: v1::AcquiredPartition, common: Lock, now: Instant) {
         let Some(partition) = self.partitions.get_mut(&common.partition) else { return };
-        let mut records = match acquired::decode(response, &partition.topic, common, self.config.decompressed_bytes_max)
-        {
+        let (memory, limit_bytes) = (&self.client.read_memory, self.config.decompressed_bytes_max);
+        let mut records = match acquired::decode(response, &partition.topic, common, memory, limit_bytes) {
             Ok(records) => records,
             Err(source) => {
                 let topic = partition.topic.to_string();
