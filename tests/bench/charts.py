@@ -12,7 +12,13 @@ matplotlib.use("svg")
 import matplotlib.pyplot as pyplot  # noqa: E402
 
 # Text stays text, and the same results give the same file.
-pyplot.rcParams |= {"svg.fonttype": "none", "svg.hashsalt": "0", "font.family": "sans-serif", "axes.spines.top": False, "axes.spines.right": False}
+pyplot.rcParams |= {
+    "svg.fonttype": "none",
+    "svg.hashsalt": "0",
+    "font.family": "sans-serif",
+    "axes.spines.top": False,
+    "axes.spines.right": False,
+}
 
 
 def median(results, cluster, load, figure):

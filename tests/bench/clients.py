@@ -88,7 +88,9 @@ class Librdkafka:
 
     def consumer(self):
         # With librdkafka's default of 1 s, a consumer whose queue was full sleeps, and a fast broker looks slow.
-        consumer = Consumer(self.config | {"group.id": self.topic, "enable.auto.commit": False, "fetch.queue.backoff.ms": 10})
+        consumer = Consumer(
+            self.config | {"group.id": self.topic, "enable.auto.commit": False, "fetch.queue.backoff.ms": 10}
+        )
         consumer.assign([TopicPartition(self.topic, partition, 0) for partition in range(self.partitions)])
         return contextlib.closing(consumer)
 
@@ -108,14 +110,18 @@ class Thin:
             yield records_pb2_grpc.RecordsStub(channel)
 
     def request(self, value, partitions):
-        return records_pb2.PublishRequest(topic=self.topic, records=[records_pb2.PublishRecord(value=value, partition=one) for one in partitions])
+        return records_pb2.PublishRequest(
+            topic=self.topic, records=[records_pb2.PublishRecord(value=value, partition=one) for one in partitions]
+        )
 
     @contextlib.contextmanager
     def sender(self):
         requests = queue.SimpleQueue()
         with self.stub() as stub:
             stub.Publish(self.request(b"x", range(self.partitions)), timeout=TIMEOUT_S)
-            receiver = threading.Thread(target=list, args=[stub.PublishStream(iter(requests.get, None), timeout=TIMEOUT_S)], daemon=True)
+            receiver = threading.Thread(
+                target=list, args=[stub.PublishStream(iter(requests.get, None), timeout=TIMEOUT_S)], daemon=True
+            )
             receiver.start()
             yield lambda value, partition: requests.put(self.request(value, [partition]))
             requests.put(None)
@@ -127,7 +133,10 @@ class Thin:
                 yield from (record.value for record in response.records)
 
     def write_in_bulk(self, seconds):
-        request, window = self.request(PADDING, [None] * self.RECORDS_PER_REQUEST), threading.Semaphore(self.REQUESTS_IN_FLIGHT)
+        request, window = (
+            self.request(PADDING, [None] * self.RECORDS_PER_REQUEST),
+            threading.Semaphore(self.REQUESTS_IN_FLIGHT),
+        )
         sent, end = 0, time.monotonic() + seconds
 
         def requests():

@@ -61,7 +61,11 @@ class Cluster:
 
     def wait_for_files(self):
         """Waits until the logs of a large new topic have their files, which Highwater creates in the background some seconds later."""
-        until("the files of all logs", lambda: not any(any(node.directory.glob("broker/*.new-*")) for node in self.nodes.values()), pause_s=0.5)
+        until(
+            "the files of all logs",
+            lambda: not any(any(node.directory.glob("broker/*.new-*")) for node in self.nodes.values()),
+            pause_s=0.5,
+        )
 
     def clean_up(self):
         """Removes what the previous load has left."""
@@ -89,7 +93,9 @@ class LocalCluster(Cluster):
         self.binary, self.directory, self.nodes, self.environment = binary, directory, nodes, {}
         if has_slow_disk:
             library = self.environment["LD_PRELOAD"] = str(directory / "slow_disk.so")
-            subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
+            subprocess.run(
+                ["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True
+            )
 
     def __enter__(self):
         try:
@@ -131,6 +137,7 @@ class LocalCluster(Cluster):
 
     def wait_for_checkpoints(self):
         """Waits until the logs have fsynced their checkpoints, which they do in the minutes after a write."""
+
         def is_quiet():
             before = self.usage().get("disk_writes", 0)
             time.sleep(CHECKPOINT_S)

@@ -36,7 +36,9 @@ def used_by(cluster):
     """Yields a dictionary, which gets the duration of the block and what servers and clients have used meanwhile."""
     used, before, began = {}, cluster.usage(), time.monotonic()
     yield used
-    used |= {name: value - before[name] for name, value in cluster.usage().items()} | {"seconds": time.monotonic() - began}
+    used |= {name: value - before[name] for name, value in cluster.usage().items()} | {
+        "seconds": time.monotonic() - began
+    }
 
 
 def ratio(counts, name, divisor):
@@ -44,7 +46,10 @@ def ratio(counts, name, divisor):
 
 
 def cores(used):
-    return {"servers, cores": ratio(used, "server_cpu_s", used["seconds"]), "clients, cores": used["client_cpu_s"] / used["seconds"]}
+    return {
+        "servers, cores": ratio(used, "server_cpu_s", used["seconds"]),
+        "clients, cores": used["client_cpu_s"] / used["seconds"],
+    }
 
 
 def percentiles(seconds):
@@ -64,11 +69,18 @@ def read_latencies(client, warm_up, measured, pipe):
         if value := next(values):
             latencies.append(time.monotonic() - struct.unpack_from("d", value)[0])
     latencies = latencies[warm_up:]
-    pipe.send((latencies + [LATE_S] * (measured - len(latencies)), (time.process_time() - cpu_before) / (time.monotonic() - began)))
+    pipe.send(
+        (
+            latencies + [LATE_S] * (measured - len(latencies)),
+            (time.process_time() - cpu_before) / (time.monotonic() - began),
+        )
+    )
 
 
 def fetch_counts(cluster):
-    return cluster.metric("highwater_fetch_partition_reads_total"), cluster.metric("highwater_kafka_requests_total", api="Fetch")
+    return cluster.metric("highwater_fetch_partition_reads_total"), cluster.metric(
+        "highwater_kafka_requests_total", api="Fetch"
+    )
 
 
 def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=()):
@@ -106,7 +118,9 @@ def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=(
         return {f"{name.replace('_', ' ')} for a record": ratio(counts, name, warm_up + measured) for name in events}
     used["client_cpu_s"] += reader_cores * used["seconds"]
     figures = percentiles(latencies) | cores(used) | {"disk writes for a record": ratio(used, "disk_writes", measured)}
-    return figures | ({"partitions that a fetch locks": locked / fetches if locked else None} if client_type is Librdkafka else {})
+    return figures | (
+        {"partitions that a fetch locks": locked / fetches if locked else None} if client_type is Librdkafka else {}
+    )
 
 
 def bulk_figures(action, records, used):
@@ -135,19 +149,34 @@ def bulk(cluster, seconds, client_type=Librdkafka, partitions=6):
 def rust_bench(cluster, topic, *arguments):
     """Runs `highwater bench` of the cluster's binary. Returns its report, and what the whole command has used."""
     with used_by(cluster) as used:
-        report = run_command(cluster.binary, "bench", *arguments, "--topic", topic, "--bootstrap", cluster.bootstrap, "--output", "json")
+        report = run_command(
+            cluster.binary, "bench", *arguments, "--topic", topic, "--bootstrap", cluster.bootstrap, "--output", "json"
+        )
     return json.loads(report), used
 
 
 def rust_latency(cluster, seconds, rate, partitions):
-    report, used = rust_bench(cluster, cluster.create_topic(partitions), "end-to-end", "--rate", rate, "-d", seconds, "--warm-up", round(WARM_UP * seconds, 3))
+    report, used = rust_bench(
+        cluster,
+        cluster.create_topic(partitions),
+        "end-to-end",
+        "--rate",
+        rate,
+        "-d",
+        seconds,
+        "--warm-up",
+        round(WARM_UP * seconds, 3),
+    )
     return {f"{name}, ms": report["latency_ms"][name] for name in ("p50", "p99")} | cores(used)
 
 
 def rust_bulk(cluster, seconds, partitions=6):
     topic, figures = cluster.create_topic(partitions), {}
     write_to_each(new_producer(cluster.config), topic, range(partitions))
-    for action, *arguments in [("produce", "-d", min(seconds, BULK_S_MAX), "--warm-up", "1ms"), ("consume", "--repeat", 1)]:
+    for action, *arguments in [
+        ("produce", "-d", min(seconds, BULK_S_MAX), "--warm-up", "1ms"),
+        ("consume", "--repeat", 1),
+    ]:
         report, used = rust_bench(cluster, topic, action, *arguments)
         figures |= bulk_figures(action, report["records"], used | {"seconds": report["seconds"]})
     return figures
@@ -155,7 +184,9 @@ def rust_bulk(cluster, seconds, partitions=6):
 
 def queue(cluster, seconds):
     """Four workers of the Rust client take a backlog of small records from one partition, and do no work."""
-    report, _ = rust_bench(cluster, cluster.create_topic(1), "queue", "--locks", 10_000, "--records", int(seconds * 100_000))
+    report, _ = rust_bench(
+        cluster, cluster.create_topic(1), "queue", "--locks", 10_000, "--records", int(seconds * 100_000)
+    )
     return {"records/s": report["records_per_second"]}
 
 
@@ -197,7 +228,10 @@ def rebalance(cluster, _seconds):
         return sum(shares.values()) == GROUP_PARTITIONS and max(shares.values()) - min(shares.values()) <= 1
 
     def join(members):
-        new = [Consumer(cluster.config | {"group.id": topic, "group.protocol": "consumer", "enable.auto.commit": False}) for _ in range(members)]
+        new = [
+            Consumer(cluster.config | {"group.id": topic, "group.protocol": "consumer", "enable.auto.commit": False})
+            for _ in range(members)
+        ]
         began = time.monotonic()
         for member in new:
             shares[member] = 0
@@ -220,8 +254,19 @@ def java_rebalance(cluster, _seconds):
         return {"p50, ms": None}
     jars = machine.call(HERE / "../install.sh", "jars")
     # The optimizing compiler would take a core for longer than this program runs.
-    java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{jars}/*", HERE / "Rebalance.java"]
-    arguments = [cluster.bootstrap, cluster.create_topic(GROUP_PARTITIONS), *map(str, (GROUP_PARTITIONS, MEMBERS, JOINS))]
+    java = [
+        "java",
+        "-XX:TieredStopAtLevel=1",
+        "-Dslf4j.internal.verbosity=ERROR",
+        "-cp",
+        f"{jars}/*",
+        HERE / "Rebalance.java",
+    ]
+    arguments = [
+        cluster.bootstrap,
+        cluster.create_topic(GROUP_PARTITIONS),
+        *map(str, (GROUP_PARTITIONS, MEMBERS, JOINS)),
+    ]
     cluster.wait_for_files()
     return join_figures([float(line) for line in subprocess.check_output(java + arguments, timeout=TIMEOUT_S).split()])
 
@@ -250,7 +295,10 @@ def many_partitions(cluster, _seconds, partitions):
     The producer is not idempotent, which is librdkafka's default. An idempotent one has five requests in flight, each for one
     partition, and visits all its partitions for each response. Its time is mostly its own CPU time, and is reported apart."""
     with cluster.counting("fsyncs") as counts, used_by(cluster) as used:
-        topic, producer = cluster.create_topic(partitions), new_producer(cluster.config, **{"linger.ms": 5, "enable.idempotence": False})
+        topic, producer = (
+            cluster.create_topic(partitions),
+            new_producer(cluster.config, **{"linger.ms": 5, "enable.idempotence": False}),
+        )
         write_to_each(producer, topic, range(partitions))
     figures = {
         "create and write to each, s": used["seconds"],
@@ -262,7 +310,9 @@ def many_partitions(cluster, _seconds, partitions):
         figures["an idle node, % of a core"] = 100 * idle_cores(cluster) / len(cluster.nodes)
         figures["disk space of a broker, MB"] = disk_usage(cluster.nodes[1].directory / "broker")[0] / 1e6
     figures["write to each again, s"] = write_to_each(producer, topic, range(partitions))
-    figures["the same with an idempotent producer, s"] = write_to_each(new_producer(cluster.config), topic, range(partitions))
+    figures["the same with an idempotent producer, s"] = write_to_each(
+        new_producer(cluster.config), topic, range(partitions)
+    )
     return figures | (crash_and_stop(cluster, producer, topic, partitions) if cluster.nodes else {})
 
 
@@ -274,7 +324,9 @@ def crash_and_stop(cluster, producer, topic, partitions):
             return list(cluster.admin.list_topics(topic, 5).topics[topic].partitions.values())
         return []
 
-    killed, stopped, _ = sorted(cluster.nodes, key=lambda number: cluster.nodes[number].metric("highwater_controller_active"))
+    killed, stopped, _ = sorted(
+        cluster.nodes, key=lambda number: cluster.nodes[number].metric("highwater_controller_active")
+    )
     led = [state.id for state in until("the leaders", states) if state.leader == killed]
     cluster.nodes[killed].kill()
     figures = {"writable after `kill -9` of a node, s": write_to_each(producer, topic, led)}

@@ -60,16 +60,25 @@ def can_create_file_systems():
         with new_file_system():
             return True
     except (OSError, subprocess.CalledProcessError) as error:
-        print(f"note: all runs share the file system of TMPDIR, because a new one is not available: {error}", file=sys.stderr)
+        print(
+            f"note: all runs share the file system of TMPDIR, because a new one is not available: {error}",
+            file=sys.stderr,
+        )
         return False
 
 
 @functools.cache
 def can_count_events():
     events = ",".join(sum(EVENTS.values(), []))
-    works = shutil.which("perf") and subprocess.run(["perf", "stat", "--event", events, "true"], capture_output=True).returncode == 0
+    works = (
+        shutil.which("perf")
+        and subprocess.run(["perf", "stat", "--event", events, "true"], capture_output=True).returncode == 0
+    )
     if not works:
-        print("note: counts of context switches, system calls and fsyncs are not available: they need root, perf and ext4", file=sys.stderr)
+        print(
+            "note: counts of context switches, system calls and fsyncs are not available: they need root, perf and ext4",
+            file=sys.stderr,
+        )
     return works
 
 
@@ -82,8 +91,19 @@ def counting(pids, *names):
         return
     events = [event for name in names for event in EVENTS[name]]
     # perf counts while its command runs. So `cat` echoes a line once the counting has begun, and ends it by exiting.
-    command = ["perf", "stat", "--field-separator=;", "--event", ",".join(events), "--pid", ",".join(map(str, pids)), "cat"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as perf:
+    command = [
+        "perf",
+        "stat",
+        "--field-separator=;",
+        "--event",
+        ",".join(events),
+        "--pid",
+        ",".join(map(str, pids)),
+        "cat",
+    ]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as perf:
         print(file=perf.stdin, flush=True)
         assert perf.stdout.readline(), f"perf has failed: {perf.stderr.read()}"
         yield counts

@@ -29,7 +29,9 @@ PROBE_INTERVAL_S = 0.005
 
 def run(cluster, *arguments):
     """Runs a command without a timeout, and returns its output."""
-    done = subprocess.run([cluster.binary, *map(str, arguments), "--bootstrap", cluster.bootstrap], capture_output=True, text=True)
+    done = subprocess.run(
+        [cluster.binary, *map(str, arguments), "--bootstrap", cluster.bootstrap], capture_output=True, text=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -42,8 +44,21 @@ def timed(function, *arguments):
 
 def produce(cluster, topic, seconds, rate_mb):
     """Returns the megabytes that were written."""
-    load = ["--duration", seconds, "--warm-up", "1ms", "--record-size", RECORD_BYTES, "--rate", int(rate_mb * 1e6 / RECORD_BYTES)]
-    return json.loads(run(cluster, "bench", "produce", "--topic", topic, *load, "--output", "json"))["records"] * RECORD_BYTES / 1e6
+    load = [
+        "--duration",
+        seconds,
+        "--warm-up",
+        "1ms",
+        "--record-size",
+        RECORD_BYTES,
+        "--rate",
+        int(rate_mb * 1e6 / RECORD_BYTES),
+    ]
+    return (
+        json.loads(run(cluster, "bench", "produce", "--topic", topic, *load, "--output", "json"))["records"]
+        * RECORD_BYTES
+        / 1e6
+    )
 
 
 def fill(cluster, topic, megabytes):
@@ -79,7 +94,9 @@ def added_memory(cluster, function, *arguments):
     until("a healthy cluster", cluster.is_healthy)
     before = [broker.forget_peak() for broker in cluster.brokers.values()]
     took = timed(function, *arguments)
-    return took, [round((broker.resident_bytes(most=True) - then) / MIB) for broker, then in zip(cluster.brokers.values(), before)]
+    return took, [
+        round((broker.resident_bytes(most=True) - then) / MIB) for broker, then in zip(cluster.brokers.values(), before)
+    ]
 
 
 def measure_first_copy(source, target, options):
@@ -132,7 +149,9 @@ def measure_delay(source, target, options):
                     sent = (acknowledged.pop((record.partition(), record.offset()), None) for record in records)
                     delays += [1000 * (time.monotonic() - at) for at in sent if at]
             percentiles = statistics.quantiles(delays, n=100)
-            print(f"delay at {load.result() / options.seconds:.0f} MB/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms")
+            print(
+                f"delay at {load.result() / options.seconds:.0f} MB/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms"
+            )
         consumer.close()
 
 
@@ -214,7 +233,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--only", choices=steps, action="append", help="run only this measurement")
-    parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting of the cluster that mirrors")
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting of the cluster that mirrors"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="of each measurement")
     parser.add_argument("--copy-mb", type=int, default=1_000, help="at the source before the first copy")
     parser.add_argument("--seconds", type=int, default=10, help="of each measurement of the delay")

@@ -49,19 +49,29 @@ SHARING_LOADS = {
 }
 SLOW_DISK = "2000/s to 200, slow disk"
 # These loads measure a new cluster, so it is not warmed.
-COLD_LOADS = {f"{count} partitions": partial(loads.many_partitions, partitions=count) for count in (1_000, 10_000, 50_000)}
+COLD_LOADS = {
+    f"{count} partitions": partial(loads.many_partitions, partitions=count) for count in (1_000, 10_000, 50_000)
+}
 LOADS = SHARING_LOADS | {SLOW_DISK: by_rate(2_000, 200)} | COLD_LOADS
 DEFAULT_LOADS = "^(?!50000 )"
 NEEDS_LOCAL_CLUSTER = "counted|Rust client|thin client|follower|slow disk"
 
 
 def parse_arguments():
-    parser = argparse.ArgumentParser(prog="just bench", description=__doc__.splitlines()[0], epilog="loads: " + "; ".join(LOADS))
-    parser.add_argument("clusters", nargs="+", metavar="[NAME=]CLUSTER", help="a highwater binary, or HOST:PORT of a running cluster")
-    parser.add_argument("--only", default=DEFAULT_LOADS, metavar="REGEX", help="the loads to run (default: all but 50000 partitions)")
+    parser = argparse.ArgumentParser(
+        prog="just bench", description=__doc__.splitlines()[0], epilog="loads: " + "; ".join(LOADS)
+    )
+    parser.add_argument(
+        "clusters", nargs="+", metavar="[NAME=]CLUSTER", help="a highwater binary, or HOST:PORT of a running cluster"
+    )
+    parser.add_argument(
+        "--only", default=DEFAULT_LOADS, metavar="REGEX", help="the loads to run (default: all but 50000 partitions)"
+    )
     parser.add_argument("--runs", type=int, default=3, help="runs of each load on each cluster (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=10, help="measured time of a run (default: %(default)s)")
-    parser.add_argument("--used-file-system", action="store_true", help="keep the data in TMPDIR itself, not on a new file system")
+    parser.add_argument(
+        "--used-file-system", action="store_true", help="keep the data in TMPDIR itself, not on a new file system"
+    )
     parser.add_argument("--output", type=Path, default=Path("target/bench"), metavar="DIR", help="default: %(default)s")
     arguments = parser.parse_args()
     arguments.clusters = dict(one.split("=", 1) if "=" in one else (one, one) for one in arguments.clusters)
@@ -84,7 +94,9 @@ def batches(names):
 def open_cluster(where, batch, file_system):
     with contextlib.ExitStack() as stack:
         if Path(where).is_file():
-            cluster = stack.enter_context(LocalCluster(Path(where).resolve(), stack.enter_context(file_system()), SLOW_DISK in batch))
+            cluster = stack.enter_context(
+                LocalCluster(Path(where).resolve(), stack.enter_context(file_system()), SLOW_DISK in batch)
+            )
         else:
             cluster = stack.enter_context(Cluster(where))
         if batch[0] not in COLD_LOADS:
@@ -110,12 +122,19 @@ def main():
     arguments.output.mkdir(parents=True, exist_ok=True)
     is_new = not arguments.used_file_system and machine.can_create_file_systems()
     file_system = machine.new_file_system if is_new else machine.used_file_system
-    conditions = {"cores": os.cpu_count(), "kernel": platform.release(), "librdkafka": confluent_kafka.libversion()[0], "seconds": arguments.seconds}
+    conditions = {
+        "cores": os.cpu_count(),
+        "kernel": platform.release(),
+        "librdkafka": confluent_kafka.libversion()[0],
+        "seconds": arguments.seconds,
+    }
     conditions["file system"] = "new for each cluster" if is_new else "shared by all runs"
     results, failures = {name: {} for name in arguments.clusters}, 0
 
     def save():
-        (arguments.output / "results.json").write_text(json.dumps({"conditions": conditions, "results": results}, indent=1))
+        (arguments.output / "results.json").write_text(
+            json.dumps({"conditions": conditions, "results": results}, indent=1)
+        )
         (arguments.output / "results.md").write_text(table(results, arguments.loads) + "\n")
 
     # Each run covers all loads, so that an interrupted benchmark still has figures for all of them.
@@ -123,7 +142,11 @@ def main():
         for name, where in arguments.clusters.items():
             try:
                 for load, figures, took in run_batch(where, batch, file_system, arguments.seconds):
-                    print(f"{load}: {name} ({took:.0f} s):", "; ".join(f"{label} {as_text(value)}" for label, value in figures.items()), file=sys.stderr)
+                    print(
+                        f"{load}: {name} ({took:.0f} s):",
+                        "; ".join(f"{label} {as_text(value)}" for label, value in figures.items()),
+                        file=sys.stderr,
+                    )
                     results[name].setdefault(load, []).append(figures)
                     save()
             except Exception:
@@ -131,8 +154,15 @@ def main():
                 failures += 1
                 traceback.print_exc()
     save()
-    print(", ".join(f"{name}: {value}" for name, value in conditions.items()), table(results, arguments.loads), sep="\n\n", flush=True)
-    subprocess.run([sys.executable, Path(__file__).with_name("charts.py"), arguments.output / "results.json"], check=True)
+    print(
+        ", ".join(f"{name}: {value}" for name, value in conditions.items()),
+        table(results, arguments.loads),
+        sep="\n\n",
+        flush=True,
+    )
+    subprocess.run(
+        [sys.executable, Path(__file__).with_name("charts.py"), arguments.output / "results.json"], check=True
+    )
     return f"error: {failures} runs have failed" if failures else 0
 
 

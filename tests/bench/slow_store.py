@@ -71,7 +71,9 @@ class Call(BaseHTTPRequestHandler):
 
     def do_DELETE(self):
         key, query = self.target()
-        parts = dict(self.server.uploads.pop(key, [])).values() if "uploadId" in query else self.server.objects.pop(key, [])
+        parts = (
+            dict(self.server.uploads.pop(key, [])).values() if "uploadId" in query else self.server.objects.pop(key, [])
+        )
         for path, _ in parts:
             path.unlink()
         self.respond(204)
@@ -84,7 +86,9 @@ class Call(BaseHTTPRequestHandler):
             return self.respond(404)
         first, last = map(int, re.findall(r"\d+", self.headers["Range"]))
         total, at = sum(size for _, size in parts), 0
-        self.respond(206, headers={"Content-Length": last + 1 - first, "Content-Range": f"bytes {first}-{last}/{total}"})
+        self.respond(
+            206, headers={"Content-Length": last + 1 - first, "Content-Range": f"bytes {first}-{last}/{total}"}
+        )
         for path, size in parts:
             start, end = max(first, at), min(last + 1, at + size)
             if start < end:
@@ -95,5 +99,7 @@ class Call(BaseHTTPRequestHandler):
     def list(self, prefix):
         entry = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
         objects = sorted(self.server.objects.items())
-        entries = (entry.format(key, sum(size for _, size in parts)) for key, parts in objects if key.startswith(prefix))
+        entries = (
+            entry.format(key, sum(size for _, size in parts)) for key, parts in objects if key.startswith(prefix)
+        )
         self.respond(200, f"<ListBucketResult>{''.join(entries)}</ListBucketResult>")

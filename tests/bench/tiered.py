@@ -35,7 +35,16 @@ def create(cluster, topic, *arguments):
 
 
 def produce(cluster, topic, seconds, rate_mb):
-    load = ["--duration", seconds, "--warm-up", "1ms", "--record-size", RECORD_BYTES, "--rate", int(rate_mb * 1e6 / RECORD_BYTES)]
+    load = [
+        "--duration",
+        seconds,
+        "--warm-up",
+        "1ms",
+        "--record-size",
+        RECORD_BYTES,
+        "--rate",
+        int(rate_mb * 1e6 / RECORD_BYTES),
+    ]
     return run(cluster, "bench", "produce", "--topic", topic, *load)
 
 
@@ -54,11 +63,23 @@ def restart(cluster):
 def write_once(cluster, options, topic, is_tiered):
     """Returns the brokers' cores, the p99 in ms, the largest broker in MiB, and the written and the uploaded MB/s."""
     restart(cluster)
-    create(cluster, topic, "-p", options.partitions, "-r", options.replicas, f"remote.storage.enable={json.dumps(is_tiered)}")
+    create(
+        cluster,
+        topic,
+        "-p",
+        options.partitions,
+        "-r",
+        options.replicas,
+        f"remote.storage.enable={json.dumps(is_tiered)}",
+    )
     produce(cluster, topic, options.seconds / 5, options.rate_mb)
 
     def counters():
-        return time.monotonic(), cpu_seconds(cluster), sum(row["size_bytes"] for row in run(cluster, "tier", "status", topic))
+        return (
+            time.monotonic(),
+            cpu_seconds(cluster),
+            sum(row["size_bytes"] for row in run(cluster, "tier", "status", topic)),
+        )
 
     before = counters()
     report = produce(cluster, topic, options.seconds, options.rate_mb)
@@ -79,14 +100,21 @@ def measure_uploads(cluster, options):
             line = "  {}: {:.2f} cores, p99 {:.1f} ms, {:.0f} MiB, {:.0f} MB/s written, {:.0f} MB/s uploaded"
             print(line.format("tiered" if is_tiered else "local ", *result))
     local, tiered = ([statistics.median(column) for column in zip(*rows)] for rows in results.values())
-    print(f"uploads of {tiered[4]:.0f} MB/s: {tiered[0] - local[0]:+.2f} cores, p99 of produce {tiered[1] / local[1] - 1:+.0%}")
+    print(
+        f"uploads of {tiered[4]:.0f} MB/s: {tiered[0] - local[0]:+.2f} cores, p99 of produce {tiered[1] / local[1] - 1:+.0%}"
+    )
     print(f"memory for uploads: {tiered[2] - local[2]:+.0f} MiB")
 
 
 def fill(cluster, options, topic, megabytes):
     """Creates a partition on broker 1 that has this much in the bucket, and little on the disk. Returns its status."""
     size = options.object_mib * MIB
-    configs = ["remote.storage.enable=true", "durability=replicated", f"local.retention.bytes={size}", f"segment.bytes={size // 4}"]
+    configs = [
+        "remote.storage.enable=true",
+        "durability=replicated",
+        f"local.retention.bytes={size}",
+        f"segment.bytes={size // 4}",
+    ]
     create(cluster, topic, "--assignment", 1, *configs)
 
     def status_below(field, limit):
@@ -94,7 +122,9 @@ def fill(cluster, options, topic, megabytes):
         [status] = run(cluster, "tier", "status", topic)
         return status[field] < limit and status
 
-    while (status := until("uploads", lambda: status_below("waiting_bytes", 8 * size), 300))["size_bytes"] < megabytes * 1e6:
+    while (status := until("uploads", lambda: status_below("waiting_bytes", 8 * size), 300))[
+        "size_bytes"
+    ] < megabytes * 1e6:
         missing = megabytes * 1e6 + size - status["size_bytes"] - status["waiting_bytes"]
         if missing > 0:
             produce(cluster, topic, min(3, missing / 200e6 + 0.01), 200)
@@ -110,11 +140,15 @@ def measure_reads(cluster, options):
     for fifth in range(5):
         began = time.monotonic()
         position = ["--partition=0", f"--from=offset:{status['local_start_offset'] * fifth // 5}", "--max=1"]
-        subprocess.check_output([cluster.binary, "consume", "old", *position, "--bootstrap", cluster.bootstrap], stderr=subprocess.STDOUT)
+        subprocess.check_output(
+            [cluster.binary, "consume", "old", *position, "--bootstrap", cluster.bootstrap], stderr=subprocess.STDOUT
+        )
         times.append(round(1000 * (time.monotonic() - began)))
     print(f"first old record, with the start of the command: {times} ms")
     report = run(cluster, "bench", "consume", "--topic", "old", "--repeat", 1)
-    print(f"one consumer: {report['mb_per_second']:.0f} MB/s, {status['local_start_offset'] / report['records']:.0%} from the bucket")
+    print(
+        f"one consumer: {report['mb_per_second']:.0f} MB/s, {status['local_start_offset'] / report['records']:.0%} from the bucket"
+    )
     print(f"memory for reads: {(leader.resident_bytes(most=True) - before) / MIB:+.0f} MiB")
 
 
@@ -122,10 +156,14 @@ def measure_new_replica(cluster, options):
     status = fill(cluster, options, "large", options.replica_mb)
     os.sync()
     began = time.monotonic()
-    with subprocess.Popen([cluster.binary, "topic", "move", "large", "--to", "1,2", "-b", cluster.bootstrap], stdout=subprocess.DEVNULL):
+    with subprocess.Popen(
+        [cluster.binary, "topic", "move", "large", "--to", "1,2", "-b", cluster.bootstrap], stdout=subprocess.DEVNULL
+    ):
         until("the new replica in sync", lambda: 2 in cluster.describe("large")["partitions"][0]["isr"], 600)
         took = time.monotonic() - began
-    print(f"new replica, {status['size_bytes'] / 1e9:.2f} GB in the bucket, {status['waiting_bytes'] / 1e6:.0f} MB beyond: in sync after {took:.1f} s")
+    print(
+        f"new replica, {status['size_bytes'] / 1e9:.2f} GB in the bucket, {status['waiting_bytes'] / 1e6:.0f} MB beyond: in sync after {took:.1f} s"
+    )
 
 
 def measure_restore(cluster, options):
@@ -146,13 +184,20 @@ def measure_restore(cluster, options):
         run(new, "restore", "cluster")
         took = time.monotonic() - began
         new.command("produce", "wide", "--key-separator", ":", stdin=records)
-        print(f"restore of 100 partitions: {took:.1f} s; a write to each acknowledged after {time.monotonic() - began:.1f} s")
+        print(
+            f"restore of 100 partitions: {took:.1f} s; a write to each acknowledged after {time.monotonic() - began:.1f} s"
+        )
     finally:
         new.end()
 
 
 def main():
-    steps = {"uploads": measure_uploads, "reads": measure_reads, "replica": measure_new_replica, "restore": measure_restore}
+    steps = {
+        "uploads": measure_uploads,
+        "reads": measure_reads,
+        "replica": measure_new_replica,
+        "restore": measure_restore,
+    }
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--only", choices=steps, action="append", help="run only this measurement")
@@ -178,9 +223,13 @@ def main():
             tempfile.TemporaryDirectory(dir="/dev/shm" if step == "uploads" else None) as objects,
             SlowStore(Path(objects, "store"), options.delay_ms / 1000) as store,
         ):
-            cluster = Cluster(options.binary.resolve(), Path(directory, "cluster"), settings=["controller.auto_balance=false"])
+            cluster = Cluster(
+                options.binary.resolve(), Path(directory, "cluster"), settings=["controller.auto_balance=false"]
+            )
             for broker in cluster.brokers.values():
-                broker.configure("tier", bucket="s3://bench", endpoint=store.endpoint, object_bytes=options.object_mib * MIB)
+                broker.configure(
+                    "tier", bucket="s3://bench", endpoint=store.endpoint, object_bytes=options.object_mib * MIB
+                )
                 broker.configure("broker", retention_interval_ms=1000)
             try:
                 cluster.start()

@@ -126,7 +126,9 @@ class SlowReaders(Unidentified):
 def start_cluster(binary, directory):
     cluster = Cluster(binary, directory / "cluster")
     certificates = directory / "certificates"
-    subprocess.run([binary, "certificates", "--node", "1@localhost", "--dir", certificates], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [binary, "certificates", "--node", "1@localhost", "--dir", certificates], check=True, stdout=subprocess.DEVNULL
+    )
     files = {"certificate": str(certificates / "node-1.pem"), "certificate_key": str(certificates / "node-1.key")}
     for broker in cluster.brokers.values():
         broker.configure("kafka", listeners=[f"TLS://127.0.0.1:{broker.port + TLS_OFFSET}"])
@@ -200,7 +202,9 @@ def main():
     parser.add_argument("binary", type=lambda it: Path(it).resolve())
     parser.add_argument("--count", type=int, default=10_000, help="connections to hold")
     parser.add_argument("--readers", type=int, default=150, help="connections that hardly read their responses")
-    parser.add_argument("--patterns", type=int, default=1000, help="members that subscribe to a regular expression each")
+    parser.add_argument(
+        "--patterns", type=int, default=1000, help="members that subscribe to a regular expression each"
+    )
     parser.add_argument("--seconds", type=int, default=10, help="time of each measurement, at most 40")
     arguments = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -229,7 +233,10 @@ def main():
                 p99, held = p99_ms(cluster, arguments.seconds), unidentified.held()
                 lost = len(before - members(cluster))
                 unidentified.end()
-                print(f"{kind}: p99 {p99} ms, {held} of {arguments.count} connections held, {lost} members lost", flush=True)
+                print(
+                    f"{kind}: p99 {p99} ms, {held} of {arguments.count} connections held, {lost} members lost",
+                    flush=True,
+                )
                 if lost:
                     return 1
             for measure, count in (measure_slow_readers, arguments.readers), (measure_patterns, arguments.patterns):

@@ -76,7 +76,9 @@ class PatternMembers:
             thread.start()
 
     def run_group(self, members):
-        connect = lambda port: socket.create_connection(("127.0.0.1", port), source_address=(self.address, 0)).makefile("rwb")
+        connect = lambda port: socket.create_connection(("127.0.0.1", port), source_address=(self.address, 0)).makefile(
+            "rwb"
+        )
         connections = [connect(port) for port in self.ports]
         while not self.stopping.is_set():
             began = time.monotonic()

@@ -19,7 +19,13 @@ class Browser:
     def __init__(self):
         options = webdriver.ChromeOptions()
         options.binary_location = shutil.which("chromium")
-        for argument in ["--headless", "--no-sandbox", "--disable-background-networking", "--disable-dev-shm-usage", "--hide-scrollbars"]:
+        for argument in [
+            "--headless",
+            "--no-sandbox",
+            "--disable-background-networking",
+            "--disable-dev-shm-usage",
+            "--hide-scrollbars",
+        ]:
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
@@ -33,7 +39,9 @@ class Browser:
         """`scheme` is light or dark."""
         self.width = width
         self.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
-        self.command("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=width < 500)
+        self.command(
+            "Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=width < 500
+        )
 
     def allow_scripts(self, allowed):
         self.command("Emulation.setScriptExecutionDisabled", value=not allowed)
@@ -56,7 +64,9 @@ class Browser:
         try:
             WebDriverWait(self.driver, WAIT_MAX_S).until(lambda _: condition(self.text()))
         except TimeoutException as error:
-            raise AssertionError(f"{what} did not happen; the page at {self.driver.current_url} says:\n{self.text()}") from error
+            raise AssertionError(
+                f"{what} did not happen; the page at {self.driver.current_url} says:\n{self.text()}"
+            ) from error
 
     def take_errors(self):
         """Returns what the page has written to the browser's console, without notes that are not errors."""
@@ -64,7 +74,9 @@ class Browser:
 
     def width_of_page(self):
         """Returns the width of the content, which is more than that of the window if the page or a section scrolls sideways."""
-        hidden = self.driver.execute_script("return [...document.querySelectorAll('main > section')].map((part) => part.scrollWidth - part.clientWidth)")
+        hidden = self.driver.execute_script(
+            "return [...document.querySelectorAll('main > section')].map((part) => part.scrollWidth - part.clientWidth)"
+        )
         return self.command("Page.getLayoutMetrics")["cssContentSize"]["width"] + max(hidden)
 
     def save_screenshot(self, path):

@@ -35,7 +35,11 @@ EMPTY_PAGES = [
 PAGES = [
     ("overview", "/", "orders"),
     ("topics", "/topics", "payments"),
-    ("topic", "/topics/orders", f"Partitions\n6\nReplication factor\n3\nCleanup policy\ndelete\nRecords\n{RECORDS + 3}\n"),
+    (
+        "topic",
+        "/topics/orders",
+        f"Partitions\n6\nReplication factor\n3\nCleanup policy\ndelete\nRecords\n{RECORDS + 3}\n",
+    ),
     ("records", "/topics/orders/records", "newest first"),
     ("search", "/topics/orders/records?search=order%3D7+customer-7", f"1 record ({RECORDS + 3} scanned)"),
     ("record", "/topics/orders/records/0/0", "Partition 0, offset 0"),
@@ -68,8 +72,17 @@ def fill(cluster, registry):
     cluster.command("topic", "create", "payments", "--partitions", "3")
     lines = []
     for number in range(RECORDS):
-        value = json.dumps({"order": number, "customer": f"customer-{number % 50}", "total": number * 1.5, "lines": [{"article": "A-1", "count": 2}]})
-        lines.append({"key": f"customer-{number % 50}", "value": value, "headers": [{"name": "source", "value": "web"}]})
+        value = json.dumps(
+            {
+                "order": number,
+                "customer": f"customer-{number % 50}",
+                "total": number * 1.5,
+                "lines": [{"article": "A-1", "count": 2}],
+            }
+        )
+        lines.append(
+            {"key": f"customer-{number % 50}", "value": value, "headers": [{"name": "source", "value": "web"}]}
+        )
     lines.append({"key": HOSTILE, "value": HOSTILE, "headers": [{"name": HOSTILE, "value": HOSTILE}]})
     lines.append({"key": "deleted", "value": None})
     lines.append({"key": "binary", "value": {"hex": "00ff" * 40}})
@@ -81,9 +94,19 @@ def fill(cluster, registry):
     cluster.command("quota", "set", "--for-user", "alice", "producer_byte_rate=10MiB")
     # Avro with 8-byte keys, Protobuf, and a record whose schema the registry does not have.
     cluster.command("topic", "create", "invoices", "--partitions", "1")
-    invoices = [{"key": {"hex": f"{number:016x}"}, "value": json.dumps({"number": number, "customer": "Al", "total": total})} for number, total in [(1, 99.5), (2, 250)]]
+    invoices = [
+        {"key": {"hex": f"{number:016x}"}, "value": json.dumps({"number": number, "customer": "Al", "total": total})}
+        for number, total in [(1, 99.5), (2, 250)]
+    ]
     produce = ["produce", "invoices", "--schema-registry", registry]
-    cluster.command(*produce, "--value-schema", "invoices-value", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in invoices))
+    cluster.command(
+        *produce,
+        "--value-schema",
+        "invoices-value",
+        "--format",
+        "json",
+        stdin="".join(json.dumps(line) + "\n" for line in invoices),
+    )
     cluster.command(*produce, "--value-schema", "id:2", "--value", '{"carrier":"Post","parcels":3}')
     cluster.command(*produce, "--format", "json", stdin='{"value":{"hex":"00000000630e"}}\n')
 
@@ -115,7 +138,9 @@ def check_page(browser, url, expected):
     assert browser.driver.title.endswith(f"{CLUSTER_NAME} · Highwater"), f"{url}: {browser.driver.title}"
     errors = browser.take_errors()
     assert not errors, f"{url}: {errors}"
-    assert browser.width_of_page() <= browser.width, f"{url} is {browser.width_of_page()} wide, and the window {browser.width}"
+    assert browser.width_of_page() <= browser.width, (
+        f"{url} is {browser.width_of_page()} wide, and the window {browser.width}"
+    )
 
 
 def check_all(browser, cluster, pages, state, screenshots):
@@ -146,7 +171,9 @@ def check_updates(browser, cluster):
     browser.wait_for("the new record", lambda text: "written while the page is open" in text)
     browser.open(cluster.url + "/topics")
     browser.find("input[name=filter]").send_keys("pay")
-    browser.wait_for("the list that is filtered while one types", lambda text: "payments" in text and "orders" not in text)
+    browser.wait_for(
+        "the list that is filtered while one types", lambda text: "payments" in text and "orders" not in text
+    )
     assert not browser.take_errors()
 
 
@@ -173,7 +200,10 @@ def check_reset(browser, cluster):
 def check_schemas(browser, cluster):
     """A search finds decoded fields, and says what it could not read or understand."""
     browser.open(cluster.url + "/topics/invoices/records?search=parcels%3E2")
-    browser.wait_for("the Protobuf record", lambda text: '"carrier":"Post"' in text and "parcels: 3" in text and '"number"' not in text)
+    browser.wait_for(
+        "the Protobuf record",
+        lambda text: '"carrier":"Post"' in text and "parcels: 3" in text and '"number"' not in text,
+    )
     assert "1 record could not be decoded" in browser.text() and "has no schema 99" in browser.text(), browser.text()
     browser.open(cluster.url + "/topics/invoices/records?search=parcels%3D%3E2")
     browser.wait_for("the note", lambda text: "as plain text" in text and "No records found" not in text)
@@ -195,7 +225,10 @@ def check_changes(browser, cluster):
         return lambda: cluster.command(*arguments)
 
     def topics():
-        return [(topic["name"], topic["configs"]) for topic in json.loads(cluster.command("topic", "list", "--output", "json"))]
+        return [
+            (topic["name"], topic["configs"])
+            for topic in json.loads(cluster.command("topic", "list", "--output", "json"))
+        ]
 
     browser.open(cluster.url + "/topic/new")
     browser.find("input[name=topic]").send_keys("retries\n")
@@ -219,7 +252,11 @@ def check_changes(browser, cluster):
     retries = output_of("consume", "retries", "--until-end", "--format", "json")
     confirm(browser, retries, "Record produced.")
     for record in (json.loads(printed().splitlines()[-1]) for printed in (invoices, retries)):
-        assert (record["key"], record["value"], record["headers"]) == ("k", "\0\0\0\0\1\6\0\2\x7d", [{"name": "source", "value": "console"}]), record
+        assert (record["key"], record["value"], record["headers"]) == (
+            "k",
+            "\0\0\0\0\1\6\0\2\x7d",
+            [{"name": "source", "value": "console"}],
+        ), record
 
     browser.open(cluster.url + "/topic/delete?topic=retries")
     confirm(browser, topics, "Topic deleted.")
@@ -241,14 +278,23 @@ def check_queue_changes(browser, cluster):
     """A worker gets a dead letter after a redrive, and a delayed record after a release."""
 
     def ready():
-        return [row["ready"] for row in json.loads(cluster.command("queue", "describe", "mail", "--output", "json"))["partitions"]]
+        return [
+            row["ready"]
+            for row in json.loads(cluster.command("queue", "describe", "mail", "--output", "json"))["partitions"]
+        ]
 
-    for control, notice, value in [("#redrive button", "Dead letters redriven.", "poison"), ("td.links a", "Record released.", "remind")]:
+    for control, notice, value in [
+        ("#redrive button", "Dead letters redriven.", "poison"),
+        ("td.links a", "Record released.", "remind"),
+    ]:
         browser.open(cluster.url + "/queue?id=mail")
         browser.find(control).click()
         confirm(browser, ready, notice)
         assert value in cluster.command("queue", "work", "mail", "--max", "1", "--", "cat")
-    for path, reason in [("redrive?id=mail", "has no dead letters"), ("release?id=mail&record=letters/0@0", "it is finished")]:
+    for path, reason in [
+        ("redrive?id=mail", "has no dead letters"),
+        ("release?id=mail&record=letters/0@0", "it is finished"),
+    ]:
         browser.open(f"{cluster.url}/queue/{path}")
         assert reason in browser.text(), browser.text()
     assert all("409" in error for error in browser.take_errors())
@@ -284,7 +330,10 @@ def check_columns(browser, cluster):
 def check_settings(browser, cluster):
     """The console of broker 1 shows the settings of broker 2."""
     browser.open(cluster.url + "/brokers/2")
-    browser.wait_for("the settings of another broker", lambda text: "broker.data_dirs" in text and "broker-2" in text.split("broker.data_dirs")[1])
+    browser.wait_for(
+        "the settings of another broker",
+        lambda text: "broker.data_dirs" in text and "broker-2" in text.split("broker.data_dirs")[1],
+    )
 
 
 def check_search_command(browser, cluster):
@@ -303,7 +352,10 @@ def check_download(cluster):
     cluster.command("topic", "create", "copy", "--partitions", "6")
     cluster.command("produce", "copy", "--format", "json", stdin=lines)
     copied = cluster.command("consume", "copy", "--until-end", "--format", "json").splitlines()
-    contents = [sorted((record["key"], str(record["value"])) for record in map(json.loads, text)) for text in (copied, lines.splitlines())]
+    contents = [
+        sorted((record["key"], str(record["value"])) for record in map(json.loads, text))
+        for text in (copied, lines.splitlines())
+    ]
     assert contents[0] == contents[1]
 
 
@@ -326,7 +378,9 @@ def check_rejections(cluster):
     assert status("/group/reset", own | {"Sec-Fetch-Site": "cross-site"}, form) == 403
     deletion = urllib.parse.urlencode({"id": "billing", "confirmed": "1"})
     assert status("/group/delete", {"Origin": "http://evil.example"}, deletion.encode()) == 403
-    assert status("/group/delete?" + deletion, {}) == 200 and "billing" in cluster.command("group", "list"), "a link shows only the preview"
+    assert status("/group/delete?" + deletion, {}) == 200 and "billing" in cluster.command("group", "list"), (
+        "a link shows only the preview"
+    )
     assert status("/group/reset", own, form) == 200, "this is the same request from a page of the console"
 
 
@@ -336,9 +390,14 @@ def check_trouble(browser, cluster, screenshots):
     for user in ["alice", "bob"]:
         cluster.command("user", "delete", user, "--yes")
     browser.open(cluster.url + "/")
-    browser.wait_for("a healthy cluster", lambda text: "Health\nHealthy\n0 findings\nBrokers\n3 / 3\nonline\nUnder-replicated\n0\n" in text)
+    browser.wait_for(
+        "a healthy cluster",
+        lambda text: "Health\nHealthy\n0 findings\nBrokers\n3 / 3\nonline\nUnder-replicated\n0\n" in text,
+    )
     cluster.command("cluster", "kill", "broker-3", "--data-dir", cluster.directory)
-    browser.wait_for("the lost broker", lambda text: "Healthy" not in text and "2 / 3" in text and "unreachable" in text)
+    browser.wait_for(
+        "the lost broker", lambda text: "Healthy" not in text and "2 / 3" in text and "unreachable" in text
+    )
     assert "Under-replicated\n0\n" not in browser.text(), browser.text()
     browser.find(".findings a[href='/brokers/3']")
     for scheme, width in LOOKS if screenshots else []:

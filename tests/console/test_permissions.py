@@ -47,24 +47,57 @@ GROUP_PAGE = "/group?id=billing"
 QUEUE_PAGE = "/queue?id=mail"
 RESET_PREVIEW = "/group/reset?id=billing&topic=orders&to=beginning"
 RESET_FORM = {"id": "billing", "topic": "orders", "offsets": "0:0"}
-ACL = {"permission": "Allow", "principal": "User:new", "operation": "Read", "resource": "Topic", "name": "orders", "pattern": "Literal"}
-REDRIVE_PERMISSIONS = ["read --group mail", "describe-configs --group mail", "read --group mail.redrive", "read --topic dlq.mail", "read --topic letters"]
+ACL = {
+    "permission": "Allow",
+    "principal": "User:new",
+    "operation": "Read",
+    "resource": "Topic",
+    "name": "orders",
+    "pattern": "Literal",
+}
+REDRIVE_PERMISSIONS = [
+    "read --group mail",
+    "describe-configs --group mail",
+    "read --group mail.redrive",
+    "read --topic dlq.mail",
+    "read --topic letters",
+]
 # The address of each change, its form, the permissions that it needs, and its action in the audit log.
 CHANGES = [
     ("/topic/create", {"topic": "new", "configs": "retention.ms=1d"}, ["create --topic new"], "create topic"),
-    ("/topic/alter", {"topic": "new", "config": "retention.ms", "value": "2d"}, ["alter-configs --topic new"], "alter topic"),
+    (
+        "/topic/alter",
+        {"topic": "new", "config": "retention.ms", "value": "2d"},
+        ["alter-configs --topic new"],
+        "alter topic",
+    ),
     ("/topic/alter", {"topic": "new", "partitions": "2"}, ["alter --topic new"], "alter topic"),
     ("/record/produce", {"topic": "new", "value": "private"}, ["write --topic new"], "produce record"),
-    ("/record/resend", {"topic": "orders", "partition": "0", "offset": "0", "to": "new"}, ["write --topic new", "read --topic orders"], "produce record"),
+    (
+        "/record/resend",
+        {"topic": "orders", "partition": "0", "offset": "0", "to": "new"},
+        ["write --topic new", "read --topic orders"],
+        "produce record",
+    ),
     ("/topic/delete", {"topic": "new"}, ["delete --topic new"], "delete topic"),
     ("/group/delete", {"id": "billing"}, ["delete --group billing"], "delete group"),
     ("/queue/redrive", {"id": "mail"}, REDRIVE_PERMISSIONS, "redrive"),
-    ("/queue/release", {"id": "mail", "record": "letters/0@0"}, ["read --group mail", "read --topic letters"], "release record"),
+    (
+        "/queue/release",
+        {"id": "mail", "record": "letters/0@0"},
+        ["read --group mail", "read --topic letters"],
+        "release record",
+    ),
     ("/user/password", {"user": "new"}, ["alter --cluster"], "alter users"),
     ("/user/delete", {"user": "new"}, ["alter --cluster"], "alter users"),
     ("/acl/create", ACL, ["alter --cluster"], "create ACLs"),
     ("/acl/delete", ACL, ["alter --cluster"], "delete ACLs"),
-    ("/quota/set", {"user": "new", "quota": "producer_byte_rate", "value": "1MiB"}, ["alter-configs --cluster"], "alter quotas"),
+    (
+        "/quota/set",
+        {"user": "new", "quota": "producer_byte_rate", "value": "1MiB"},
+        ["alter-configs --cluster"],
+        "alter quotas",
+    ),
 ]
 
 
@@ -73,7 +106,9 @@ class Server(Node):
 
     def __init__(self, binary, directory):
         port = reserve_ports()
-        (directory / "highwater.toml").write_text(CONFIG.format(broker=port, controller=port + 1, internal=port + 2, console=port + 3))
+        (directory / "highwater.toml").write_text(
+            CONFIG.format(broker=port, controller=port + 1, internal=port + 2, console=port + 3)
+        )
         super().__init__(binary, directory)
         self.url = f"https://localhost:{port + 3}"
         self.env = {
@@ -110,7 +145,9 @@ class Server(Node):
             headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
         data = form and urllib.parse.urlencode(form).encode()
         try:
-            with urllib.request.urlopen(urllib.request.Request(self.url + path, data, headers), context=self.tls) as response:
+            with urllib.request.urlopen(
+                urllib.request.Request(self.url + path, data, headers), context=self.tls
+            ) as response:
                 return response.status, response.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -157,7 +194,20 @@ def check_viewer(server):
     assert "salaries" not in server.wait_for_text("viewer", "/topics", "orders")
     assert "salaries" not in server.request("viewer", "/")[1]
     server.expect(200, "viewer", ["/topics/orders", GROUP_PAGE])
-    server.expect(403, "viewer", [*RECORD_PAGES, *CLUSTER_PAGES, RESET_PREVIEW, "/quotas", "/topic/new", "/topics/orders/produce", "/topics/salaries", "/topics/missing"])
+    server.expect(
+        403,
+        "viewer",
+        [
+            *RECORD_PAGES,
+            *CLUSTER_PAGES,
+            RESET_PREVIEW,
+            "/quotas",
+            "/topic/new",
+            "/topics/orders/produce",
+            "/topics/salaries",
+            "/topics/missing",
+        ],
+    )
     server.expect(403, "viewer", ["/group/reset"], RESET_FORM)
 
 
@@ -221,8 +271,13 @@ def check_changes(server):
             server.run(f"acl delete --yes --allow User:{user} --operation {permission}")
             server.expect(403, user, [path], form | {"confirmed": "1"})
             server.run(f"acl create --allow User:{user} --operation {permission}")
-        preview = server.wait_for_text(user, f"{path}?{urllib.parse.urlencode(form)}", "Preview: no changes applied yet.")
-        fields = {name: html.unescape(value) for name, value in re.findall(r'type="hidden" name="(.*?)" value="(.*?)"', preview)}
+        preview = server.wait_for_text(
+            user, f"{path}?{urllib.parse.urlencode(form)}", "Preview: no changes applied yet."
+        )
+        fields = {
+            name: html.unescape(value)
+            for name, value in re.findall(r'type="hidden" name="(.*?)" value="(.*?)"', preview)
+        }
         server.expect(200, user, [path], fields | {"password": PASSWORD})
         assert server.wait_for_audit_line(user, action) == [action], path
         if path == "/user/password":
@@ -245,7 +300,10 @@ def check_read_only(server):
     pages = ["/topics", "/topics/orders", "/topics/orders/records/0/0", QUEUE_PAGE, "/users", "/acls", "/quotas"]
 
     def offers_change(path):
-        return re.search(r'"/(topic|record|queue|user|acl|quota)/\w+', server.wait_for_text("admin", path, "</h1>")) is not None
+        return (
+            re.search(r'"/(topic|record|queue|user|acl|quota)/\w+', server.wait_for_text("admin", path, "</h1>"))
+            is not None
+        )
 
     assert all(map(offers_change, pages))
     server.close()
@@ -262,7 +320,16 @@ def main():
     with tempfile.TemporaryDirectory(prefix="highwater-console-") as directory:
         with contextlib.closing(Server(str(Path(sys.argv[1]).resolve()), Path(directory))) as server:
             fill(server)
-            for check in (check_unauthenticated, check_viewer, check_operator, check_queue, check_reader, check_changes, check_transactions, check_read_only):
+            for check in (
+                check_unauthenticated,
+                check_viewer,
+                check_operator,
+                check_queue,
+                check_reader,
+                check_changes,
+                check_transactions,
+                check_read_only,
+            ):
                 check(server)
     print("each user sees and changes what the ACLs allow")
 

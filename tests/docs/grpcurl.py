@@ -32,8 +32,8 @@ pool = descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(channel)
 described = pool.FindServiceByName(service).FindMethodByName(name)
 asked, responded = (message_factory.GetMessageClass(it) for it in (described.input_type, described.output_type))
 call = channel.unary_stream if described.server_streaming else channel.unary_unary
-response = call(f"/{given.method}", request_serializer=asked.SerializeToString, response_deserializer=responded.FromString)(
-    json_format.Parse(given.data, asked()), timeout=30
-)
+response = call(
+    f"/{given.method}", request_serializer=asked.SerializeToString, response_deserializer=responded.FromString
+)(json_format.Parse(given.data, asked()), timeout=30)
 for message in response if described.server_streaming else [response]:
     print(json_format.MessageToJson(message))

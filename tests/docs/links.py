@@ -103,7 +103,9 @@ def main():
     problems = {f"{file}:{line}: {target} {problem}" for file, line, target, problem in references if problem}
     listed = {resolve(SUMMARY, target)[0] for _, target in links(SUMMARY)} | {SUMMARY}
     pages = [file for file in files if file.is_relative_to(BOOK) and file.suffix == ".md"]
-    problems |= {f"{page.relative_to(ROOT)}: is not in {SUMMARY.relative_to(ROOT)}" for page in pages if page not in listed}
+    problems |= {
+        f"{page.relative_to(ROOT)}: is not in {SUMMARY.relative_to(ROOT)}" for page in pages if page not in listed
+    }
     if problems:
         sys.exit("\n".join(sorted(problems)))
     print(f"{len(references)} references checked")

@@ -211,7 +211,10 @@ def run_page(place, page, beside):
             if language == "text" or mark.startswith(WITH_DOCKER) != bool(place.image):
                 continue
             if place.image:
-                mark, code = mark.removeprefix(WITH_DOCKER).removeprefix("; "), code.replace("highwater:latest", place.image)
+                mark, code = (
+                    mark.removeprefix(WITH_DOCKER).removeprefix("; "),
+                    code.replace("highwater:latest", place.image),
+                )
             if mark.startswith(NOT_RUN):
                 print(f"{where}: {mark}", flush=True)
                 counts[1] += 1

@@ -25,7 +25,9 @@ def created(binary, directory, brokers, bucket, cluster_id="prod", intervals=SHO
     for broker in cluster.brokers.values():
         broker.configure("tier", bucket=url, catalog_credentials=True, **intervals, **tier)
         broker.configure("security", super_users=["User:ANONYMOUS"])
-        broker.configure("broker", offsets_topic_partitions=3, transaction_topic_partitions=1, group_initial_rebalance_delay_ms=0)
+        broker.configure(
+            "broker", offsets_topic_partitions=3, transaction_topic_partitions=1, group_initial_rebalance_delay_ms=0
+        )
         broker.configure("broker", retention_interval_ms=200)
     try:
         yield cluster
@@ -107,7 +109,9 @@ def upload(cluster, topic, *values, partition=0):
     for value in values:
         report = cluster.command("produce", topic, "-p", partition, "--value", value, "--report", "--timeout", SOON_S)
         end = int(report.split()[-1]) + 1
-        until(f"{topic} is uploaded up to {end}", lambda: tier_status(cluster, topic, partition).get("end_offset") == end)
+        until(
+            f"{topic} is uploaded up to {end}", lambda: tier_status(cluster, topic, partition).get("end_offset") == end
+        )
 
 
 def uploaded(cluster, bucket, topic, end, directory="0"):
@@ -142,7 +146,12 @@ def delete_topic(cluster, topic):
     topic_id = cluster.describe(topic)["topic_id"]
 
     def deletions():
-        return [found["deleted_at"] for backup in restore(cluster, "list") for found in backup["topics"] if topic_id in found.values()]
+        return [
+            found["deleted_at"]
+            for backup in restore(cluster, "list")
+            for found in backup["topics"]
+            if topic_id in found.values()
+        ]
 
     until("the topic is in the catalog", deletions)
     cluster.command("topic", "delete", topic, "--yes")
@@ -159,7 +168,9 @@ def committed(cluster, group, topic, new_offset=None):
 
 def values(cluster, topic, partition=0):
     """Returns the values of all records of a partition."""
-    return cluster.command("consume", topic, "-p", partition, "--from-beginning", "--until-end", "--timeout", SOON_S).split()
+    return cluster.command(
+        "consume", topic, "-p", partition, "--from-beginning", "--until-end", "--timeout", SOON_S
+    ).split()
 
 
 def copy_disks(source, target, nodes=("controller-1", "broker-1")):

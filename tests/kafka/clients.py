@@ -131,7 +131,9 @@ class PythonClient:
 
     def producer_config(self, codec, batch_bytes, config):
         config = {"compression_type": None if codec == "none" else codec, "acks": "all", "linger_ms": 20, **config}
-        return {"max_request_size": BIG, **self.config, **config} | ({self.batch_size: batch_bytes} if batch_bytes else {})
+        return {"max_request_size": BIG, **self.config, **config} | (
+            {self.batch_size: batch_bytes} if batch_bytes else {}
+        )
 
 
 class KafkaPython(PythonClient):
@@ -142,9 +144,7 @@ class KafkaPython(PythonClient):
         config = {"max_block_ms": 5000, "delivery_timeout_ms": 40_000, **config}
         producer = kafka.KafkaProducer(**self.producer_config(codec, batch_bytes, config))
         try:
-            sent = [
-                producer.send(topic, it.value, it.key, it.headers, it.partition, it.timestamp) for it in records
-            ]
+            sent = [producer.send(topic, it.value, it.key, it.headers, it.partition, it.timestamp) for it in records]
             producer.flush(timeout=SOON_S)
             return [(it.partition, it.offset) for it in (future.get(SOON_S) for future in sent)]
         except (kafka.errors.MessageSizeTooLargeError, kafka.errors.RecordListTooLargeError) as error:
@@ -285,7 +285,13 @@ class Kcat:
 
     def consume(self, topic, starts, count, committed_only=False, **config):
         level = "read_committed" if committed_only else "read_uncommitted"
-        config = {"isolation.level": level, "check.crcs": "true", "fetch.message.max.bytes": BIG, "auto.offset.reset": "error", **config}
+        config = {
+            "isolation.level": level,
+            "check.crcs": "true",
+            "fetch.message.max.bytes": BIG,
+            "auto.offset.reset": "error",
+            **config,
+        }
         options = [it for name, value in config.items() for it in ("-X", f"{name}={value}")]
         records = []
         for partition, offset in starts.items():
@@ -303,7 +309,9 @@ class Kcat:
         flat = it.get("headers") or []
         headers = [(name, encoded(value)) for name, value in zip(flat[::2], flat[1::2])]
         kind = it["tstype"] == "logappend"
-        return Record(encoded(it["payload"]), encoded(it["key"]), headers, it["ts"], it["partition"], it["offset"], kind)
+        return Record(
+            encoded(it["payload"]), encoded(it["key"]), headers, it["ts"], it["partition"], it["offset"], kind
+        )
 
     def offset_at(self, topic, partition, timestamp):
         offset = self.ask(topic, partition, timestamp)

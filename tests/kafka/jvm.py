@@ -21,10 +21,19 @@ class Java:
         """Compiles the program into the directory."""
         self.class_path = f"{JARS}:{directory}"
         self.program = program
-        subprocess.run(["javac", "-cp", JARS, "-sourcepath", SOURCES, "-d", directory, SOURCES / f"{program}.java"], check=True)
+        subprocess.run(
+            ["javac", "-cp", JARS, "-sourcepath", SOURCES, "-d", directory, SOURCES / f"{program}.java"], check=True
+        )
 
     def command(self, *arguments):
-        return ["java", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", self.class_path, self.program, *arguments]
+        return [
+            "java",
+            "-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
+            "-cp",
+            self.class_path,
+            self.program,
+            *arguments,
+        ]
 
 
 @functools.cache

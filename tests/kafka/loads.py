@@ -62,7 +62,12 @@ class Load(threading.Thread):
 class ConfluentLoad(Load):
     def send_all(self):
         producer = confluent_kafka.Producer(
-            {"bootstrap.servers": self.bootstrap, "enable.idempotence": True, "linger.ms": 2, "delivery.timeout.ms": 60_000}
+            {
+                "bootstrap.servers": self.bootstrap,
+                "enable.idempotence": True,
+                "linger.ms": 2,
+                "delivery.timeout.ms": 60_000,
+            }
             | self.settings
         )
         while not self.stopping.is_set():
@@ -113,7 +118,9 @@ class AioKafkaLoad(Load):
 
     async def send_in_loop(self):
         settings = {"bootstrap_servers": self.bootstrap.split(","), **self.settings}
-        producer = aiokafka.AIOKafkaProducer(enable_idempotence=True, linger_ms=2, request_timeout_ms=60_000, **settings)
+        producer = aiokafka.AIOKafkaProducer(
+            enable_idempotence=True, linger_ms=2, request_timeout_ms=60_000, **settings
+        )
         await producer.start()
         open_ones = asyncio.Semaphore(500)
 
@@ -185,8 +192,12 @@ def check_log(client, load):
         # librdkafka sends batch 2 to a new leader while the old one still has batch 1. If batch 1 is replicated but gets
         # NOT_LEADER_OR_FOLLOWER, the success of batch 2 acknowledges it, without an offset (rd_kafka_dr_implicit_ack).
         reported = load.acknowledged[record]
-        is_implicit = isinstance(load, ConfluentLoad) and reported == (partition, None) and offset < last_reported[partition]
-        assert is_implicit or reported == (partition, offset), f"{record} is at {partition, offset}, and was acknowledged at {reported}"
+        is_implicit = (
+            isinstance(load, ConfluentLoad) and reported == (partition, None) and offset < last_reported[partition]
+        )
+        assert is_implicit or reported == (partition, offset), (
+            f"{record} is at {partition, offset}, and was acknowledged at {reported}"
+        )
     by_key = {}
     for it in sorted(got, key=lambda it: it.offset):
         by_key.setdefault(it.key, []).append(int(it.value))
@@ -218,14 +229,18 @@ class Reader(threading.Thread):
         fields = ("leader", "broker", "leader_epoch", "fetch_state", "next_offset", "hi_offset")
         partitions = statistics["topics"].get(topic, {}).get("partitions", {})
         self.state = {name: broker["state"] for name, broker in statistics["brokers"].items()}
-        self.state |= {number: {field: partition.get(field) for field in fields} for number, partition in partitions.items()}
+        self.state |= {
+            number: {field: partition.get(field) for field in fields} for number, partition in partitions.items()
+        }
 
     def run(self):
         while not self.stopping.is_set():
             for it in self.consumer.consume(500, timeout=0.2):
                 if it.error() is not None:
                     # Errors about a missing broker are reported here, and librdkafka recovers by itself.
-                    recovers = it.error().retriable() or it.error().code() == confluent_kafka.KafkaError._ALL_BROKERS_DOWN
+                    recovers = (
+                        it.error().retriable() or it.error().code() == confluent_kafka.KafkaError._ALL_BROKERS_DOWN
+                    )
                     if not (self.brokers_stop and recovers):
                         self.failures.append(it.error())
                     continue
@@ -239,7 +254,9 @@ class Reader(threading.Thread):
         try:
             until(f"{count} records read", lambda: self.seen >= count or self.failures)
         except AssertionError as error:
-            raise AssertionError(f"{error}; read {self.seen}, up to {self.offsets}; running: {self.is_alive()}; {self.state}") from None
+            raise AssertionError(
+                f"{error}; read {self.seen}, up to {self.offsets}; running: {self.is_alive()}; {self.state}"
+            ) from None
         finally:
             self.stopping.set()
         self.join(30)
@@ -386,7 +403,16 @@ class KcatTransactionLoad(Transactions):
     """Each transaction is one run of kcat. It commits at the end of its input, and aborts when it is terminated."""
 
     def write_all(self):
-        command = ["kcat", "-P", "-b", self.bootstrap, "-t", self.topic, "-X", f"transactional.id={self.transactional_id}"]
+        command = [
+            "kcat",
+            "-P",
+            "-b",
+            self.bootstrap,
+            "-t",
+            self.topic,
+            "-X",
+            f"transactional.id={self.transactional_id}",
+        ]
         # How long kcat tries to begin and to end a transaction.
         command += ["-X", "transaction.timeout.ms=60000", "-m", "60"]
         self.doubtful, number = set(), 0
@@ -428,7 +454,12 @@ TRANSACTION_LOADS = {
 def all_committed(bootstrap, topic):
     """The values that readers of committed records see up to the end, by partition."""
     consumer = confluent_kafka.Consumer(
-        {"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False, "enable.partition.eof": True}
+        {
+            "bootstrap.servers": bootstrap,
+            "group.id": "unused",
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+        }
     )
     consumer.assign([confluent_kafka.TopicPartition(topic, it, 0) for it in range(6)])
     values, at_end = {it: [] for it in range(6)}, set()

@@ -64,7 +64,10 @@ class ConfluentMember(Member):
         consumer.subscribe([self.topic])
         while not self.stopping.is_set():
             records = [it for it in consumer.consume(200, timeout=0.1) if it.error() is None]
-            self.saw({it.partition for it in consumer.assignment()}, [(it.partition(), it.offset(), it.value()) for it in records])
+            self.saw(
+                {it.partition for it in consumer.assignment()},
+                [(it.partition(), it.offset(), it.value()) for it in records],
+            )
             if records:
                 try:
                     consumer.commit(asynchronous=False)
@@ -186,4 +189,9 @@ class KcatMember(Member):
                 self.saw(self.assigned | partitions if is_more else self.assigned - partitions, [])
 
 
-MEMBERS = {"confluent-kafka": ConfluentMember, "kafka-python": KafkaPythonMember, "aiokafka": AioKafkaMember, "kcat": KcatMember}
+MEMBERS = {
+    "confluent-kafka": ConfluentMember,
+    "kafka-python": KafkaPythonMember,
+    "aiokafka": AioKafkaMember,
+    "kcat": KcatMember,
+}

@@ -20,12 +20,16 @@ NOWHERE = f"127.0.0.1:{reserve_ports()}"
 @contextlib.contextmanager
 def created(binary, directory, brokers):
     """Creates a cluster that does not run yet, and kills it after the block. It can be a source, and can have mirrors."""
-    cluster = Cluster(binary, directory, brokers, [*NOTHING_MOVES_BY_ITSELF, f"controller.default_replication_factor={brokers}"])
+    cluster = Cluster(
+        binary, directory, brokers, [*NOTHING_MOVES_BY_ITSELF, f"controller.default_replication_factor={brokers}"]
+    )
     (directory / "sources").mkdir()
     for broker in cluster.brokers.values():
         broker.configure("mirror", sources_dir=str(directory / "sources"), refresh_interval_ms=200)
         broker.configure("node", metrics_listen=f"127.0.0.1:{broker.port + 3}")
-        broker.configure("broker", offsets_topic_partitions=3, transaction_topic_partitions=1, group_initial_rebalance_delay_ms=0)
+        broker.configure(
+            "broker", offsets_topic_partitions=3, transaction_topic_partitions=1, group_initial_rebalance_delay_ms=0
+        )
         broker.configure("broker", retention_interval_ms=200, compaction_interval_ms=200)
     try:
         yield cluster
@@ -100,7 +104,10 @@ class Mirror:
 
     def until_listed(self, kind, name, what, check):
         """Waits until `check` is true for a topic or a group in the status, and returns its entry."""
-        return self.until(f"{name} {what}", lambda status: next((it for it in status[f"{kind}s"] if it[kind] == name and check(it)), None))
+        return self.until(
+            f"{name} {what}",
+            lambda status: next((it for it in status[f"{kind}s"] if it[kind] == name and check(it)), None),
+        )
 
     def topic(self, topic):
         return self.until_listed("topic", topic, "is mirrored", lambda _: True)
@@ -117,7 +124,9 @@ class Mirror:
         return self.until_listed("topic", topic, f"reports {text!r}", lambda it: text in (it["problem"] or ""))
 
     def until_source_problem(self, text):
-        self.until(f"the mirror reports {text!r}", lambda status: any(text in problem for problem in status["problems"]))
+        self.until(
+            f"the mirror reports {text!r}", lambda status: any(text in problem for problem in status["problems"])
+        )
 
     def until_group(self, group, state):
         return self.until_listed("group", group, f"is {state}", lambda it: it["state"] == state)
@@ -189,7 +198,9 @@ def call_leader(cluster, topic, api, version, body):
 def fetched_batches(cluster, topic, offset):
     """Returns the headers of the batches that a Kafka consumer gets from an offset of partition 0."""
     wanted = [{"Topic": topic, "Partitions": [{"Partition": 0, "FetchOffset": offset, "PartitionMaxBytes": 1 << 20}]}]
-    [partition] = call_leader(cluster, topic, "Fetch", 11, {"MaxBytes": 1 << 20, "Topics": wanted})["Responses"][0]["Partitions"]
+    [partition] = call_leader(cluster, topic, "Fetch", 11, {"MaxBytes": 1 << 20, "Topics": wanted})["Responses"][0][
+        "Partitions"
+    ]
     assert partition["ErrorCode"] == 0, partition
     return list(wire.batch_headers(partition["Records"]))
 

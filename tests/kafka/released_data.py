@@ -46,7 +46,9 @@ def command(secured, *arguments):
     """Runs a command of the command line tool as the admin, and returns its JSON."""
     files = {"ca": "cluster-ca.pem", "certificate": "user-admin.pem", "key": "user-admin.key"}
     flags = [f"--tls-{flag}={secured.path(name)}" for flag, name in files.items()]
-    return json.loads(subprocess.check_output([secured.binary, *arguments, *flags, "-b", f"localhost:{PORT}", "-o", "json"]))
+    return json.loads(
+        subprocess.check_output([secured.binary, *arguments, *flags, "-b", f"localhost:{PORT}", "-o", "json"])
+    )
 
 
 def consumer(settings, **more):
@@ -85,7 +87,9 @@ def work(settings, released=()):
         while not messages or messages[-1].offset() < len(ORDERS) - 1:
             for message in until("records of the queue", lambda: poll(worker)):
                 messages.append(message)
-                worker.acknowledge(message, AcknowledgeType.RELEASE if message.offset() in released else AcknowledgeType.ACCEPT)
+                worker.acknowledge(
+                    message, AcknowledgeType.RELEASE if message.offset() in released else AcknowledgeType.ACCEPT
+                )
             commit(worker)
     return messages
 
@@ -95,8 +99,15 @@ def fill(secured):
     forever = {"retention.ms": "-1"}
     compacted = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
     tiered = {**forever, "remote.storage.enable": "true", "local.retention.ms": "1", "segment.ms": "100"}
-    configs = {"orders": forever, "payments": forever, "prices": {**compacted, "backup.enable": "true"}, "history": tiered}
-    for created in secured.admin.create_topics([NewTopic(name, 1, 1, config=it) for name, it in configs.items()]).values():
+    configs = {
+        "orders": forever,
+        "payments": forever,
+        "prices": {**compacted, "backup.enable": "true"},
+        "history": tiered,
+    }
+    for created in secured.admin.create_topics(
+        [NewTopic(name, 1, 1, config=it) for name, it in configs.items()]
+    ).values():
         created.result(SOON_S)
     secured.allow(ResourceType.TOPIC, "orders", AclOperation.READ)
     secured.allow(ResourceType.GROUP, GROUP, AclOperation.READ)
@@ -115,17 +126,27 @@ def fill(secured):
         write(producer, "prices", [(key, b"%d" % value) for key in (b"a", b"b", b"c")])
     write(producer, "prices", [(b"c", None)])
     until("compaction", lambda: len(read(secured.as_admin(), "prices")) == len(PRICES) + 1)
-    until("a snapshot", lambda: next((secured.directory / "bucket").glob(f"*/*/snapshots/0/{31:020}-*-{'[0-9a-f]' * 16}"), None))
+    until(
+        "a snapshot",
+        lambda: next((secured.directory / "bucket").glob(f"*/*/snapshots/0/{31:020}-*-{'[0-9a-f]' * 16}"), None),
+    )
 
     for start in (0, 10):
         write(producer, "history", ORDERS[start : start + 10])
         until("an upload", lambda: command(secured, "tier", "status", "history")[0]["end_offset"] == start + 10)
     until("local retention", lambda: command(secured, "tier", "status", "history")[0]["local_start_offset"] >= 10)
-    until("a catalog with the group and the queue", lambda: [it["groups"] for it in command(secured, "restore", "list")] == [2])
+    until(
+        "a catalog with the group and the queue",
+        lambda: [it["groups"] for it in command(secured, "restore", "list")] == [2],
+    )
 
     payer = confluent_kafka.Producer({**secured.as_admin(), "transactional.id": TRANSACTIONAL_ID})
     payer.init_transactions(SOON_S)
-    for value, end in [(b"committed", payer.commit_transaction), (b"aborted", payer.abort_transaction), (b"open", None)]:
+    for value, end in [
+        (b"committed", payer.commit_transaction),
+        (b"aborted", payer.abort_transaction),
+        (b"open", None),
+    ]:
         payer.begin_transaction()
         write(payer, "payments", [(None, value)])
         if end is not None:

@@ -26,15 +26,34 @@ def minio(directory, port):
     program = subprocess.check_output([Path(__file__).parents[1] / "s3/install.sh", "minio"], text=True).strip()
     (directory / "data" / BUCKET).mkdir(parents=True)
     user, password = CREDENTIALS.values()
-    variables = {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
-    command = [program, "server", "--certs-dir", directory / "certs", "--address", f"127.0.0.1:{port}", directory / "data"]
+    variables = {
+        "MINIO_ROOT_USER": user,
+        "MINIO_ROOT_PASSWORD": password,
+        "MINIO_BROWSER": "off",
+        "MINIO_UPDATE": "off",
+    }
+    command = [
+        program,
+        "server",
+        "--certs-dir",
+        directory / "certs",
+        "--address",
+        f"127.0.0.1:{port}",
+        directory / "data",
+    ]
 
     def is_ready():
         assert server.poll() is None, (directory / "log").read_text()
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{port}/minio/health/cluster", timeout=5):
+        with (
+            contextlib.suppress(OSError),
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/minio/health/cluster", timeout=5),
+        ):
             return True
 
-    with open(directory / "log", "wb") as log, subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log) as server:
+    with (
+        open(directory / "log", "wb") as log,
+        subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log) as server,
+    ):
         try:
             until("MinIO is ready", is_ready)
             yield
@@ -49,12 +68,27 @@ class LockedBucket:
         self.endpoint, self.name = f"http://127.0.0.1:{port}", name
         self.request("PUT", "", headers=["x-amz-bucket-object-lock-enabled: true"])
         rule = b"<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>"
-        body = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>%s</ObjectLockConfiguration>" % rule
-        self.request("PUT", "?object-lock=", body, [f"content-md5: {base64.b64encode(hashlib.md5(body).digest()).decode()}"])
+        body = (
+            b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>%s</ObjectLockConfiguration>"
+            % rule
+        )
+        self.request(
+            "PUT", "?object-lock=", body, [f"content-md5: {base64.b64encode(hashlib.md5(body).digest()).decode()}"]
+        )
 
     def request(self, method, path, body=b"", headers=()):
         """Older versions of curl sign a query as it is, so its parameters must be sorted and encoded, and each must have a `=`."""
-        command = ["curl", "-sS", "--fail-with-body", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", ":".join(CREDENTIALS.values())]
+        command = [
+            "curl",
+            "-sS",
+            "--fail-with-body",
+            "--noproxy",
+            "*",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "-u",
+            ":".join(CREDENTIALS.values()),
+        ]
         command += [f"-H{header}" for header in [*headers, f"x-amz-content-sha256: {hashlib.sha256(body).hexdigest()}"]]
         command += ["-X", method, "--data-binary", body, f"{self.endpoint}/{self.name}{path}"]
         done = subprocess.run(command, capture_output=True, timeout=SOON_S)
@@ -63,7 +97,9 @@ class LockedBucket:
 
     def versions(self, prefix, kind):
         """Returns the entries of ListObjectVersions whose kind is `Version` or `DeleteMarker`."""
-        listing = ElementTree.fromstring(self.request("GET", f"?prefix={urllib.parse.quote(prefix, safe='')}&versions="))
+        listing = ElementTree.fromstring(
+            self.request("GET", f"?prefix={urllib.parse.quote(prefix, safe='')}&versions=")
+        )
         return [{field.tag.split("}")[1]: field.text for field in entry} for entry in listing.findall("{*}" + kind)]
 
     def tier_objects(self, prefix):
@@ -109,7 +145,9 @@ class Connection(socketserver.StreamRequestHandler):
             return
         length = sum(int(line.split(b":")[1]) for line in head if line.lower().startswith(b"content-length:"))
         hold = self.server.hold
-        is_held = hold and length > 0 and head[0].startswith(b"PUT") and hold.text in head[0] and not hold.reached.is_set()
+        is_held = (
+            hold and length > 0 and head[0].startswith(b"PUT") and hold.text in head[0] and not hold.reached.is_set()
+        )
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server.store_port)) as store:
             store.sendall(b"".join(head) + b"connection: close\r\n\r\n" + self.rfile.read(length // 2))
             if not is_held or hold.is_stored:

@@ -94,7 +94,10 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
     def respond(self, frame):
         key, version, _, client_id_size = struct.unpack(">hhih", frame[:10])
         if key == API_VERSIONS:
-            name, served = "ApiVersions", [{"ApiKey": key, "MinVersion": it, "MaxVersion": it} for key, (_, it) in APIS.items()]
+            name, served = (
+                "ApiVersions",
+                [{"ApiKey": key, "MinVersion": it, "MaxVersion": it} for key, (_, it) in APIS.items()],
+            )
             body = {"ApiKeys": [*served, {"ApiKey": API_VERSIONS, "MinVersion": 0, "MaxVersion": 4}]}
             tags = b""
         else:
@@ -103,10 +106,16 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
             is_flexible = wire.covers(schema["flexibleVersions"], version)
             # The headers of flexible versions end with the number of their tagged fields.
             tags = b"\0" if is_flexible else b""
-            request = wire.Decoder(frame[10 + client_id_size + len(tags) :], version, is_flexible).struct(schema["fields"])
+            request = wire.Decoder(frame[10 + client_id_size + len(tags) :], version, is_flexible).struct(
+                schema["fields"]
+            )
             body = getattr(self, name)(request)
         schema = wire.schema(f"{name}Response")
-        response = frame[4:8] + tags + wire.encode_struct(schema["fields"], body, version, wire.covers(schema["flexibleVersions"], version))
+        response = (
+            frame[4:8]
+            + tags
+            + wire.encode_struct(schema["fields"], body, version, wire.covers(schema["flexibleVersions"], version))
+        )
         response = struct.pack(">i", len(response)) + response
         corrupt = self.corrupt
         return corrupt(response) if corrupt and name == "Fetch" else response
@@ -115,17 +124,31 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
         def describe(name):
             if name not in self.logs:
                 return {"Name": name, "ErrorCode": UNKNOWN_TOPIC}
-            partition = {"LeaderId": 1, "LeaderEpoch": self.logs[name].leader_epoch, "ReplicaNodes": [1], "IsrNodes": [1]}
+            partition = {
+                "LeaderId": 1,
+                "LeaderEpoch": self.logs[name].leader_epoch,
+                "ReplicaNodes": [1],
+                "IsrNodes": [1],
+            }
             return {"Name": name, "TopicId": self.logs[name].topic_id, "Partitions": [partition]}
 
         names = list(self.logs) if request["Topics"] is None else [topic["Name"] for topic in request["Topics"]]
         brokers = [{"NodeId": 1, "Host": "127.0.0.1", "Port": self.port}]
-        return {"Brokers": brokers, "ClusterId": self.cluster_id, "ControllerId": 1, "Topics": [describe(name) for name in names]}
+        return {
+            "Brokers": brokers,
+            "ClusterId": self.cluster_id,
+            "ControllerId": 1,
+            "Topics": [describe(name) for name in names],
+        }
 
     def DescribeConfigs(self, request):
         def describe(resource):
             configs = {"cleanup.policy": "delete"} | self.logs[resource["ResourceName"]].configs
-            return resource | {"Configs": [{"Name": name, "Value": value, "ConfigSource": SET_ON_TOPIC} for name, value in configs.items()]}
+            return resource | {
+                "Configs": [
+                    {"Name": name, "Value": value, "ConfigSource": SET_ON_TOPIC} for name, value in configs.items()
+                ]
+            }
 
         return {"Results": [describe(resource) for resource in request["Resources"]]}
 
@@ -143,9 +166,16 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
             if name not in self.logs:
                 return {"ErrorCode": UNKNOWN_TOPIC}
             log = self.logs[name]
-            return {"ErrorCode": FENCED_LEADER_EPOCH} if asked["CurrentLeaderEpoch"] != log.leader_epoch else respond(log, asked)
+            return (
+                {"ErrorCode": FENCED_LEADER_EPOCH}
+                if asked["CurrentLeaderEpoch"] != log.leader_epoch
+                else respond(log, asked)
+            )
 
-        return [{name_field: it[name_field], "Partitions": [partition(it[name_field], it["Partitions"][0])]} for it in request["Topics"]]
+        return [
+            {name_field: it[name_field], "Partitions": [partition(it[name_field], it["Partitions"][0])]}
+            for it in request["Topics"]
+        ]
 
     def ListOffsets(self, request):
         def offset(log, asked):
@@ -158,7 +188,11 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
 
     def OffsetForLeaderEpoch(self, request):
         def end(log, _):
-            return {"LeaderEpoch": log.leader_epoch, "EndOffset": log.end} if log.has_epochs else {"LeaderEpoch": -1, "EndOffset": -1}
+            return (
+                {"LeaderEpoch": log.leader_epoch, "EndOffset": log.end}
+                if log.has_epochs
+                else {"LeaderEpoch": -1, "EndOffset": -1}
+            )
 
         return {"Topics": self.for_each_log(request, "Topic", end)}
 
@@ -172,7 +206,12 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
             if offset < log.start:
                 return {"ErrorCode": OFFSET_OUT_OF_RANGE, "HighWatermark": -1}
             records = b"" if throttle_ms else log.read(offset)
-            return {"HighWatermark": end, "LastStableOffset": end, "LogStartOffset": log.start, "Records": records} | log.overrides
+            return {
+                "HighWatermark": end,
+                "LastStableOffset": end,
+                "LogStartOffset": log.start,
+                "Records": records,
+            } | log.overrides
 
         topics = self.for_each_log(request, "Topic", read)
         if not any(topic["Partitions"][0].get("Records") for topic in topics):

@@ -277,7 +277,11 @@ def test_log_dirs_are_described(cluster, new_topic):
     def sizes():
         """The size of each replica of the topic, by broker and partition."""
         responses = KafkaPythonAdmin(cluster.kafka).call(lambda admin: admin.describe_log_dirs({topic: [0, 1]}))
-        assert all(directory["error_code"] == 0 and directory["total_bytes"] > 0 for it in responses for directory in it["log_dirs"])
+        assert all(
+            directory["error_code"] == 0 and directory["total_bytes"] > 0
+            for it in responses
+            for directory in it["log_dirs"]
+        )
         return {
             (it["broker"], partition["partition_index"]): partition["partition_size"]
             for it in responses
@@ -304,7 +308,9 @@ def test_producers_of_a_partition_are_described(cluster, new_topic):
     producer.flush(SOON_S)
 
     def described():
-        [found] = KafkaPythonAdmin(cluster.kafka).call(lambda admin: admin.describe_producers([at]))[at].active_producers
+        [found] = (
+            KafkaPythonAdmin(cluster.kafka).call(lambda admin: admin.describe_producers([at]))[at].active_producers
+        )
         return found
 
     open_one = described()

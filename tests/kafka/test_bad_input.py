@@ -127,7 +127,11 @@ def test_incomplete_and_invalid_requests_close_the_connection(leader):
     connection.end_sending()
     assert connection.next_response() is None
     # The first bytes of other protocols.
-    for words in [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc"]:
+    for words in [
+        b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc",
+    ]:
         connection = RawConnection(broker.kafka)
         connection.send(words)
         # Some of these bytes look like a length that is never reached, so the connection has to end.
@@ -160,7 +164,11 @@ def test_random_bytes_and_broken_requests(leader):
     rng = random.Random(20_260_728)
     sound = [
         frame(METADATA, 1, struct.pack(">i", 1) + text(topic)),
-        frame(FETCH, 4, struct.pack(">iiiibi", -1, 10, 1, 1 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20)),
+        frame(
+            FETCH,
+            4,
+            struct.pack(">iiiibi", -1, 10, 1, 1 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20),
+        ),
         produce(topic, 0, batch(b"\0" * 10)),
         frame(API_VERSIONS, 0, b""),
     ]
@@ -211,7 +219,9 @@ def batch(records, count=1, attributes=0, magic=2, crc=None, length=None, last=N
 
 
 def produce(topic, partition, records):
-    head = struct.pack(">hhii", -1, -1, SOON_S * 1000, 1) + text(topic) + struct.pack(">iii", 1, partition, len(records))
+    head = (
+        struct.pack(">hhii", -1, -1, SOON_S * 1000, 1) + text(topic) + struct.pack(">iii", 1, partition, len(records))
+    )
     return frame(PRODUCE, 3, head + records)
 
 
@@ -292,12 +302,22 @@ PACKED_BY = {
 UNPACKED_MAX_MIB = 64
 # With snappy, as much as fits into a batch. With the other codecs, more than the broker decompresses, or almost as
 # much.
-BOMBS = [("gzip", 400), ("gzip", 60), ("snappy", 16), ("lz4", 128), ("zstd", 400), ("zstd", 60), ("zstd with a large window", 60)]
+BOMBS = [
+    ("gzip", 400),
+    ("gzip", 60),
+    ("snappy", 16),
+    ("lz4", 128),
+    ("zstd", 400),
+    ("zstd", 60),
+    ("zstd with a large window", 60),
+]
 
 
 @pytest.mark.parametrize("of_one_record", [True, False], ids=["one record", "many records"])
 @pytest.mark.parametrize(("codec", "mebibytes"), BOMBS)
-def test_a_batch_that_decompresses_to_a_large_size_takes_little_memory(cluster, leader, new_topic, codec, mebibytes, of_one_record):
+def test_a_batch_that_decompresses_to_a_large_size_takes_little_memory(
+    cluster, leader, new_topic, codec, mebibytes, of_one_record
+):
     _, _, load, _ = leader
     topic = new_topic()
     broker = cluster.brokers[cluster.leader(topic)]
@@ -351,7 +371,11 @@ def test_a_client_that_does_not_read_its_responses_takes_little_memory(cluster, 
     broker = cluster.brokers[cluster.leader(topic)]
     before = broker.forget_peak()
     Confluent(broker.kafka).produce(topic, [Record(os.urandom(500_000), partition=0) for _ in range(20)])
-    ask = frame(FETCH, 4, struct.pack(">iiiibi", -1, 100, 1, 50 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 50 << 20))
+    ask = frame(
+        FETCH,
+        4,
+        struct.pack(">iiiibi", -1, 100, 1, 50 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 50 << 20),
+    )
     connections = [RawConnection(broker.kafka) for _ in range(10)]
     for it in connections:
         # Sends as many requests as the connection accepts without waiting.

@@ -107,7 +107,9 @@ def test_a_restart_with_higher_limits_admits_the_rejected_topic_and_group(cluste
 
 
 def test_a_dead_letter_topic_does_not_get_the_short_defaults_of_the_cluster(cluster, admin):
-    cluster.command("cluster", "config", "set", "log.retention.ms=1", "log.retention.bytes=1", "log.cleanup.policy=compact")
+    cluster.command(
+        "cluster", "config", "set", "log.retention.ms=1", "log.retention.bytes=1", "log.cleanup.policy=compact"
+    )
     create(cluster, "jobs")
     cluster.command("queue", "create", "jobs", "--topic", "jobs")
     assert configs_from(ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG, admin, "dlq.jobs") == {}

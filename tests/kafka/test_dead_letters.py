@@ -79,7 +79,9 @@ def test_a_queue_of_committed_records_does_not_begin_within_a_transaction(cluste
     producer.begin_transaction()
     producer.produce("committed", "first")
     assert producer.flush(SOON_S) == 0
-    cluster.command("queue", "create", "committed", "-t", "committed", "--from", "end", "-c", "share.isolation.level=read_committed")
+    cluster.command(
+        "queue", "create", "committed", "-t", "committed", "--from", "end", "-c", "share.isolation.level=read_committed"
+    )
     producer.produce("committed", "second")
     producer.commit_transaction(SOON_S)
     assert cluster.command("queue", "work", "committed", "--max", 1).split() == ["first"]
@@ -89,4 +91,6 @@ def test_a_command_reads_the_whole_value_after_its_worker_is_killed(cluster):
     create(cluster, "large")
     cluster.command("queue", "create", "large", "-t", "large")
     Confluent(cluster.kafka).produce("large", [Record(b"x" * 500_000)])
-    assert attempt(cluster, "queue", "work", "large", "--", "sh", "-c", "kill -9 $PPID; wc -c").stdout.split() == ["500000"]
+    assert attempt(cluster, "queue", "work", "large", "--", "sh", "-c", "kill -9 $PPID; wc -c").stdout.split() == [
+        "500000"
+    ]

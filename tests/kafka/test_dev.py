@@ -16,8 +16,16 @@ def dev_server(binary, directory, open_files):
     script = f'ulimit -n {open_files} && exec "$0" server --dev --end-with-stdin --broker-listen 127.0.0.1:0'
     # This variable is meant for a client, and must not stop the node.
     variables = os.environ | {"KAFKA_SASL_USERNAME": "alice"}
-    with log.open("w") as file, subprocess.Popen(["sh", "-c", script, binary], cwd=directory, env=variables, stdin=subprocess.PIPE, stderr=file):
-        yield "127.0.0.1:" + until("the node serves", lambda: re.search(r"serving broker=1 port=(\d+) ", log.read_text()))[1]
+    with (
+        log.open("w") as file,
+        subprocess.Popen(
+            ["sh", "-c", script, binary], cwd=directory, env=variables, stdin=subprocess.PIPE, stderr=file
+        ),
+    ):
+        yield (
+            "127.0.0.1:"
+            + until("the node serves", lambda: re.search(r"serving broker=1 port=(\d+) ", log.read_text()))[1]
+        )
     assert log.read_text().count("no security") == 1
 
 

@@ -86,7 +86,9 @@ def test_transactions_are_whole_or_not_at_all_when_brokers_are_killed(cluster, n
         load.check_log()
 
     def coordinator(name):
-        return json.loads(cluster.command("transaction", "describe", f"killed-{name}", "--output", "json"))["coordinator"]
+        return json.loads(cluster.command("transaction", "describe", f"killed-{name}", "--output", "json"))[
+            "coordinator"
+        ]
 
     for it in loads.values():
         it.until_committed(10)

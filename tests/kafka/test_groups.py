@@ -27,7 +27,9 @@ def shared(members):
     """Returns whether each partition has exactly one owner, and each member has a partition."""
     for it in members:
         assert it.failure is None, it.failure
-    return sorted(partition for it in members for partition in it.assigned) == sorted(ALL) and all(it.assigned for it in members)
+    return sorted(partition for it in members for partition in it.assigned) == sorted(ALL) and all(
+        it.assigned for it in members
+    )
 
 
 def committed(bootstrap, group, topic):
@@ -109,7 +111,17 @@ def test_a_group_can_have_members_of_both_protocols(cluster, new_topic, tmp_path
     until("all to the first", lambda: shared([kafkas]))
     until("all committed", lambda: committed(cluster.kafka, group, topic) == dict.fromkeys(ALL, 10))
     printed = tmp_path / "printed"
-    command = [cluster.binary, "consume", topic, "--group", group, "--format", "%p@%o", "--bootstrap", cluster.bootstrap]
+    command = [
+        cluster.binary,
+        "consume",
+        topic,
+        "--group",
+        group,
+        "--format",
+        "%p@%o",
+        "--bootstrap",
+        cluster.bootstrap,
+    ]
     with open(printed, "wb") as out, subprocess.Popen(command, stdout=out) as native:
         try:
             until("half to the other", lambda: len(kafkas.assigned) == PARTITIONS // 2)
@@ -140,7 +152,13 @@ def test_administrators_see_and_change_a_groups_offsets_with_librdkafka(cluster,
     assert described.state == confluent_kafka.ConsumerGroupState.STABLE
     assert described.authorized_operations is None
     described = admin.describe_consumer_groups([group], include_authorized_operations=True)[group].result(SOON_S)
-    assert {it.name for it in described.authorized_operations} == {"READ", "DELETE", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"}
+    assert {it.name for it in described.authorized_operations} == {
+        "READ",
+        "DELETE",
+        "DESCRIBE",
+        "DESCRIBE_CONFIGS",
+        "ALTER_CONFIGS",
+    }
     assert sum(len(it.assignment.topic_partitions) for it in described.members) == PARTITIONS
     with pytest.raises(confluent_kafka.KafkaException) as failure:
         admin.delete_consumer_groups([group])[group].result(SOON_S)

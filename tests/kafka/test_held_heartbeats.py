@@ -44,7 +44,9 @@ def join(cluster, own_topic, partitions=1):
     def heartbeats():
         return cluster.brokers[1].metric("highwater_kafka_requests_total", api="ConsumerGroupHeartbeat")
 
-    member = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"})
+    member = confluent_kafka.Consumer(
+        {"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"}
+    )
     # The member waits in its callback, so the acknowledgement is the next heartbeat after this count.
     before = []
     member.subscribe(sorted({"one", own_topic}), on_assign=lambda *_: before.append(heartbeats()))
@@ -67,7 +69,9 @@ def test_a_held_heartbeat_ends_with_news_a_commit_a_close_or_a_shutdown(cluster)
 
     # The owner does not poll, so a new member has to wait for its partition. It must leave the group all the same.
     owner = join(cluster, "shared", partitions=2)
-    waiting = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"})
+    waiting = confluent_kafka.Consumer(
+        {"bootstrap.servers": cluster.kafka, "group.id": "g", "group.protocol": "consumer"}
+    )
     waiting.subscribe(["shared"])
     until("the response to the join", lambda: waiting.poll(0) is None and has_joined(waiting) and members(cluster) == 3)
     waiting.close()

@@ -17,7 +17,17 @@ KEYS = [b"21", b"foobar", b"a-little-bit-long-string", b"abc", b"k1", b"k2", b"\
 def test_kafka_clients_read_records_written_with_the_command_line(cluster, clients, new_topic):
     topic = new_topic(5)
     lines = b"".join(b"%s=value of %s\n" % (key, key) for key in KEYS)
-    arguments = ["produce", topic, "--key-separator", "=", "--header", "door=native", "--header", "door=again", "--report"]
+    arguments = [
+        "produce",
+        topic,
+        "--key-separator",
+        "=",
+        "--header",
+        "door=native",
+        "--header",
+        "door=again",
+        "--report",
+    ]
     reported = cluster.command(*arguments, "--compression", "zstd", stdin=lines)
     places = [tuple(map(int, line.split("\t"))) for line in reported.splitlines()]
     native = read_natively(cluster, topic)

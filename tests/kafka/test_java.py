@@ -26,13 +26,17 @@ def java():
 @pytest.mark.parametrize("check", CHECKS)
 def test_java_client(cluster, java, check):
     command = java.command(cluster.kafka, "java", check)
-    ran = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300)
+    ran = subprocess.run(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300
+    )
     assert ran.returncode == 0, ran.stdout[-3000:]
 
 
 def test_kafka_makes_the_users_that_the_table_of_principal_rules_says(tmp_path):
     table = Path(__file__).parents[2] / "crates/security/tests/principal_rules.txt"
-    said = subprocess.run(Java(tmp_path, "PrincipalRules").command(table), stdout=subprocess.PIPE, text=True, timeout=300, check=True)
+    said = subprocess.run(
+        Java(tmp_path, "PrincipalRules").command(table), stdout=subprocess.PIPE, text=True, timeout=300, check=True
+    )
     assert re.fullmatch(r"[1-9]\d* checked\n", said.stdout), said.stdout
 
 
@@ -40,7 +44,9 @@ def test_kafka_makes_the_users_that_the_table_of_principal_rules_says(tmp_path):
 def java_load(cluster, java, prefix):
     """Runs the check `load` until the end of the block. Yields a function that waits for more rounds of the load."""
     command = java.command(cluster.kafka, prefix, "load")
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as load:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as load:
 
         def rounds(count):
             """Waits until the program has finished `count` more rounds."""

@@ -14,7 +14,21 @@ from clients import CODECS, Confluent, KafkaPython, Record
 from cluster import SOON_S, run_command, until
 from loads import ConfluentLoad, all_in_sync
 from members import ConfluentMember, KafkaPythonMember
-from mirrors import NOWHERE, Mirror, copied_to, create_topic, fetched_batches, member, numbered, offsets, read, topics, until_seen, values, write
+from mirrors import (
+    NOWHERE,
+    Mirror,
+    copied_to,
+    create_topic,
+    fetched_batches,
+    member,
+    numbered,
+    offsets,
+    read,
+    topics,
+    until_seen,
+    values,
+    write,
+)
 from test_transactions import ConfluentTransactions
 
 PASSWORD = "correct horse"
@@ -184,7 +198,9 @@ def test_plain_and_trimmed_topics_keep_their_offsets(source, cluster, mirror):
 
 
 def test_a_compacted_topic_keeps_its_gaps(source, cluster, mirror):
-    topic = create_topic(source, mirror.named("state"), cleanup_policy="compact", segment_bytes=1024, min_cleanable_dirty_ratio=0)
+    topic = create_topic(
+        source, mirror.named("state"), cleanup_policy="compact", segment_bytes=1024, min_cleanable_dirty_ratio=0
+    )
     # Each batch fills a segment, and the last one stays in the active segment.
     kept = [3, 4, 11, 18, 19]
     records = [Record(bytes(900), b"%d" % n if n in kept and n != 18 else b"common") for n in range(20)]
@@ -212,7 +228,11 @@ def test_both_isolation_levels_read_the_same_as_at_the_source(source, cluster, m
     mirror.run("verify")
     second.commit()
     mirror.until_copied(topic, 8)
-    assert [record.value for record in assert_same_records(source, cluster, topic)] == [b"committed", b"open", b"behind"]
+    assert [record.value for record in assert_same_records(source, cluster, topic)] == [
+        b"committed",
+        b"open",
+        b"behind",
+    ]
     mirror.run("verify")
 
 
@@ -254,7 +274,9 @@ def test_only_the_mirror_changes_its_topic(source, cluster, mirror):
 
 def test_copy_acls_copies_those_of_applications(source, cluster, mirror):
     topic, group = create_topic(source, mirror.named("orders")), mirror.named("billing")
-    allow(source, "shop", f"write --topic {topic}", f"read --group {group}", "write --topic unmirrored", "alter --cluster")
+    allow(
+        source, "shop", f"write --topic {topic}", f"read --group {group}", "write --topic unmirrored", "alter --cluster"
+    )
     later, frozen = mirror.named("secret-"), create_topic(source, mirror.named("frozen"))
     source.command("acl", "create", "--deny", "User:shop", "--operation", "read", "--topic", later, "--prefix")
     source.command("acl", "create", "--deny", "User:*", "--operation", "write", "--topic", frozen)
@@ -286,7 +308,9 @@ def test_a_tiered_mirror_topic_is_read_from_the_bucket(source, cluster, mirror):
     cluster.command("topic", "alter", topic, "-c", "remote.storage.enable=true", "-c", "local.retention.bytes=1")
     # As on a follower, the records of one fetch go into one segment. So only a later fetch closes it.
     for first, end in [(0, 250), (250, 260)]:
-        Confluent(source.kafka).produce(topic, [Record(b"%09d," % n * 1000) for n in range(first, end)], batch_bytes=100_000)
+        Confluent(source.kafka).produce(
+            topic, [Record(b"%09d," % n * 1000) for n in range(first, end)], batch_bytes=100_000
+        )
         mirror.until_copied(topic, end)
     until("old records are only in the bucket", lambda: tier_status(cluster, topic)["local_start_offset"] >= 100)
     assert_same_records(source, cluster, topic)
@@ -302,7 +326,9 @@ def test_the_rate_limit_slows_the_copy_until_it_is_removed(source, cluster, mirr
     Confluent(source.kafka).produce(topic, [Record(bytes(record_bytes))] * 1000, batch_bytes=2 * record_bytes)
     started = time.monotonic()
     mirror.run("create", "--max-rate", rate)
-    [copied] = copied_to(mirror.until_listed("topic", topic, "is partly copied", lambda it: (copied_to(it)[0] or 0) >= 20))
+    [copied] = copied_to(
+        mirror.until_listed("topic", topic, "is partly copied", lambda it: (copied_to(it)[0] or 0) >= 20)
+    )
     # The first second's bytes may come at once.
     assert copied * record_bytes <= rate * (time.monotonic() - started + 1)
     mirror.run("throttle", "none")
@@ -336,7 +362,11 @@ def test_a_member_waits_for_those_at_the_source(source, cluster, mirror, kind, a
 
 
 def test_a_group_that_has_moved_is_not_rewound(source, cluster, mirror):
-    topic, group, witness = create_topic(source, mirror.named("orders")), mirror.named("billing"), mirror.named("witness")
+    topic, group, witness = (
+        create_topic(source, mirror.named("orders")),
+        mirror.named("billing"),
+        mirror.named("witness"),
+    )
     write(source, topic, range(20))
     committed(source, group, topic, 5)
     mirror.run("create")
@@ -358,7 +388,9 @@ def test_a_queue_moves_with_its_configs_once_its_dead_letter_topic_takes_writes(
     write(source, topic, range(6))
     assert source.command("queue", "work", queue, "--until-empty").encode().split() == numbered(range(6))
     write(source, topic, range(6, 10))
-    assert f"dlq.{queue} is not mirrored" in cluster.command("mirror", "create", mirror.name, "--topics", topic, "--dry-run")
+    assert f"dlq.{queue} is not mirrored" in cluster.command(
+        "mirror", "create", mirror.name, "--topics", topic, "--dry-run"
+    )
     assert "is not mirrored" not in mirror.run("create", "--wait")
     until("the queue is copied", lambda: attempt(cluster, "queue", "describe", queue).returncode == 0)
     with ThreadPoolExecutor() as pool:
@@ -462,7 +494,9 @@ def test_a_cut_over_keeps_all_acknowledged_records_despite_kills(source, cluster
     assert len(stored) == len(records) and stored >= load.acknowledged.keys()
     mirror.run("verify")
     end = sum(record.partition == 0 for record in records)
-    assert Confluent(cluster.kafka).produce(topic, [Record(b"new", partition=0)], **{"enable.idempotence": True}) == [(0, end)]
+    assert Confluent(cluster.kafka).produce(topic, [Record(b"new", partition=0)], **{"enable.idempotence": True}) == [
+        (0, end)
+    ]
 
 
 def test_a_cut_over_outlasts_its_manager_and_producers_here_wait_for_it(source, cluster, mirror):
@@ -545,7 +579,9 @@ def test_a_recreated_topic_stops_until_it_is_restarted(source, cluster, mirror):
 
 
 def test_topics_stop_if_the_source_has_lost_records(doomed, cluster, mirror, tmp_path):
-    replaced, truncated, intact = (create_topic(doomed, mirror.named(name)) for name in ("replaced", "truncated", "intact"))
+    replaced, truncated, intact = (
+        create_topic(doomed, mirror.named(name)) for name in ("replaced", "truncated", "intact")
+    )
     for topic in (replaced, truncated, intact):
         write(doomed, topic, range(10))
     doomed.end()

@@ -155,7 +155,9 @@ def test_a_group_in_use_on_both_clusters_is_reported_and_can_follow_again(source
         assert until_seen(trial, 7) == list(range(3, 10))
     with member(ConfluentMember, source, group, topic) as old:
         until_seen(old, 7)
-        mirror.until_listed("group", group, "is reported", lambda it: "still in use at the source" in (it["reason"] or ""))
+        mirror.until_listed(
+            "group", group, "is reported", lambda it: "still in use at the source" in (it["reason"] or "")
+        )
         assert f"group {group} may skip or repeat" in mirror.attempt("fail-over", topic).stderr
         assert mirror.attempt("verify").returncode == 4
     committed(source, group, topic, 6)
@@ -222,8 +224,13 @@ def test_a_producer_that_was_left_at_the_source_shows_in_findings_and_metrics(so
     assert broker.metric("highwater_mirror_topics", mirror=mirror.name, state="following") == 1
     mirror.run(*CUT_OVER)
     write(source, topic, range(10, 13))
-    until("the metric counts the records", lambda: broker.metric("highwater_mirror_offsets_after_promotion", mirror=mirror.name) == 3)
-    until("explain reports them", lambda: "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout)
+    until(
+        "the metric counts the records",
+        lambda: broker.metric("highwater_mirror_offsets_after_promotion", mirror=mirror.name) == 3,
+    )
+    until(
+        "explain reports them", lambda: "mirror_source_ahead" in attempt(cluster, "explain", "--output", "json").stdout
+    )
     cluster.command("cluster", "health")
     write(cluster, topic, range(20))
     delete_records(cluster, topic, 25)

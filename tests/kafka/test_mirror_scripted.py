@@ -59,11 +59,17 @@ def assert_healthy(cluster, mirror):
     for broker in cluster.brokers.values():
         broker.check_running()
     topic = create_topic(cluster, f"own-{mirror.name}", 3)
-    assert Confluent(cluster.kafka).produce(topic, [Record(b"v", partition=n) for n in range(3)]) == [(0, 0), (1, 0), (2, 0)]
+    assert Confluent(cluster.kafka).produce(topic, [Record(b"v", partition=n) for n in range(3)]) == [
+        (0, 0),
+        (1, 0),
+        (2, 0),
+    ]
 
     def other_problems():
         findings = json.loads(cluster.command("explain", "--output", "json"))["findings"]
-        return [it for it in findings if it["severity"] != "notice" and not it["code"].startswith(("mirror_", "source_"))]
+        return [
+            it for it in findings if it["severity"] != "notice" and not it["code"].startswith(("mirror_", "source_"))
+        ]
 
     until("the cluster has no other problem", lambda: not other_problems())
 
@@ -79,7 +85,12 @@ def test_gaps_between_and_within_batches_are_kept(source, cluster, mirror):
     log.add(far)
     mirror.run("create", "--wait")
     expected = read(cluster, topic)
-    assert [(record.offset, record.value) for record in expected] == [(5, b"5"), (13, b"10"), (30, b"30"), (far, b"%d" % far)]
+    assert [(record.offset, record.value) for record in expected] == [
+        (5, b"5"),
+        (13, b"10"),
+        (30, b"30"),
+        (far, b"%d" % far),
+    ]
     assert KafkaPython(cluster.kafka).consume(topic, {0: 0}, 4) == expected
     for offset, following in [(0, 5), (6, 10), (20, 30), (31, far)]:
         batches = fetched_batches(cluster, topic, offset)
@@ -237,7 +248,9 @@ def test_another_cluster_at_the_same_address_is_not_copied(source, cluster, mirr
     log.add(1)
     other, _ = new_log(source, mirror, "other")
     assert "impostor" in mirror.rejection("cut-over", "--no-fence", "--force", "--give-up-after", "1s")
-    assert [(it["topic"], it["state"], copied_to(it)) for it in mirror.status()["topics"]] == [(topic, "following", [1])]
+    assert [(it["topic"], it["state"], copied_to(it)) for it in mirror.status()["topics"]] == [
+        (topic, "following", [1])
+    ]
     source.cluster_id = "scripted"
     mirror.until_copied(topic, 2)
     mirror.until_copied(other, 0)
@@ -302,7 +315,9 @@ ODD_BATCHES = {
 def test_odd_batches_harm_no_broker(source, cluster, mirror):
     logs = {}
     for name, options in ODD_BATCHES.items():
-        topic, logs[topic] = new_log(source, mirror, name, configs=COMPACTED | {"segment.ms": "1", "min.cleanable.dirty.ratio": "0"})
+        topic, logs[topic] = new_log(
+            source, mirror, name, configs=COMPACTED | {"segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+        )
         logs[topic].add(0, producer_id=0, epoch=5, sequence=0)
         logs[topic].add(1, **options)
         logs[topic].add(logs[topic].end)
@@ -335,7 +350,12 @@ def test_absurd_offsets_harm_no_broker(source, cluster, mirror):
     beyond_limit = [new_log(source, mirror, "batch"), new_log(source, mirror, "start", start=highest, end=highest)]
     beyond_limit[0][1].add(highest - 1)
     beyond_limit.append(new_log(source, mirror, "end", configs=COMPACTED, end=highest))
-    lies = [{"HighWatermark": highest}, {"LastStableOffset": highest}, {"LastStableOffset": -highest}, {"LogStartOffset": -highest}]
+    lies = [
+        {"HighWatermark": highest},
+        {"LastStableOffset": highest},
+        {"LastStableOffset": -highest},
+        {"LogStartOffset": -highest},
+    ]
     lying = [new_log(source, mirror, f"lie-{number}", overrides=lie) for number, lie in enumerate(lies)]
     for _, log in lying:
         log.add(0)

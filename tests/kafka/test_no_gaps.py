@@ -51,7 +51,9 @@ class ConfluentReader:
 
 class KafkaPythonReader:
     def __init__(self, cluster, topic, reset):
-        self.consumer = kafka.KafkaConsumer(bootstrap_servers=cluster.kafka.split(","), auto_offset_reset=reset, metadata_max_age_ms=500)
+        self.consumer = kafka.KafkaConsumer(
+            bootstrap_servers=cluster.kafka.split(","), auto_offset_reset=reset, metadata_max_age_ms=500
+        )
         self.partition = kafka.TopicPartition(topic, 0)
         self.consumer.assign([self.partition])
         self.consumer.seek(self.partition, 0)
@@ -68,7 +70,12 @@ def test_a_worker_that_has_lost_its_partitions_cannot_commit_its_transaction(clu
     write(cluster, source, values(10))
 
     def process(name, **config):
-        config |= {"group.id": source, "auto.offset.reset": "earliest", "session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
+        config |= {
+            "group.id": source,
+            "auto.offset.reset": "earliest",
+            "session.timeout.ms": 6000,
+            "heartbeat.interval.ms": 500,
+        }
         consumer = Confluent(cluster.kafka).consumer(**config)
         consumer.subscribe([source])
         worker = ConfluentTransactions(cluster.kafka, f"{source}-{name}")
@@ -167,14 +174,24 @@ class Pipelined:
     """An idempotent producer that sends each record in a request of its own."""
 
     def __init__(self, bootstrap, **config):
-        config |= {"enable.idempotence": True, "linger.ms": 0, "batch.num.messages": 1, "message.timeout.ms": SOON_S * 1000}
+        config |= {
+            "enable.idempotence": True,
+            "linger.ms": 0,
+            "batch.num.messages": 1,
+            "message.timeout.ms": SOON_S * 1000,
+        }
         self.producer = confluent_kafka.Producer(Confluent(bootstrap).config | config)
 
     def send(self, topic, sent):
         """Returns the error or the offset that each value was reported with."""
         reports = {}
         for value in sent:
-            self.producer.produce(topic, value, partition=0, on_delivery=lambda error, it: reports.update({it.value(): error or it.offset()}))
+            self.producer.produce(
+                topic,
+                value,
+                partition=0,
+                on_delivery=lambda error, it: reports.update({it.value(): error or it.offset()}),
+            )
         assert self.producer.flush(SOON_S) == 0
         return [reports[value] for value in sent]
 
@@ -221,7 +238,9 @@ class RejectFirstProduce:
 def test_batches_behind_a_rejected_first_batch_are_stored_once_and_in_order(binary, tmp_path):
     cluster = Cluster(binary, tmp_path / "one", 1)
     listens, proxied = cluster.brokers[1].port + 1, cluster.brokers[1].port + 2
-    cluster.brokers[1].configure("kafka", listeners=[f"PROXIED://127.0.0.1:{listens}"], advertised_listeners=[f"PROXIED://127.0.0.1:{proxied}"])
+    cluster.brokers[1].configure(
+        "kafka", listeners=[f"PROXIED://127.0.0.1:{listens}"], advertised_listeners=[f"PROXIED://127.0.0.1:{proxied}"]
+    )
     proxy = RejectFirstProduce(proxied, listens, "orders")
     try:
         cluster.start()

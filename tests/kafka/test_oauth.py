@@ -38,7 +38,9 @@ def accepting_tokens(binary, directory):
         jwt.algorithms.ECAlgorithm.to_jwk(EC_KEY.public_key(), as_dict=True) | {"kid": "ec"},
     ]
     (directory / "keys.json").write_text(json.dumps({"keys": keys}))
-    return Secured(binary, directory, oauth_jwks=str(directory / "keys.json"), oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
+    return Secured(
+        binary, directory, oauth_jwks=str(directory / "keys.json"), oauth_issuer=ISSUER, oauth_audience=AUDIENCE
+    )
 
 
 @pytest.fixture(scope="module")
@@ -195,7 +197,9 @@ def test_java_logs_in_with_a_token_and_again_on_the_same_connections(secured, to
     file = java_settings(with_tokens(secured, make_token, encrypted=True), tmp_path)
     command = compiled("SecuredClient").command(file, "tokens", topic, f"group-{topic}")
     said = []
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as java:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as java:
         for line in java.stdout:
             said.append(line)
             if line == "token?\n":
@@ -211,7 +215,9 @@ def test_the_command_line_logs_in_with_the_token_in_a_file(secured, topic):
     def produce(token):
         file.write_text(token + "\n")
         login = ["--token-file", file, "--tls-ca", secured.path("cluster-ca.pem"), "--bootstrap", f"localhost:{SSL}"]
-        return subprocess.run([secured.binary, "produce", topic, "--value", "value", *login], capture_output=True, text=True)
+        return subprocess.run(
+            [secured.binary, "produce", topic, "--value", "value", *login], capture_output=True, text=True
+        )
 
     assert produce(make_token()).returncode == 0
     rejected = produce(make_token(lasts_s=-1))

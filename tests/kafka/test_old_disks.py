@@ -5,8 +5,22 @@ import re
 import pytest
 
 from backups import (
-    TIERED, confirm_configs, copy_disks, create, created, delete_records, finding, kill, next_catalog, restore,
-    restore_point, running, tier_status, upload, uploaded, values,
+    TIERED,
+    confirm_configs,
+    copy_disks,
+    create,
+    created,
+    delete_records,
+    finding,
+    kill,
+    next_catalog,
+    restore,
+    restore_point,
+    running,
+    tier_status,
+    upload,
+    uploaded,
+    values,
 )
 from clients import Confluent, Record
 from cluster import until

@@ -61,7 +61,11 @@ def commit_by_aiokafka(config, topic, transactional_id):
 
 
 # Each function commits a transaction with one record, and returns the number of the error, or 0.
-COMMITS = {"confluent-kafka": commit_by_confluent, "kafka-python": commit_by_kafka_python, "aiokafka": commit_by_aiokafka}
+COMMITS = {
+    "confluent-kafka": commit_by_confluent,
+    "kafka-python": commit_by_kafka_python,
+    "aiokafka": commit_by_aiokafka,
+}
 if JARS:
     COMMITS["java"] = lambda config, *arguments: int(run_java(config, "transaction", *arguments))
 
@@ -78,7 +82,9 @@ def test_a_transaction_needs_the_permission_to_its_transactional_id(secured, top
 
 
 def subscribe_by_confluent(config, pattern, group, protocol="classic"):
-    consumer = confluent_kafka.Consumer({**config, "group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest"})
+    consumer = confluent_kafka.Consumer(
+        {**config, "group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest"}
+    )
     try:
         consumer.subscribe([pattern])
         message = until("a record", lambda: consumer.poll(1))

@@ -61,7 +61,9 @@ class ConfluentReader:
 
 class KafkaPythonReader:
     def __init__(self, bootstrap, topic, rack):
-        self.consumer = KafkaPython(bootstrap).consumer(client_rack=rack, fetch_max_wait_ms=100, metadata_max_age_ms=1000)
+        self.consumer = KafkaPython(bootstrap).consumer(
+            client_rack=rack, fetch_max_wait_ms=100, metadata_max_age_ms=1000
+        )
         self.consumer.assign([kafka.TopicPartition(topic, 0)])
         self.consumer.seek(kafka.TopicPartition(topic, 0), 0)
 
@@ -117,7 +119,9 @@ def kcat_waits_for_its_replica():
 
 def given_out(cluster, topic):
     """The number of records that each broker has sent to consumers."""
-    return {number: it.metric("highwater_topic_records_out_total", topic=topic) for number, it in cluster.brokers.items()}
+    return {
+        number: it.metric("highwater_topic_records_out_total", topic=topic) for number, it in cluster.brokers.items()
+    }
 
 
 @pytest.mark.parametrize("name", READERS)
@@ -179,7 +183,11 @@ def test_each_listener_returns_the_advertised_addresses_of_its_name(placed, name
     inner = {number: it.kafka for number, it in placed.brokers.items()}
     outer = {number: f"localhost:{int(it.split(':')[1]) + OUTER}" for number, it in inner.items()}
     for bootstrap, advertised in (inner[1], inner), (outer[2], outer):
-        told = confluent_kafka.Consumer({"bootstrap.servers": bootstrap, "group.id": "g"}).list_topics(timeout=SOON_S).brokers
+        told = (
+            confluent_kafka.Consumer({"bootstrap.servers": bootstrap, "group.id": "g"})
+            .list_topics(timeout=SOON_S)
+            .brokers
+        )
         assert {number: f"{it.host}:{it.port}" for number, it in told.items()} == advertised
     # The records go to all partitions, so the client needs the address of every broker.
     sent = [Record(b"%d" % n, partition=n // 10) for n in range(60)]

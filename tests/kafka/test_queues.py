@@ -25,9 +25,13 @@ WORKERS = {b"librdkafka", *([b"batch_optimized", b"record_limit"] if JARS else [
 def configure(config, group, configs):
     """Sets configs of a group, which then begins at the first record. `config` has the settings of the client."""
     configs = {"share.auto.offset.reset": "earliest", **configs}
-    entries = [ConfigEntry(name, str(value), incremental_operation=AlterConfigOpType.SET) for name, value in configs.items()]
+    entries = [
+        ConfigEntry(name, str(value), incremental_operation=AlterConfigOpType.SET) for name, value in configs.items()
+    ]
     admin = AdminClient(config)
-    [altered] = admin.incremental_alter_configs([ConfigResource(ResourceType.GROUP, group, incremental_configs=entries)]).values()
+    [altered] = admin.incremental_alter_configs(
+        [ConfigResource(ResourceType.GROUP, group, incremental_configs=entries)]
+    ).values()
     altered.result(SOON_S)
 
 
@@ -42,7 +46,12 @@ def new_queue(cluster, new_topic):
 
 
 def worker(cluster, queue, mode="implicit"):
-    config = {"bootstrap.servers": cluster.kafka, "group.id": queue, "share.acknowledgement.mode": mode, "fetch.wait.max.ms": 100}
+    config = {
+        "bootstrap.servers": cluster.kafka,
+        "group.id": queue,
+        "share.acknowledgement.mode": mode,
+        "fetch.wait.max.ms": 100,
+    }
     consumer = ShareConsumer(config)
     consumer.subscribe([queue])
     return consumer
@@ -75,7 +84,9 @@ def test_two_workers_share_one_partition_and_a_closed_worker_hands_its_records_o
 
             def receive(total):
                 for it in poll(staying):
-                    assert counts.setdefault(it.value(), it.delivery_count()) == it.delivery_count(), "an accepted record came again"
+                    assert counts.setdefault(it.value(), it.delivery_count()) == it.delivery_count(), (
+                        "an accepted record came again"
+                    )
                 return len(counts) >= total
 
             until("all other records", lambda: receive(1200 - len(held)))
@@ -87,10 +98,16 @@ def test_two_workers_share_one_partition_and_a_closed_worker_hands_its_records_o
 
 def test_released_records_back_off_and_become_dead_letters_like_rejected_ones(cluster, new_queue):
     dead_letters = "dlq.backing-off"
-    cluster.command("topic", "create", dead_letters, "-p", 1, "-r", 3, "--config", "errors.deadletterqueue.group.enable=true")
+    cluster.command(
+        "topic", "create", dead_letters, "-p", 1, "-r", 3, "--config", "errors.deadletterqueue.group.enable=true"
+    )
     configs = {"errors.deadletterqueue.topic.name": dead_letters, "errors.deadletterqueue.copy.record.enable": "true"}
     queue = new_queue(configs={"share.delivery.count.limit": 3, "share.redelivery.backoff.ms": 400, **configs})
-    decisions = {b"accept": AcknowledgeType.ACCEPT, b"reject": AcknowledgeType.REJECT, b"release": AcknowledgeType.RELEASE}
+    decisions = {
+        b"accept": AcknowledgeType.ACCEPT,
+        b"reject": AcknowledgeType.REJECT,
+        b"release": AcknowledgeType.RELEASE,
+    }
     client = Confluent(cluster.kafka)
     client.produce(queue, [Record(it) for it in decisions])
     deliveries, times = [], []
@@ -105,7 +122,10 @@ def test_released_records_back_off_and_become_dead_letters_like_rejected_ones(cl
     assert deliveries == [(b"accept", 1), (b"reject", 1), (b"release", 1), (b"release", 2), (b"release", 3)]
     # Due times go by the cluster's clock, which a broker knows only roughly.
     assert times[3] - times[2] > 0.3 and times[4] - times[3] > 0.7
-    described = [(it.value, *(dict(it.headers)[f"__dlq.errors.{name}"] for name in ("offset", "delivery.count"))) for it in letters]
+    described = [
+        (it.value, *(dict(it.headers)[f"__dlq.errors.{name}"] for name in ("offset", "delivery.count")))
+        for it in letters
+    ]
     assert described == [(b"reject", b"1", b"1"), (b"release", b"2", b"3")]
 
 

@@ -51,8 +51,15 @@ def begin(raw, name, partitions=(0,)):
 
 def fetch(raw, topic, offsets, max_bytes=LARGE, partition_max_bytes=LARGE, isolation=0):
     """Returns the response for each partition in `offsets`."""
-    partitions = [{"Partition": index, "FetchOffset": offset, "PartitionMaxBytes": partition_max_bytes} for index, offset in offsets.items()]
-    response = raw.call("Fetch", 11, {"MaxBytes": max_bytes, "IsolationLevel": isolation, "Topics": [{"Topic": topic, "Partitions": partitions}]})
+    partitions = [
+        {"Partition": index, "FetchOffset": offset, "PartitionMaxBytes": partition_max_bytes}
+        for index, offset in offsets.items()
+    ]
+    response = raw.call(
+        "Fetch",
+        11,
+        {"MaxBytes": max_bytes, "IsolationLevel": isolation, "Topics": [{"Topic": topic, "Partitions": partitions}]},
+    )
     assert set(error_codes(response)) == {0}, response
     return {partition["PartitionIndex"]: partition for partition in response["Responses"][0]["Partitions"]}
 
@@ -60,7 +67,14 @@ def fetch(raw, topic, offsets, max_bytes=LARGE, partition_max_bytes=LARGE, isola
 def record_offsets(raw, partition):
     """Returns the offsets of a partition's records and markers. Each batch has at most one."""
     responses = [fetch(raw, raw.topic, {partition: offset})[partition] for offset in range(END)]
-    return sorted({batch["BaseOffset"] for response in responses for batch in wire.batch_headers(response["Records"]) if batch["Count"]})
+    return sorted(
+        {
+            batch["BaseOffset"]
+            for response in responses
+            for batch in wire.batch_headers(response["Records"])
+            if batch["Count"]
+        }
+    )
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +127,10 @@ def log(request, cluster, bucket, raw):
 def assert_has_next_records(response, offset, stored):
     batches = list(wire.batch_headers(response["Records"]))
     expected = [(later, 1) for later in stored if later >= offset]
-    assert batches and [(batch["BaseOffset"], batch["Count"]) for batch in batches[: len(expected)]] == expected[: len(batches)], offset
+    assert (
+        batches
+        and [(batch["BaseOffset"], batch["Count"]) for batch in batches[: len(expected)]] == expected[: len(batches)]
+    ), offset
     if len(batches) > len(expected):
         [filler] = batches[len(expected) :]
         assert (filler["Count"], filler["ProducerId"], filler["Attributes"]) == (0, -1, 0), offset
@@ -128,9 +145,15 @@ def test_a_fetch_from_any_offset_has_the_next_record_and_a_filler_only_at_the_en
 
 def test_a_fetch_of_several_partitions_has_no_empty_batch_before_a_record(raw, log):
     topic, stored = log
-    for first, second, limits in itertools.product(range(END), (0, 1, 18, 28), [(2 * LARGE, LARGE), (LARGE, 1), (1, LARGE)]):
+    for first, second, limits in itertools.product(
+        range(END), (0, 1, 18, 28), [(2 * LARGE, LARGE), (LARGE, 1), (1, LARGE)]
+    ):
         offsets = {0: first, 1: second}
-        served = {partition: response for partition, response in fetch(raw, topic, offsets, *limits).items() if response["Records"]}
+        served = {
+            partition: response
+            for partition, response in fetch(raw, topic, offsets, *limits).items()
+            if response["Records"]
+        }
         # Only one batch of a response may exceed the limits.
         assert len(served) >= (2 if limits == (2 * LARGE, LARGE) else 1), (offsets, limits)
         for partition, response in served.items():
@@ -140,7 +163,11 @@ def test_a_fetch_of_several_partitions_has_no_empty_batch_before_a_record(raw, l
 def test_list_offsets_states_the_leader_epoch_of_the_record(raw, log):
     topic, (first, second, current) = log[0], raw.epochs
     assert first < second < current
-    for timestamp, expected in [(EARLIEST, (0, first)), (raw.base_time + 7, (7, first)), (raw.base_time + 27, (27, second))]:
+    for timestamp, expected in [
+        (EARLIEST, (0, first)),
+        (raw.base_time + 7, (7, first)),
+        (raw.base_time + 27, (27, second)),
+    ]:
         [found] = raw.list_offsets(None, timestamp, topic=topic)["Topics"][0]["Partitions"]
         assert (found["Offset"], found["LeaderEpoch"]) == expected
 

@@ -77,8 +77,14 @@ def move_off_leaders(cluster, *topics):
     assert errors == dict.fromkeys(targets)
 
     def are_moved():
-        found = {kafka.TopicPartition(topic, it["partition"]): it for topic in topics for it in cluster.describe(topic)["partitions"]}
-        return all(found[at]["replicas"] == brokers and found[at]["leader"] in brokers for at, brokers in targets.items())
+        found = {
+            kafka.TopicPartition(topic, it["partition"]): it
+            for topic in topics
+            for it in cluster.describe(topic)["partitions"]
+        }
+        return all(
+            found[at]["replicas"] == brokers and found[at]["leader"] in brokers for at, brokers in targets.items()
+        )
 
     until("all partitions moved", are_moved)
 

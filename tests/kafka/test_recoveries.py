@@ -9,8 +9,24 @@ import confluent_kafka
 import pytest
 
 from backups import (
-    SNAPSHOTS, TIERED, attempt, create, delete_records, delete_topic, finding, next_catalog, ranges, rejection, restart, restore,
-    restore_point, running, tier_status, upload, uploaded, values,
+    SNAPSHOTS,
+    TIERED,
+    attempt,
+    create,
+    delete_records,
+    delete_topic,
+    finding,
+    next_catalog,
+    ranges,
+    rejection,
+    restart,
+    restore,
+    restore_point,
+    running,
+    tier_status,
+    upload,
+    uploaded,
+    values,
 )
 from clients import Confluent, Record, take
 from cluster import SOON_S, until
@@ -134,7 +150,9 @@ def test_a_copy_undoes_delete_records_while_the_objects_wait_for_their_deletion(
     cluster.command("topic", "alter", "trimmed", "--partitions", 2)
     upload(cluster, "trimmed", "d", partition=1)
     next_catalog(cluster)
-    assert ranges(restore(cluster, "topic", "trimmed", "--as", "untrimmed", "--before", before, "-c", "retention.ms=-1")) == [(0, 3), (0, 1)]
+    assert ranges(
+        restore(cluster, "topic", "trimmed", "--as", "untrimmed", "--before", before, "-c", "retention.ms=-1")
+    ) == [(0, 3), (0, 1)]
     assert (values(cluster, "trimmed"), values(cluster, "untrimmed")) == (["b", "c"], ["a", "b", "c"])
 
 
@@ -185,7 +203,9 @@ def test_a_local_retention_without_tiering_gives_a_warning(cluster):
     for topic, options in [("untiered", []), ("tiered", TIERED)]:
         done = attempt(cluster, "topic", "create", topic, "-r", 1, "-c", "local.retention.ms=1h", *options)
         assert done.returncode == 0, done
-        assert ("local.retention.ms has no effect without remote.storage.enable=true" in done.stderr) == (topic == "untiered")
+        assert ("local.retention.ms has no effect without remote.storage.enable=true" in done.stderr) == (
+            topic == "untiered"
+        )
 
 
 def test_the_copy_of_a_copy_survives_the_purge(cluster, bucket):

@@ -27,8 +27,14 @@ class Renewed(Cluster):
         self.second_authority = self.make_certificates("second-authority")
         self.both = authority(self.first) + authority(self.second_authority)
         (directory / "both.pem").write_text(self.both)
-        trusted, certificate, key = map(str, (directory / "both.pem", self.first / "user-admin.pem", self.first / "user-admin.key"))
-        self.environment = {"HIGHWATER_TLS_CA": trusted, "HIGHWATER_TLS_CERTIFICATE": certificate, "HIGHWATER_TLS_KEY": key}
+        trusted, certificate, key = map(
+            str, (directory / "both.pem", self.first / "user-admin.pem", self.first / "user-admin.key")
+        )
+        self.environment = {
+            "HIGHWATER_TLS_CA": trusted,
+            "HIGHWATER_TLS_CERTIFICATE": certificate,
+            "HIGHWATER_TLS_KEY": key,
+        }
         self.settings = {"bootstrap.servers": self.kafka, "security.protocol": "SSL", "ssl.ca.location": trusted}
         self.settings |= {"ssl.certificate.location": certificate, "ssl.key.location": key}
         for name, node in self.nodes.items():
@@ -63,12 +69,27 @@ class Renewed(Cluster):
         for name, node in self.nodes.items():
             host, port = node.config[name.split("-")[0]]["listen"].split(":")
             wanted = (directory / f"{name}.pem").read_text()
-            until(f"the certificate of {name}", lambda: wanted.startswith(ssl.get_server_certificate((host, int(port)))))
+            until(
+                f"the certificate of {name}", lambda: wanted.startswith(ssl.get_server_certificate((host, int(port))))
+            )
 
     def controller_accepts(self, directory):
         """Whether the controller lets in a node with a certificate in `directory`."""
-        command = [self.binary, "health", self.controller.config["controller"]["listen"], "--tls-ca", self.directory / "both.pem"]
-        command += ["--tls-certificate", directory / "broker-1.pem", "--tls-key", directory / "broker-1.key", "--timeout", "60"]
+        command = [
+            self.binary,
+            "health",
+            self.controller.config["controller"]["listen"],
+            "--tls-ca",
+            self.directory / "both.pem",
+        ]
+        command += [
+            "--tls-certificate",
+            directory / "broker-1.pem",
+            "--tls-key",
+            directory / "broker-1.key",
+            "--timeout",
+            "60",
+        ]
         return subprocess.run(command, capture_output=True).returncode == 0
 
 

@@ -9,8 +9,22 @@ import confluent_kafka
 import pytest
 
 from backups import (
-    CLONE_WARNING, TIERED, attempt, committed, confirm_configs, create, delete_topic, next_catalog, ranges, rejection,
-    restore, running, tier_status, upload, uploaded, values,
+    CLONE_WARNING,
+    TIERED,
+    attempt,
+    committed,
+    confirm_configs,
+    create,
+    delete_topic,
+    next_catalog,
+    ranges,
+    rejection,
+    restore,
+    running,
+    tier_status,
+    upload,
+    uploaded,
+    values,
 )
 from clients import Confluent, KafkaPython, Record
 from cluster import SOON_S, until
@@ -33,7 +47,9 @@ def objects(binary, bucket, tmp_path_factory):
     """Fills the bucket, and kills the cluster. Returns the files of some objects."""
     with running(binary, tmp_path_factory.mktemp("old"), 3, bucket) as old:
         old.command("topic", "create", "orders", "clicks", "-p", 1, "-r", 3, *TIERED, "-c", "retention.ms=30d")
-        old.command("topic", "create", "states", "-p", 1, "-r", 3, "-c", "cleanup.policy=compact", "-c", "backup.enable=true")
+        old.command(
+            "topic", "create", "states", "-p", 1, "-r", 3, "-c", "cleanup.policy=compact", "-c", "backup.enable=true"
+        )
         old.command("topic", "create", "plain", "-p", 2, "-r", 3)
         client, files = Confluent(old.kafka), {}
         for end in (1, 2):
@@ -80,7 +96,12 @@ def from_old(cluster):
 def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
     restored = restore(new, "cluster")
     assert {it["name"]: it["partitions"][0]["end"] for it in restored["topics"]} == {
-        "clicks": 2, "dlq.workers": 1, "orders": 4, "plain": 0, "states": 304}
+        "clicks": 2,
+        "dlq.workers": 1,
+        "orders": 4,
+        "plain": 0,
+        "states": 304,
+    }
     assert [restored[it] for it in ("groups", "acls", "users", "quotas")] == [3, 1, 1, 1]
     assert (committed(new, "behind", "orders"), committed(new, "ahead", "orders")) == (2, 4)
     queue = json.loads(new.command("queue", "describe", "workers", "-o", "json"))
@@ -96,11 +117,15 @@ def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
     committed(new, "behind", "orders", 5)
     until("a backup of each cluster", lambda: len(restore(new, "list", "--from", "prod")) == 2)
     owners = restore(new, "take-over", "--force")
-    assert {it["topic"]: it["state"] for it in owners} == dict.fromkeys(["clicks", "dlq.workers", "orders", "states"], "owner")
+    assert {it["topic"]: it["state"] for it in owners} == dict.fromkeys(
+        ["clicks", "dlq.workers", "orders", "states"], "owner"
+    )
     again = restore(new, "cluster", "--own", "--force")
     assert all(it["existed"] for it in again["topics"]) and again["groups"] == 0
     assert committed(new, "behind", "orders") == 5
-    assert "topic orders owns its objects" in rejection(new, "topic", "orders", "--as", "second", "--own", "--force", *from_old(new))
+    assert "topic orders owns its objects" in rejection(
+        new, "topic", "orders", "--as", "second", "--own", "--force", *from_old(new)
+    )
     new.command("tier", "flush", "orders")
     assert ranges(restore(new, "topic", "orders", "--as", "live")) == [(0, 5)]
 
@@ -113,12 +138,16 @@ def test_a_repeated_restore_warns_of_a_group_that_is_ahead_and_the_advice_rewind
 
     restore(new, "cluster")
     new.command("group", "delete", "behind", "--yes")
-    with contextlib.closing(Confluent(new.kafka).consumer(**{"group.id": "behind", "auto.offset.reset": "latest"})) as member:
+    with contextlib.closing(
+        Confluent(new.kafka).consumer(**{"group.id": "behind", "auto.offset.reset": "latest"})
+    ) as member:
         member.subscribe(["orders"])
         until("the member has joined", lambda: member.poll(0.05) or member.assignment())
         assert "the offsets of group behind are not restored" in warnings()
         member.commit(offsets=[confluent_kafka.TopicPartition("orders", 0, 4)], asynchronous=False)
-    advice = re.search(r"group behind .* orders-0 is at 4 instead of 2\..*`highwater (.*)`, and repeat the restore", warnings())
+    advice = re.search(
+        r"group behind .* orders-0 is at 4 instead of 2\..*`highwater (.*)`, and repeat the restore", warnings()
+    )
     assert advice and committed(new, "behind", "orders") == 4
     until("the group is deleted", lambda: attempt(new, *advice[1].split(), "--yes").returncode == 0)
     assert "group behind" not in warnings()
@@ -130,7 +159,9 @@ def test_a_snapshot_is_not_served_in_part_and_its_load_survives_kill_9(new, obje
     objects["states"].write_bytes(intact[:2_500_000] + b"corrupt" + intact[2_500_007:])
     restore(new, "topic", "states", "--as", "loading", *from_old(new))
     leader = new.brokers[new.leader("loading")]
-    until("the load stops", lambda: f"{objects['states'].name} is corrupt" in (leader.directory / "node.log").read_text())
+    until(
+        "the load stops", lambda: f"{objects['states'].name} is corrupt" in (leader.directory / "node.log").read_text()
+    )
     assert "read from the bucket first" in str(new.describe("loading")["partitions"])
     for broker in new.brokers.values():
         broker.kill()
@@ -186,7 +217,9 @@ def test_a_corrupt_catalog_does_not_block_other_backups(new, bucket):
     corrupt.write_bytes(b"corrupt")
     try:
         assert "was not searched" in restore(new, "topic", "mine", "--as", "mine-2")["warnings"][0]
-        assert "--from" in rejection(new, "topic", next(it["id"] for it in old["topics"] if it["name"] == "plain"), "--as", "plain-2")
+        assert "--from" in rejection(
+            new, "topic", next(it["id"] for it in old["topics"] if it["name"] == "plain"), "--as", "plain-2"
+        )
         restore(new, "topic", "plain", "--as", "plain-2", "--from", old["name"])
     finally:
         corrupt.unlink()

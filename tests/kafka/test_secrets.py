@@ -60,7 +60,10 @@ class CommandLine:
         self.secured, self.printed = secured, b""
 
     def start(self, login, *arguments):
-        environment = {"HIGHWATER_BOOTSTRAP": f"localhost:{self.secured.port}", "HIGHWATER_TLS_CA": self.secured.path("cluster-ca.pem")}
+        environment = {
+            "HIGHWATER_BOOTSTRAP": f"localhost:{self.secured.port}",
+            "HIGHWATER_TLS_CA": self.secured.path("cluster-ca.pem"),
+        }
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         return subprocess.Popen([self.secured.binary, *arguments], env=os.environ | environment | login, **pipes)
 
@@ -80,7 +83,10 @@ def command_line_of(process):
 def use_by_command_line(secured, directory):
     """Authenticates with each secret, right and wrong. Returns what the commands show, by the place where they show it."""
     cli = CommandLine(secured)
-    admin = {"HIGHWATER_TLS_CERTIFICATE": secured.path("user-admin.pem"), "HIGHWATER_TLS_KEY": secured.path("user-admin.key")}
+    admin = {
+        "HIGHWATER_TLS_CERTIFICATE": secured.path("user-admin.pem"),
+        "HIGHWATER_TLS_KEY": secured.path("user-admin.key"),
+    }
     alice = {"HIGHWATER_USER": "alice", "HIGHWATER_PASSWORD": PASSWORD}
     cli.run(admin, "user", "create", "bob", stdin=NEW_PASSWORD.encode())
     cli.run(admin, "user", "list")
@@ -90,7 +96,12 @@ def use_by_command_line(secured, directory):
         (directory / "token").write_text(token)
         cli.run({}, "topic", "list", "--token-file", directory / "token", fails=token is REJECTED_TOKEN)
     cli.run({}, "config", "check", "--config", secured.directory / "highwater.toml")
-    metrics = ["--metrics", secured.node.config["node"]["metrics_listen"], "--metrics-token-file", secured.path("metrics.token")]
+    metrics = [
+        "--metrics",
+        secured.node.config["node"]["metrics_listen"],
+        "--metrics-token-file",
+        secured.path("metrics.token"),
+    ]
     cli.run(admin, "debug", "bundle", "--output", directory / "bundle", *metrics)
     with tarfile.open(directory / "bundle") as bundle:
         bundled = b"".join(bundle.extractfile(it).read() for it in bundle if it.isfile())
@@ -106,27 +117,38 @@ def use_by_command_line(secured, directory):
 
 def described_configs(secured):
     resources = [ConfigResource(ResourceType.BROKER, "1"), ConfigResource(ResourceType.TOPIC, "orders")]
-    entries = [entry for it in secured.admin.describe_configs(resources).values() for entry in it.result(SOON_S).values()]
+    entries = [
+        entry for it in secured.admin.describe_configs(resources).values() for entry in it.result(SOON_S).values()
+    ]
     return "\n".join(f"{it.name}={it.value}" for it in entries).encode()
 
 
 def scrape(secured, token):
     url = f"https://{secured.node.config['node']['metrics_listen']}/metrics"
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request, timeout=SOON_S, context=ssl.create_default_context(cafile=secured.path("cluster-ca.pem"))) as page:
+    with urllib.request.urlopen(
+        request, timeout=SOON_S, context=ssl.create_default_context(cafile=secured.path("cluster-ca.pem"))
+    ) as page:
         return page.read()
 
 
 def test_no_secret_is_shown_anywhere(secured, tmp_path_factory):
     shown = {"errors of Kafka clients": use_by_kafka_protocol(secured)}
     shown |= use_by_command_line(secured, tmp_path_factory.mktemp("client"))
-    shown |= {"DescribeConfigs": described_configs(secured), "the arguments of the server": command_line_of(secured.node.process)}
+    shown |= {
+        "DescribeConfigs": described_configs(secured),
+        "the arguments of the server": command_line_of(secured.node.process),
+    }
     with pytest.raises(urllib.error.HTTPError, match="401") as rejection:
         scrape(secured, WRONG_METRICS_TOKEN)
     shown |= {"the rejection of a scraper": rejection.value.read(), "the metrics": scrape(secured, METRICS_TOKEN)}
     assert all(shown.values()), "each place has something to search"
     # The server writes the rest of its log when it ends.
     secured.end()
-    shown |= {str(it): it.read_bytes() for it in secured.directory.rglob("*") if it.is_file() and it.parent != secured.certificates}
+    shown |= {
+        str(it): it.read_bytes()
+        for it in secured.directory.rglob("*")
+        if it.is_file() and it.parent != secured.certificates
+    }
     assert b" TRACE " in shown[str(secured.directory / "node.log")]
     assert [(place, secret) for place, text in shown.items() for secret in secrets(secured) if secret in text] == []

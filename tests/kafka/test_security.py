@@ -33,7 +33,9 @@ class Secured:
         self.binary, self.directory, self.port = str(binary), directory, port
         self.certificates = directory / "certificates"
         names = ["--node", "1@localhost", "--user", "admin", "--user", "alice"]
-        subprocess.run([self.binary, "certificates", *names, "--dir", self.certificates], check=True, stdout=subprocess.PIPE)
+        subprocess.run(
+            [self.binary, "certificates", *names, "--dir", self.certificates], check=True, stdout=subprocess.PIPE
+        )
         sections = {
             "node": {"metrics_listen": f"127.0.0.1:{port + 4}"},
             "controller": {"listen": f"127.0.0.1:{port + 3}", "data_dir": str(directory / "controller")},
@@ -112,7 +114,10 @@ class Secured:
 
     def set_password(self):
         """Gives alice her password, for both kinds of SCRAM."""
-        for mechanism in confluent_kafka.admin.ScramMechanism.SCRAM_SHA_256, confluent_kafka.admin.ScramMechanism.SCRAM_SHA_512:
+        for mechanism in (
+            confluent_kafka.admin.ScramMechanism.SCRAM_SHA_256,
+            confluent_kafka.admin.ScramMechanism.SCRAM_SHA_512,
+        ):
             info = confluent_kafka.admin.ScramCredentialInfo(mechanism, 4096)
             change = confluent_kafka.admin.UserScramCredentialUpsertion("alice", info, PASSWORD.encode())
             [altered] = self.admin.alter_user_scram_credentials([change]).values()
@@ -123,7 +128,9 @@ class Secured:
         created.result(SOON_S)
         return name
 
-    def allow(self, resource, name, *operations, permission=AclPermissionType.ALLOW, pattern=ResourcePatternType.LITERAL):
+    def allow(
+        self, resource, name, *operations, permission=AclPermissionType.ALLOW, pattern=ResourcePatternType.LITERAL
+    ):
         """Gives alice permissions, or denies them."""
         acls = [AclBinding(resource, name, pattern, "User:alice", "*", it, permission) for it in operations]
         for created in self.admin.create_acls(acls).values():
@@ -224,14 +231,18 @@ def kcat_command(config):
 def copy_by_kcat(config, topic, group):
     command = kcat_command(config)
     subprocess.run([*command, "-P", "-t", topic], input=b"value\n", check=True, timeout=SOON_S)
-    done = subprocess.run([*command, "-C", "-t", topic, "-o", "beginning", "-c", "1"], capture_output=True, timeout=SOON_S)
+    done = subprocess.run(
+        [*command, "-C", "-t", topic, "-o", "beginning", "-c", "1"], capture_output=True, timeout=SOON_S
+    )
     assert done.returncode == 0, done
     return done.stdout.strip()
 
 
 def java_settings(config, directory):
     """Writes the same settings for the Java client into a file in `directory`, and returns the file."""
-    found = {name: config[name] for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism") if name in config}
+    found = {
+        name: config[name] for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism") if name in config
+    }
     if config["security.protocol"] != "SASL_PLAINTEXT":
         found |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": config["ssl.ca.location"]}
     if "ssl.certificate.location" in config:
@@ -317,7 +328,11 @@ def test_a_denial_wins_over_a_permission(secured, topic):
 
     assert written() == [None]
     denial = secured.allow(
-        ResourceType.TOPIC, topic[:8], AclOperation.WRITE, permission=AclPermissionType.DENY, pattern=ResourcePatternType.PREFIXED
+        ResourceType.TOPIC,
+        topic[:8],
+        AclOperation.WRITE,
+        permission=AclPermissionType.DENY,
+        pattern=ResourcePatternType.PREFIXED,
     )
     assert written() == [confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED]
     filters = [confluent_kafka.admin.AclBindingFilter(*(getattr(it, name) for name in ACL_FIELDS)) for it in denial]
@@ -353,7 +368,14 @@ def test_only_super_users_administer(secured):
 
 def test_the_certificate_of_a_node_gives_a_super_user_a_password(secured):
     trust = ["--tls-ca", secured.path("cluster-ca.pem")]
-    as_node = ["-b", f"localhost:{secured.port + 5}", "--tls-certificate", secured.path("node-1.pem"), "--tls-key", secured.path("node-1.key")]
+    as_node = [
+        "-b",
+        f"localhost:{secured.port + 5}",
+        "--tls-certificate",
+        secured.path("node-1.pem"),
+        "--tls-key",
+        secured.path("node-1.key"),
+    ]
     run_command(secured.binary, "user", "set-password", "admin", "--create", *trust, *as_node, stdin=PASSWORD)
     client = confluent_kafka.admin.AdminClient(secured.by_password("SCRAM-SHA-256", True) | {"sasl.username": "admin"})
     [created] = client.create_topics([confluent_kafka.admin.NewTopic("regained", 1, 1)]).values()

@@ -9,8 +9,26 @@ import confluent_kafka
 import pytest
 
 from backups import (
-    CLONE_WARNING, SNAPSHOTS, TIERED, attempt, committed, copy_disks, create, created, delete_records, finding, kill, next_catalog, rejection,
-    restart, restore, running, tier_status, upload, uploaded, values,
+    CLONE_WARNING,
+    SNAPSHOTS,
+    TIERED,
+    attempt,
+    committed,
+    copy_disks,
+    create,
+    created,
+    delete_records,
+    finding,
+    kill,
+    next_catalog,
+    rejection,
+    restart,
+    restore,
+    running,
+    tier_status,
+    upload,
+    uploaded,
+    values,
 )
 from clients import Confluent
 from cluster import SOON_S, until
@@ -33,7 +51,10 @@ def flushed(binary, tmp_path_factory):
             for topic in ("orders", "states"):
                 source.command("produce", topic, "--key", value, "--value", value)
             committed(source, "readers", "orders", offset)
-            assert json.loads(source.command("tier", "flush", "-o", "json")) == {"partitions": 2, "skipped_topics": ["plain"]}
+            assert json.loads(source.command("tier", "flush", "-o", "json")) == {
+                "partitions": 2,
+                "skipped_topics": ["plain"],
+            }
     return bucket
 
 
@@ -44,7 +65,10 @@ def modification_times(bucket):
 
 def expire_all(cluster, topic):
     cluster.command("topic", "alter", topic, "-c", "retention.ms=1", "--yes")
-    until("all records expire", lambda: (status := tier_status(cluster, topic)).get("start_offset", -1) == status.get("end_offset"))
+    until(
+        "all records expire",
+        lambda: (status := tier_status(cluster, topic)).get("start_offset", -1) == status.get("end_offset"),
+    )
 
 
 def expire_repeatedly(cluster, topic):
@@ -58,7 +82,9 @@ def expire_repeatedly(cluster, topic):
 
 def test_a_rehearsal_has_all_that_was_flushed_and_writes_nothing(binary, flushed, tmp_path):
     before = modification_times(flushed)
-    with running(binary, tmp_path, 1, flushed, read_only=True, delete_delay_ms=0, deleted_topics_keep_ms=0) as rehearsal:
+    with running(
+        binary, tmp_path, 1, flushed, read_only=True, delete_delay_ms=0, deleted_topics_keep_ms=0
+    ) as rehearsal:
         restore(rehearsal, "cluster")
         assert committed(rehearsal, "readers", "orders") == 2
         for topic in ("orders", "states"):
@@ -96,7 +122,9 @@ def test_a_flush_fails_at_an_open_transaction(binary, bucket, tmp_path):
     with running(binary, tmp_path, 1, bucket, intervals={}) as cluster:
         create(cluster, "orders", *TIERED)
         create(cluster, "states", *SNAPSHOTS)
-        producer = confluent_kafka.Producer(Confluent(cluster.kafka).config | {"transactional.id": "open", "transaction.timeout.ms": 600_000})
+        producer = confluent_kafka.Producer(
+            Confluent(cluster.kafka).config | {"transactional.id": "open", "transaction.timeout.ms": 600_000}
+        )
         producer.init_transactions(SOON_S)
         producer.begin_transaction()
         for topic in ("orders", "states"):
@@ -110,7 +138,10 @@ def test_a_flush_fails_at_an_open_transaction(binary, bucket, tmp_path):
 
         for topic in ("orders", "states"):
             # On a slow machine, a request can exceed the short timeout.
-            until("the flush names the cause", lambda: f"{topic}-0: the upload waits for an open transaction" in error(topic))
+            until(
+                "the flush names the cause",
+                lambda: f"{topic}-0: the upload waits for an open transaction" in error(topic),
+            )
         producer.commit_transaction(SOON_S)
         cluster.command("tier", "flush")
         assert tier_status(cluster, "orders")["end_offset"] == 2
@@ -144,7 +175,10 @@ def test_a_clone_and_its_original_delete_nothing_until_deletion_is_resumed(binar
         for cluster in (clone, original):
             expire_repeatedly(cluster, "expiring")
             assert file.exists()
-            until("both report the clone", lambda: finding(clone, "tier_cluster_cloned") and finding(original, "tier_cluster_cloned"))
+            until(
+                "both report the clone",
+                lambda: finding(clone, "tier_cluster_cloned") and finding(original, "tier_cluster_cloned"),
+            )
         kill(clone)
         assert "deletion resumed" in original.command("tier", "resume-deletion")
         until("the expired object is deleted", lambda: not file.exists())
@@ -153,7 +187,11 @@ def test_a_clone_and_its_original_delete_nothing_until_deletion_is_resumed(binar
         original.command("tier", "flush")
     with running(binary, tmp_path / "restored", 1, bucket) as restored:
         restore(restored, "cluster")
-        assert [values(restored, topic) for topic in ("orders", "idle", "states")] == [["shared", "original"], ["shared"], ["shared"]]
+        assert [values(restored, topic) for topic in ("orders", "idle", "states")] == [
+            ["shared", "original"],
+            ["shared"],
+            ["shared"],
+        ]
 
 
 def test_a_cluster_that_was_taken_over_deletes_again_once_the_claim_is_deleted(binary, bucket, tmp_path):
@@ -168,7 +206,9 @@ def test_a_cluster_that_was_taken_over_deletes_again_once_the_claim_is_deleted(b
             restore(new, "take-over", "--force")
             expire_all(old, "orders")
             # The old cluster finds the claim when it is about to delete.
-            claim = re.search(r"Its claim is the object (\S+)\.", until("a finding", lambda: finding(old, "tier_taken_over")))[1]
+            claim = re.search(
+                r"Its claim is the object (\S+)\.", until("a finding", lambda: finding(old, "tier_taken_over"))
+            )[1]
             assert values(new, "orders") == ["a"]
         assert file.exists()
         (bucket / claim).unlink()

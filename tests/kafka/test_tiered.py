@@ -9,7 +9,18 @@ import confluent_kafka
 import pytest
 
 import backups
-from backups import create, delete_records, finding, ranges, restart, restore, restore_point, tier_status, upload, values
+from backups import (
+    create,
+    delete_records,
+    finding,
+    ranges,
+    restart,
+    restore,
+    restore_point,
+    tier_status,
+    upload,
+    values,
+)
 from clients import Confluent, KafkaPython, Record
 from cluster import SOON_S, Cluster, reserve_ports, until
 from conftest import NOTHING_MOVES_BY_ITSELF
@@ -18,7 +29,12 @@ from s3 import BUCKET, CREDENTIALS, Hold, LockedBucket, Proxy, minio
 
 # Record N has this timestamp plus N. It is in the future, because a search by time also finds transaction markers.
 FIRST_TIMESTAMP = int(time.time() + 86_400) * 1000
-TIERED = {"remote_storage_enable": "true", "local_retention_bytes": 1, "segment_bytes": 1 << 20, "message_timestamp_after_max_ms": "2d"}
+TIERED = {
+    "remote_storage_enable": "true",
+    "local_retention_bytes": 1,
+    "segment_bytes": 1 << 20,
+    "message_timestamp_after_max_ms": "2d",
+}
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +70,9 @@ def locked(store):
 def single(binary, locked, tmp_path_factory):
     """One broker that uses the locked bucket, and deletes expired objects immediately."""
     directory = tmp_path_factory.mktemp("single")
-    with backups.running(binary, directory, 1, "s3://locked/test", endpoint=locked.endpoint, delete_delay_ms=0) as running:
+    with backups.running(
+        binary, directory, 1, "s3://locked/test", endpoint=locked.endpoint, delete_delay_ms=0
+    ) as running:
         yield running
 
 
@@ -82,7 +100,10 @@ def assert_all_clients_read(cluster, topic, numbers, status, searched):
     start, end = status["start_offset"], status["end_offset"]
     expected, timestamp = [value(number) for number in numbers], FIRST_TIMESTAMP + searched[0]
     # kafka-python would take seconds to compute the CRCs.
-    for client, config in [(Confluent(cluster.kafka), {"check.crcs": True}), (KafkaPython(cluster.kafka), {"check_crcs": False})]:
+    for client, config in [
+        (Confluent(cluster.kafka), {"check.crcs": True}),
+        (KafkaPython(cluster.kafka), {"check_crcs": False}),
+    ]:
         assert client.ends(topic, 0) == (start, end), client.name
         assert client.offset_at(topic, 0, timestamp) == searched[1], client.name
         read = client.consume(topic, {0: start}, len(expected), committed_only=True, **config)
@@ -98,7 +119,9 @@ def assert_all_clients_read(cluster, topic, numbers, status, searched):
 
 def test_aborted_and_deleted_records_in_the_bucket_are_not_read(cluster, new_topic):
     topic = new_topic(**TIERED)
-    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": topic, "batch.size": 100_000})
+    producer = confluent_kafka.Producer(
+        {"bootstrap.servers": cluster.kafka, "transactional.id": topic, "batch.size": 100_000}
+    )
     producer.init_transactions(SOON_S)
     # The aborted transaction spans two blocks. Each marker takes an offset.
     for numbers, commits in [(range(50), True), (range(50, 200), False), (range(200, 500), True)]:
@@ -155,29 +178,47 @@ def test_tiering_ends_without_a_loss_after_a_pause(cluster, new_topic):
     cluster.command(*disable, fails=True)
     cluster.command("topic", "alter", topic, "-c", "remote.log.copy.disable=true")
     write(cluster, topic, range(300, 600))
-    assert [record.value for record in Confluent(cluster.kafka).consume(topic, {0: 0}, 600)] == list(map(value, range(600)))
+    assert [record.value for record in Confluent(cluster.kafka).consume(topic, {0: 0}, 600)] == list(
+        map(value, range(600))
+    )
     assert wait_for_tier(cluster, topic, end=300, local_start=150)["paused"]
     cluster.command("topic", "delete-records", topic, "--partition", 0, "--before", 300, "--yes")
     cluster.command(*disable)
-    assert [record.value for record in Confluent(cluster.kafka).consume(topic, {0: 300}, 300)] == list(map(value, range(300, 600)))
+    assert [record.value for record in Confluent(cluster.kafka).consume(topic, {0: 300}, 300)] == list(
+        map(value, range(300, 600))
+    )
 
 
 def test_a_rejection_fails_the_check_and_the_start_and_names_the_call(binary, store, tmp_path):
     port = reserve_ports()
 
     def run(*command, bucket=BUCKET, endpoint=store.endpoint, **variables):
-        command = [binary, *command, "--config", os.devnull, f"--tier-bucket=s3://{bucket}", f"--tier-endpoint={endpoint}"]
+        command = [
+            binary,
+            *command,
+            "--config",
+            os.devnull,
+            f"--tier-bucket=s3://{bucket}",
+            f"--tier-endpoint={endpoint}",
+        ]
         command += [f"--broker-listen=127.0.0.1:{port}", f"--controller-listen=127.0.0.1:{port + 1}"]
-        done = subprocess.run(command, env=os.environ | variables, cwd=tmp_path, capture_output=True, text=True, timeout=SOON_S)
+        done = subprocess.run(
+            command, env=os.environ | variables, cwd=tmp_path, capture_output=True, text=True, timeout=SOON_S
+        )
         return done.returncode, done.stderr
 
     assert run("config", "check")[0] == 0
-    for wrong, reason in [({"bucket": "other"}, "NoSuchBucket"), ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "SignatureDoesNotMatch")]:
+    for wrong, reason in [
+        ({"bucket": "other"}, "NoSuchBucket"),
+        ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "SignatureDoesNotMatch"),
+    ]:
         for command, expected in [(["config", "check"], 2), (["server"], 1)]:
             code, message = run(*command, **wrong)
             assert code == expected and "tier.bucket: PutObject of s3://" in message and reason in message, message
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        code, message = run("config", "check", "--tier-timeout-ms=100", endpoint=f"http://127.0.0.1:{silent.getsockname()[1]}")
+        code, message = run(
+            "config", "check", "--tier-timeout-ms=100", endpoint=f"http://127.0.0.1:{silent.getsockname()[1]}"
+        )
     assert code == 1 and "timeout" in message, message
 
 

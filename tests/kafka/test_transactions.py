@@ -57,7 +57,10 @@ class KafkaPythonTransactions:
 
     def __init__(self, bootstrap, name):
         self.producer = kafka.KafkaProducer(
-            bootstrap_servers=bootstrap.split(","), transactional_id=name, transaction_timeout_ms=30_000, max_block_ms=SOON_S * 1000
+            bootstrap_servers=bootstrap.split(","),
+            transactional_id=name,
+            transaction_timeout_ms=30_000,
+            max_block_ms=SOON_S * 1000,
         )
         self.producer.init_transactions()
 
@@ -68,7 +71,9 @@ class KafkaPythonTransactions:
         self.producer.send(topic, value, partition=partition).get(SOON_S)
 
     def send_offsets(self, group, topic, offsets):
-        at = {kafka.TopicPartition(topic, it): kafka.OffsetAndMetadata(offset, "", -1) for it, offset in offsets.items()}
+        at = {
+            kafka.TopicPartition(topic, it): kafka.OffsetAndMetadata(offset, "", -1) for it, offset in offsets.items()
+        }
         self.producer.send_offsets_to_transaction(at, group)
 
     def commit(self):
@@ -183,7 +188,9 @@ def test_readers_of_committed_records_do_not_see_open_transactions(library, tran
     consumer.close()
 
 
-def test_a_new_producer_with_the_same_transactional_id_fences_the_old_one_and_aborts_its_transaction(library, transactions, new_topic):
+def test_a_new_producer_with_the_same_transactional_id_fences_the_old_one_and_aborts_its_transaction(
+    library, transactions, new_topic
+):
     topic = new_topic()
     old = transactions("fenced")
     old.begin()

@@ -46,9 +46,13 @@ HIDDEN = {("aiokafka", "foreign certificate"), ("aiokafka", "no certificate")}
 @pytest.fixture(scope="module")
 def secured(binary, tmp_path_factory):
     """A server that requires certificates and accepts no tokens. No other test uses its ports, so its metrics count only these."""
-    running = Secured(binary, tmp_path_factory.mktemp("wrong-logins"), reserve_ports(), client_certificate_required=True)
+    running = Secured(
+        binary, tmp_path_factory.mktemp("wrong-logins"), reserve_ports(), client_certificate_required=True
+    )
     names = ["--node", "1@localhost", "--user", "alice"]
-    subprocess.run([binary, "certificates", *names, "--dir", running.path("foreign")], check=True, stdout=subprocess.PIPE)
+    subprocess.run(
+        [binary, "certificates", *names, "--dir", running.path("foreign")], check=True, stdout=subprocess.PIPE
+    )
     with running.serving():
         yield running
 
@@ -60,8 +64,15 @@ def right_settings(secured):
 def wrong_settings(secured):
     """librdkafka's settings for a client with each mistake."""
     login, certificate = right_settings(secured), secured.by_certificate("alice")
-    token = {"sasl.mechanism": "OAUTHBEARER", "enable.sasl.oauthbearer.unsecure.jwt": "true", "sasl.oauthbearer.config": "principal=alice"}
-    foreign = {"ssl.certificate.location": secured.path("foreign/user-alice.pem"), "ssl.key.location": secured.path("foreign/user-alice.key")}
+    token = {
+        "sasl.mechanism": "OAUTHBEARER",
+        "enable.sasl.oauthbearer.unsecure.jwt": "true",
+        "sasl.oauthbearer.config": "principal=alice",
+    }
+    foreign = {
+        "ssl.certificate.location": secured.path("foreign/user-alice.pem"),
+        "ssl.key.location": secured.path("foreign/user-alice.key"),
+    }
     return {
         "wrong password": login | {"sasl.password": "wrong"},
         "wrong password by PLAIN": login | {"sasl.password": "wrong", "sasl.mechanism": "PLAIN"},
@@ -105,7 +116,9 @@ def connect_by_aiokafka(config):
 
 
 def connect_by_kcat(config):
-    done = subprocess.run([*kcat_command(config), "-L", "-m", str(TIMEOUT_S)], capture_output=True, text=True, timeout=SOON_S)
+    done = subprocess.run(
+        [*kcat_command(config), "-L", "-m", str(TIMEOUT_S)], capture_output=True, text=True, timeout=SOON_S
+    )
     assert done.returncode != 0, done
     return done.stderr
 
@@ -143,7 +156,9 @@ def reports_of_java(secured, directory):
 
 def attempts(secured):
     """The broker's counts of connections, of rejected mechanisms and of rejected passwords."""
-    errors = [secured.node.metric("highwater_kafka_errors_total", api=it) for it in ("SaslHandshake", "SaslAuthenticate")]
+    errors = [
+        secured.node.metric("highwater_kafka_errors_total", api=it) for it in ("SaslHandshake", "SaslAuthenticate")
+    ]
     return secured.node.metric("highwater_connections_accepted_total"), *errors
 
 

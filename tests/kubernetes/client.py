@@ -35,14 +35,21 @@ def settings(bootstrap, user):
 
 def produce(bootstrap, user, topic):
     def report(number, sent_at, error, _record):
-        outcome = {"number": number, "sent_at": sent_at, "seconds": time.monotonic() - sent_at, "error": error and str(error)}
+        outcome = {
+            "number": number,
+            "sent_at": sent_at,
+            "seconds": time.monotonic() - sent_at,
+            "error": error and str(error),
+        }
         print(json.dumps(outcome), flush=True)
 
     producer = Producer({**settings(bootstrap, user), "acks": "all"})
     producer.list_topics(topic, timeout=TIMEOUT_S)
     number = 0
     while not select.select([sys.stdin], [], [], 1 / RECORDS_PER_SECOND)[0]:
-        producer.produce(topic, key=str(number), value=str(number), on_delivery=partial(report, number, time.monotonic()))
+        producer.produce(
+            topic, key=str(number), value=str(number), on_delivery=partial(report, number, time.monotonic())
+        )
         producer.poll(0)
         number += 1
     if unfinished := producer.flush(TIMEOUT_S):
@@ -50,7 +57,9 @@ def produce(bootstrap, user, topic):
 
 
 def consume(bootstrap, user, topic):
-    consumer = Consumer({**settings(bootstrap, user), "group.id": "check", "enable.auto.commit": False, "enable.partition.eof": True})
+    consumer = Consumer(
+        {**settings(bootstrap, user), "group.id": "check", "enable.auto.commit": False, "enable.partition.eof": True}
+    )
     unread = set(consumer.list_topics(topic, timeout=TIMEOUT_S).topics[topic].partitions)
     consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in unread])
     while unread:

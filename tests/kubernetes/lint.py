@@ -20,11 +20,19 @@ CHART = ROOT / "deploy/chart"
 OLDEST_KUBERNETES = "1.28"
 EVERYTHING = {
     "image": {"pullSecrets": ["registry"]},
-    "brokers": {"rackFrom": "nodeLabel", "settings": {"broker.offsets_retention_ms": 604800000}, "storage": {"className": "ssd"}},
+    "brokers": {
+        "rackFrom": "nodeLabel",
+        "settings": {"broker.offsets_retention_ms": 604800000},
+        "storage": {"className": "ssd"},
+    },
     "external": {"enabled": True, "host": "192.0.2.1", "annotations": {"name": "kafka-{id}"}},
     "tier": {
-        "bucket": "s3://records/prod", "endpoint": "https://s3.example.org", "region": "eu-west-1", "credentialsSecret": "s3",
-        "caSecret": "s3-ca", "serviceAccountAnnotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/hw"},
+        "bucket": "s3://records/prod",
+        "endpoint": "https://s3.example.org",
+        "region": "eu-west-1",
+        "credentialsSecret": "s3",
+        "caSecret": "s3-ca",
+        "serviceAccountAnnotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/hw"},
     },
     "mirrorSourcesSecret": "sources",
     "monitoring": {"serviceMonitor": True, "alerts": True, "labels": {"release": "prometheus"}},
@@ -36,7 +44,12 @@ VARIANTS = [
     EVERYTHING,
     {**EVERYTHING, "tls": {"source": "certManager"}},
     {"tls": {"source": "existing"}, "secrets": {"brokerTls": "mine"}, "controllers": {"replicas": 5}},
-    {**EVERYTHING, "users": [], "tls": {"source": "none"}, "external": {"enabled": True, "type": "LoadBalancer", "host": "k{id}", "port": 9094}},
+    {
+        **EVERYTHING,
+        "users": [],
+        "tls": {"source": "none"},
+        "external": {"enabled": True, "type": "LoadBalancer", "host": "k{id}", "port": 9094},
+    },
 ]
 
 
@@ -78,7 +91,14 @@ class Chart(unittest.TestCase):
         for objects in RENDERED:
             for name in ["hw-broker", "hw-controller"]:
                 _, *flags = pod_of(objects, "StatefulSet", name)["containers"][0]["args"]
-                checked = highwater("config", "check", "--offline", "--config", os.devnull, *[flag.replace("$(NODE_ID)", "2") for flag in flags])
+                checked = highwater(
+                    "config",
+                    "check",
+                    "--offline",
+                    "--config",
+                    os.devnull,
+                    *[flag.replace("$(NODE_ID)", "2") for flag in flags],
+                )
                 self.assertEqual(checked.returncode, 0, checked.stderr)
 
     def test_the_binary_knows_the_commands_of_all_jobs(self):
@@ -108,17 +128,29 @@ class Chart(unittest.TestCase):
     def test_a_hook_rejects_wrong_settings_before_anything_changes(self):
         def exit_codes(values):
             pod = pod_of(render(values), "Job", "hw-check")
-            return {step["name"]: highwater(*step["args"]).returncode for step in pod["initContainers"] + pod["containers"]}
+            return {
+                step["name"]: highwater(*step["args"]).returncode for step in pod["initContainers"] + pod["containers"]
+            }
 
         self.assertEqual(exit_codes(EVERYTHING), {"controller-settings": 0, "broker-settings": 0})
         for settings in [{"broker.cache_bytes": "much"}, {"broker.no_such_setting": 1}]:
-            self.assertEqual(exit_codes({"brokers": {"settings": settings}}), {"controller-settings": 0, "broker-settings": 2})
-        self.assertEqual(exit_codes({"brokers": {"settings": {"broker.cache_bytes": "$(CACHE)"}}}), {"controller-settings": 0})
-        weights = {name: int(job["metadata"]["annotations"]["helm.sh/hook-weight"]) for (kind, name), job in RENDERED[0].items() if kind == "Job"}
+            self.assertEqual(
+                exit_codes({"brokers": {"settings": settings}}), {"controller-settings": 0, "broker-settings": 2}
+            )
+        self.assertEqual(
+            exit_codes({"brokers": {"settings": {"broker.cache_bytes": "$(CACHE)"}}}), {"controller-settings": 0}
+        )
+        weights = {
+            name: int(job["metadata"]["annotations"]["helm.sh/hook-weight"])
+            for (kind, name), job in RENDERED[0].items()
+            if kind == "Job"
+        }
         self.assertLess(weights["hw-check"], min(weights["hw-scale"], weights["hw-secrets"]))
 
     def test_names_that_look_like_booleans_or_numbers_stay_strings(self):
-        for found in render({"brokers": {"rackFrom": "nodeLabel"}, "secrets": {"metrics": "1"}}, release="no", namespace="123").values():
+        for found in render(
+            {"brokers": {"rackFrom": "nodeLabel"}, "secrets": {"metrics": "1"}}, release="no", namespace="123"
+        ).values():
             kubernetes_validate.validate(found, OLDEST_KUBERNETES, strict=True)
 
     def test_a_subchart_needs_a_name_of_its_own_and_uses_it_everywhere(self):
@@ -128,12 +160,18 @@ class Chart(unittest.TestCase):
             shutil.copytree(CHART, f"{parent}/charts/highwater")
             Path(parent, "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
             self.assertIn("set fullnameOverride", helm("template", "shop", values={}, chart=parent).stderr)
-            self.assertEqual(helm("template", "shop", values={"highwater": {"fullnameOverride": "hw"}}, chart=parent).returncode, 0)
+            self.assertEqual(
+                helm("template", "shop", values={"highwater": {"fullnameOverride": "hw"}}, chart=parent).returncode, 0
+            )
 
     def test_external_services_take_further_fields(self):
         fields = {"loadBalancerSourceRanges": ["192.0.2.0/24"], "loadBalancerIP": "192.0.2.1{id}"}
-        spec = render({"external": {**VARIANTS[4]["external"], "serviceSpec": fields}})["Service", "hw-broker-2-external"]["spec"]
-        self.assertEqual(spec, {**RENDERED[4]["Service", "hw-broker-2-external"]["spec"], **fields, "loadBalancerIP": "192.0.2.12"})
+        spec = render({"external": {**VARIANTS[4]["external"], "serviceSpec": fields}})[
+            "Service", "hw-broker-2-external"
+        ]["spec"]
+        self.assertEqual(
+            spec, {**RENDERED[4]["Service", "hw-broker-2-external"]["spec"], **fields, "loadBalancerIP": "192.0.2.12"}
+        )
 
     def test_the_same_values_render_the_same_objects(self):
         self.assertEqual(render(EVERYTHING), render(EVERYTHING))
@@ -161,12 +199,20 @@ class Chart(unittest.TestCase):
         self.assertNotIn("lifecycle", pod_of(RENDERED[0], "StatefulSet", "hw-broker")["containers"][0])
 
     def test_pod_templates_are_merged_by_name(self):
-        containers = [{"name": "highwater", "env": [{"name": "TZ", "value": "UTC"}], "livenessProbe": None}, {"name": "sidecar"}]
-        objects = render({
-            "brokers": {"podTemplate": {"spec": {"containers": containers, "topologySpreadConstraints": []}}},
-            "jobs": {"podTemplate": {"metadata": {"annotations": {"mesh": "off"}}}},
-        })
-        pod, (original,) = pod_of(objects, "StatefulSet", "hw-broker"), pod_of(render({}), "StatefulSet", "hw-broker")["containers"]
+        containers = [
+            {"name": "highwater", "env": [{"name": "TZ", "value": "UTC"}], "livenessProbe": None},
+            {"name": "sidecar"},
+        ]
+        objects = render(
+            {
+                "brokers": {"podTemplate": {"spec": {"containers": containers, "topologySpreadConstraints": []}}},
+                "jobs": {"podTemplate": {"metadata": {"annotations": {"mesh": "off"}}}},
+            }
+        )
+        pod, (original,) = (
+            pod_of(objects, "StatefulSet", "hw-broker"),
+            pod_of(render({}), "StatefulSet", "hw-broker")["containers"],
+        )
         original["env"].append({"name": "TZ", "value": "UTC"})
         del original["livenessProbe"]
         self.assertEqual((pod["containers"], pod["topologySpreadConstraints"]), ([original, {"name": "sidecar"}], []))
@@ -174,7 +220,10 @@ class Chart(unittest.TestCase):
 
     def test_the_container_of_the_jobs_template_applies_to_each_step(self):
         variable, mount = {"name": "TZ", "value": "UTC"}, {"name": "extra", "mountPath": "/extra"}
-        first, volume = {"name": "proxy", "image": "proxy", "restartPolicy": "Always"}, {"name": "extra", "emptyDir": {}}
+        first, volume = (
+            {"name": "proxy", "image": "proxy", "restartPolicy": "Always"},
+            {"name": "extra", "emptyDir": {}},
+        )
         shared = {"name": "highwater", "env": [variable], "volumeMounts": [mount]}
         spec = {"containers": [shared], "initContainers": [first], "volumes": [volume]}
         objects = render({**EVERYTHING, "jobs": {"podTemplate": {"spec": spec}}})
@@ -187,9 +236,14 @@ class Chart(unittest.TestCase):
 
     def test_additions_keep_the_data_volume_and_the_administrator(self):
         containers = [{"name": "highwater", "volumeMounts": [{"name": "data", "mountPath": "/tmp", "subPath": "tmp"}]}]
-        brokers = {"podTemplate": {"spec": {"containers": containers}}, "settings": {"security.super_users": ["User:ops"]}}
+        brokers = {
+            "podTemplate": {"spec": {"containers": containers}},
+            "settings": {"security.super_users": ["User:ops"]},
+        }
         (container,) = pod_of(render({"brokers": brokers}), "StatefulSet", "hw-broker")["containers"]
-        self.assertEqual([mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "data"], ["/data", "/tmp"])
+        self.assertEqual(
+            [mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "data"], ["/data", "/tmp"]
+        )
         self.assertIn("--security-super-users=User:admin,User:ops", container["args"])
 
     def test_only_brokers_get_the_bucket_and_its_credentials(self):
@@ -198,7 +252,10 @@ class Chart(unittest.TestCase):
         (container,) = pod["containers"]
         self.assertLessEqual({"--tier-bucket=s3://records/prod", "--tier-ca=/tier-ca/ca.crt"}, set(container["args"]))
         self.assertEqual(container["envFrom"], [{"secretRef": {"name": "s3"}}])
-        self.assertEqual((container["volumeMounts"][-1]["mountPath"], pod["volumes"][-1]["secret"]["secretName"]), ("/tier-ca", "s3-ca"))
+        self.assertEqual(
+            (container["volumeMounts"][-1]["mountPath"], pod["volumes"][-1]["secret"]["secretName"]),
+            ("/tier-ca", "s3-ca"),
+        )
         account = objects["ServiceAccount", pod["serviceAccountName"]]
         self.assertEqual(account["metadata"]["annotations"], EVERYTHING["tier"]["serviceAccountAnnotations"])
         self.assertNotIn("ClusterRole", [kind for kind, _ in objects])
@@ -216,16 +273,26 @@ class Chart(unittest.TestCase):
         monitored = objects["ServiceMonitor", "hw-broker"]["spec"]["endpoints"][0]["tlsConfig"]["serverName"]
         self.assertLessEqual({"hw.streams", "hw-broker-3.streams.svc", monitored}, set(certificate["dnsNames"]))
         self.assertIn(("Issuer", certificate["issuerRef"]["name"]), objects)
-        self.assertEqual(pod_of(objects, "StatefulSet", "hw-broker")["volumes"][0]["secret"]["secretName"], certificate["secretName"])
+        self.assertEqual(
+            pod_of(objects, "StatefulSet", "hw-broker")["volumes"][0]["secret"]["secretName"], certificate["secretName"]
+        )
 
     def test_prometheus_gets_our_alerts_and_finds_each_pod_once(self):
         objects = render(EVERYTHING)
-        self.assertEqual(objects["PrometheusRule", "hw"]["spec"], yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text()))
+        self.assertEqual(
+            objects["PrometheusRule", "hw"]["spec"], yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())
+        )
         monitor = objects["ServiceMonitor", "hw-broker"]
         self.assertEqual(monitor["metadata"]["labels"]["release"], "prometheus")
         labels = monitor["spec"]["selector"]["matchLabels"].items()
-        services = [found for (kind, _), found in objects.items() if kind == "Service" and labels <= found["metadata"]["labels"].items()]
-        self.assertEqual([port["name"] for service in services for port in service["spec"]["ports"]].count("metrics"), 1)
+        services = [
+            found
+            for (kind, _), found in objects.items()
+            if kind == "Service" and labels <= found["metadata"]["labels"].items()
+        ]
+        self.assertEqual(
+            [port["name"] for service in services for port in service["spec"]["ports"]].count("metrics"), 1
+        )
 
 
 if __name__ == "__main__":

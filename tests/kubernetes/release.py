@@ -26,7 +26,9 @@ def expect(condition, message):
 
 def cluster(*args, **options):
     """Runs cluster.sh, and returns what it has printed."""
-    done = subprocess.run([HERE / "cluster.sh", *map(str, args)], capture_output=True, text=True, timeout=2 * DEADLINE_S, **options)
+    done = subprocess.run(
+        [HERE / "cluster.sh", *map(str, args)], capture_output=True, text=True, timeout=2 * DEADLINE_S, **options
+    )
     expect(done.returncode == 0, f"{' '.join(map(str, args))}:\n{done.stdout}{done.stderr}")
     return done.stdout
 
@@ -44,7 +46,17 @@ def helm(command, values=None):
 
 def highwater(*args, **options):
     """Runs a command in the pod of any broker that is ready."""
-    return kubectl("exec", "--stdin", "service/highwater", "--container", "highwater", "--", "/highwater", *args, **{"input": "", **options})
+    return kubectl(
+        "exec",
+        "--stdin",
+        "service/highwater",
+        "--container",
+        "highwater",
+        "--",
+        "/highwater",
+        *args,
+        **{"input": "", **options},
+    )
 
 
 def client(*args, **options):
@@ -75,13 +87,17 @@ def wait_for(what, condition):
 
 def pods():
     """The pods of brokers and controllers, by name."""
-    found = kubectl("get", "pods", "--selector", "app.kubernetes.io/component in (broker,controller)", "--output", "json")
+    found = kubectl(
+        "get", "pods", "--selector", "app.kubernetes.io/component in (broker,controller)", "--output", "json"
+    )
     return {pod["metadata"]["name"]: pod for pod in json.loads(found)["items"]}
 
 
 def is_ready(pod):
     is_ready_condition = lambda condition: (condition["type"], condition["status"]) == ("Ready", "True")
-    return "deletionTimestamp" not in pod["metadata"] and any(map(is_ready_condition, pod["status"].get("conditions", [])))
+    return "deletionTimestamp" not in pod["metadata"] and any(
+        map(is_ready_condition, pod["status"].get("conditions", []))
+    )
 
 
 def processes():
@@ -119,7 +135,14 @@ def unplanned_fencings():
 
 def evict(pod):
     eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
-    kubectl("create", "--raw", f"/api/v1/namespaces/{NAMESPACE}/pods/{pod}/eviction", "--filename", "-", input=json.dumps(eviction))
+    kubectl(
+        "create",
+        "--raw",
+        f"/api/v1/namespaces/{NAMESPACE}/pods/{pod}/eviction",
+        "--filename",
+        "-",
+        input=json.dumps(eviction),
+    )
 
 
 def print_state():
@@ -157,7 +180,9 @@ class Load:
             outcomes = self.outcomes()
             later = [outcome["number"] for outcome in outcomes if outcome["sent_at"] > end]
             # A hundred further writes reach each partition.
-            is_complete = len(later) >= 100 and sum(outcome["number"] < min(later) for outcome in outcomes) == min(later)
+            is_complete = len(later) >= 100 and sum(outcome["number"] < min(later) for outcome in outcomes) == min(
+                later
+            )
             return is_complete and [outcome for outcome in outcomes if outcome["sent_at"] >= start]
 
         return wait_for("the outcomes of the writes", complete)

@@ -11,8 +11,29 @@ import sys
 import time
 
 from release import (
-    BOOTSTRAP, NAMESPACE, TOPIC, Failed, Load, brokers, client, cluster, describe, evict, expect, failure_of, helm, highwater,
-    is_ready, kubectl, pods, print_state, processes, read_numbers, unplanned_fencings, wait_for, wait_until_whole,
+    BOOTSTRAP,
+    NAMESPACE,
+    TOPIC,
+    Failed,
+    Load,
+    brokers,
+    client,
+    cluster,
+    describe,
+    evict,
+    expect,
+    failure_of,
+    helm,
+    highwater,
+    is_ready,
+    kubectl,
+    pods,
+    print_state,
+    processes,
+    read_numbers,
+    unplanned_fencings,
+    wait_for,
+    wait_until_whole,
 )
 from store import TIER, start_store
 
@@ -26,13 +47,23 @@ VALUES = {
     "brokers": {
         "rackFrom": "nodeLabel",
         # A broker with an empty volume needs some time to catch up.
-        "settings": {"broker.cache_bytes": "1MiB", "broker.move_bytes_per_second_max": 1048576, "broker.retention_interval_ms": 1000},
+        "settings": {
+            "broker.cache_bytes": "1MiB",
+            "broker.move_bytes_per_second_max": 1048576,
+            "broker.retention_interval_ms": 1000,
+        },
     },
     "controllers": {"settings": {"controller.default_partitions": 3}},
     "external": {"enabled": True, "host": MACHINE},
     "tier": TIER,
     "topics": [{"name": "ballast", "partitions": 3, "configs": {"retention.ms": 604800000}}],
-    "users": [{"name": "billing", "passwordSecret": {"name": "billing"}, "acls": [f"--consumer --topic {TOPIC} --group check"]}],
+    "users": [
+        {
+            "name": "billing",
+            "passwordSecret": {"name": "billing"},
+            "acls": [f"--consumer --topic {TOPIC} --group check"],
+        }
+    ],
 }
 
 
@@ -74,12 +105,16 @@ def rolling_upgrade():
 
 def expect_archive():
     read = highwater("consume", "archive", "--from-beginning", "--until-end", "--format", "%v", "--timeout", 60)
-    expect(read == ARCHIVE, f"the tiered topic has {len(read)} bytes that differ from the {len(ARCHIVE)} that were written")
+    expect(
+        read == ARCHIVE, f"the tiered topic has {len(read)} bytes that differ from the {len(ARCHIVE)} that were written"
+    )
 
 
 def tiered_storage():
     configs = ["remote.storage.enable=true", "local.retention.bytes=1", "segment.bytes=1048576"]
-    highwater("topic", "create", "archive", "--partitions", 1, *(f"--config={config}" for config in configs), "--timeout", 60)
+    highwater(
+        "topic", "create", "archive", "--partitions", 1, *(f"--config={config}" for config in configs), "--timeout", 60
+    )
     highwater("produce", "archive", "--timeout", 60, input=ARCHIVE)
     status = lambda: json.loads(highwater("tier", "status", "archive", "--output", "json"))[0]
     wait_for("records that are only in the bucket", lambda: status().get("local_start_offset"))
@@ -88,7 +123,10 @@ def tiered_storage():
 
 def rejected_upgrades():
     before = processes()
-    for role, count, reason in [("controllers", 5, "set controllers.replicas to 3"), ("brokers", 2, "broker 3 can't be removed")]:
+    for role, count, reason in [
+        ("controllers", 5, "set controllers.replicas to 3"),
+        ("brokers", 2, "broker 3 can't be removed"),
+    ]:
         failure = failure_of(helm, "upgrade", with_replicas(role, count))
         expect(reason in failure, f"Helm does not say why {count} {role} are rejected: {failure}")
     failure = failure_of(helm, "upgrade", {"tls": {"source": "none"}})
@@ -114,7 +152,10 @@ def replace_volume(pod):
 def loss_of_volumes():
     highwater("produce", "ballast", "--timeout", 60, input=("x" * 9999 + "\n") * 3000)
     replace_volume("highwater-broker-2")
-    wait_for("a broker 2 that serves", lambda: kubectl("exec", "highwater-broker-2", "--", "/highwater", "health", "127.0.0.1:9091") == "")
+    wait_for(
+        "a broker 2 that serves",
+        lambda: kubectl("exec", "highwater-broker-2", "--", "/highwater", "health", "127.0.0.1:9091") == "",
+    )
     failure = failure_of(evict, "highwater-broker-1")
     expect("disruption budget" in failure, failure)
     wait_for("a ready broker 2", lambda: is_ready(pods()["highwater-broker-2"]))
@@ -181,7 +222,14 @@ def renewal():
 
     before = processes()
     old = serials()
-    kubectl("annotate", "secret", "highwater-broker-tls", "highwater-controller-tls", "--overwrite", "highwater/renew-at=2020-01-01T00:00:00Z")
+    kubectl(
+        "annotate",
+        "secret",
+        "highwater-broker-tls",
+        "highwater-controller-tls",
+        "--overwrite",
+        "highwater/renew-at=2020-01-01T00:00:00Z",
+    )
     kubectl("create", "job", "renew-now", "--from", "cronjob/highwater-renew")
     wait_for("new certificates on all nodes", lambda: not serials() & old)
     expect(processes() == before, "the renewal has restarted pods")
@@ -192,8 +240,17 @@ def scale_up_on_the_old_volume():
 
 
 STEPS = [
-    rolling_upgrade, tiered_storage, rejected_upgrades, eviction, loss_of_volumes, loss_of_a_machine, scale_up, scale_down,
-    renewal, scale_up_on_the_old_volume, loss_of_all_controllers,
+    rolling_upgrade,
+    tiered_storage,
+    rejected_upgrades,
+    eviction,
+    loss_of_volumes,
+    loss_of_a_machine,
+    scale_up,
+    scale_down,
+    renewal,
+    scale_up_on_the_old_volume,
+    loss_of_all_controllers,
 ]
 
 
@@ -204,7 +261,9 @@ def take_step(step, load):
     wait_until_whole()
     outcomes = load.outcomes_since(start)
     slowest = max(outcome["seconds"] for outcome in outcomes)
-    print(f"{step.__name__}: {time.monotonic() - start:.0f} s, {len(outcomes)} writes, the slowest took {slowest:.2f} s")
+    print(
+        f"{step.__name__}: {time.monotonic() - start:.0f} s, {len(outcomes)} writes, the slowest took {slowest:.2f} s"
+    )
     broken = [event for event in unplanned_fencings() - fenced_before if f"broker {lost_broker} " not in event]
     broken += {f"a write has failed: {outcome['error']}" for outcome in outcomes if outcome["error"]}
     if lost_broker is None and slowest > PLANNED_WRITE_MAX_S:

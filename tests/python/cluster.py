@@ -49,7 +49,9 @@ def run_command(binary, *arguments, stdin=None, environment=(), cwd=None, fails=
     """Runs a command of the command line tool, and returns its output. `stdin` is text or bytes."""
     stdin = stdin.encode() if isinstance(stdin, str) else stdin
     variables = os.environ | dict(environment)
-    done = subprocess.run([binary, *map(str, arguments)], input=stdin or b"", capture_output=True, env=variables, cwd=cwd, timeout=SOON_S)
+    done = subprocess.run(
+        [binary, *map(str, arguments)], input=stdin or b"", capture_output=True, env=variables, cwd=cwd, timeout=SOON_S
+    )
     assert (done.returncode != 0) == fails, done
     # Values of records need not be text.
     return done.stdout.decode(errors="replace")
@@ -109,7 +111,15 @@ class Node:
         return int(self.kafka.split(":")[1])
 
     def start(self, *flags, **variables):
-        command = [*self.launcher, self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml", *flags]
+        command = [
+            *self.launcher,
+            self.binary,
+            "server",
+            "--end-with-stdin",
+            "--config",
+            self.directory / "highwater.toml",
+            *flags,
+        ]
         with open(self.directory / "node.log", "ab") as log:
             options = {"cwd": self.directory, "env": os.environ | variables, "group": self.group}
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, **options)
@@ -133,7 +143,10 @@ class Node:
     def is_ready(self):
         """Whether the node has caught up since its start. Needs `node.metrics_listen`."""
         self.check_running()
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{self.config['node']['metrics_listen']}/readyz", timeout=10):
+        with (
+            contextlib.suppress(OSError),
+            urllib.request.urlopen(f"http://{self.config['node']['metrics_listen']}/readyz", timeout=10),
+        ):
             return True
         return False
 
@@ -182,7 +195,12 @@ def combined_nodes(binary, directory, first_port):
             directory / str(number),
             node={"console_listen": "off", "metrics_listen": f"127.0.0.1:{port + 3}"},
             controller={"id": number, "listen": f"127.0.0.1:{port + 1}", "voters": voters, "data_dir": "controller"},
-            broker={"id": number, "listen": f"127.0.0.1:{port}", "internal_listen": f"127.0.0.1:{port + 2}", "data_dirs": ["broker"]},
+            broker={
+                "id": number,
+                "listen": f"127.0.0.1:{port}",
+                "internal_listen": f"127.0.0.1:{port + 2}",
+                "data_dirs": ["broker"],
+            },
         )
         for number, port in ports.items()
     }
@@ -197,7 +215,14 @@ class SupervisedCluster:
         self.binary, self.directory = str(binary), Path(directory)
         # Further variables for the command line tool, such as those for TLS.
         self.environment = {}
-        command = [self.binary, "cluster", "up", f"--controllers={controllers}", f"--brokers={brokers}", f"--data-dir={directory}"]
+        command = [
+            self.binary,
+            "cluster",
+            "up",
+            f"--controllers={controllers}",
+            f"--brokers={brokers}",
+            f"--data-dir={directory}",
+        ]
         # The offsets are those of the controllers and the consoles.
         command += [f"--port={reserve_ports(100, -1000)}", *(f"--set={setting}" for setting in settings)]
         with tempfile.NamedTemporaryFile() as output:
@@ -205,7 +230,9 @@ class SupervisedCluster:
             printed = Path(output.name).read_text
             try:
                 until("cluster up", lambda: "Ctrl-C" in printed() or self.supervisor.poll() is not None)
-                assert self.supervisor.poll() is None, f"cluster up: exit code {self.supervisor.returncode}\n{printed()}"
+                assert self.supervisor.poll() is None, (
+                    f"cluster up: exit code {self.supervisor.returncode}\n{printed()}"
+                )
                 # Users take the addresses from the same output. The patterns must also match the previous release.
                 self.bootstrap = re.search(r"HIGHWATER_BOOTSTRAP=(\S+)", printed())[1]
                 self.kafka = re.search(r"bootstrap\.servers=(\S+)", printed())[1]
@@ -225,7 +252,9 @@ class SupervisedCluster:
 
     def command(self, *arguments, **options):
         """Runs a command against this cluster, with the options of `run_command`."""
-        return run_command(self.binary, *arguments, environment=self.environment | {"HIGHWATER_BOOTSTRAP": self.bootstrap}, **options)
+        return run_command(
+            self.binary, *arguments, environment=self.environment | {"HIGHWATER_BOOTSTRAP": self.bootstrap}, **options
+        )
 
 
 class Cluster(SupervisedCluster):
@@ -235,7 +264,9 @@ class Cluster(SupervisedCluster):
         super().__init__(binary, directory, brokers, settings, controllers)
         super().end()
         assert self.supervisor.returncode == 0, f"cluster up: exit code {self.supervisor.returncode}"
-        self.controllers = [Node(self.binary, directory / f"controller-{number}") for number in range(1, controllers + 1)]
+        self.controllers = [
+            Node(self.binary, directory / f"controller-{number}") for number in range(1, controllers + 1)
+        ]
         self.controller = self.controllers[0]
         self.brokers = {number: Node(self.binary, directory / f"broker-{number}") for number in range(1, brokers + 1)}
         assert self.kafka == ",".join(broker.kafka for broker in self.brokers.values())

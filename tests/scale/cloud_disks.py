@@ -19,7 +19,10 @@ def cloud_cluster(binary, partitions, prepare=lambda cluster: None):
         prepare(cluster)
         cluster.start()
         cluster.create("t", [[1 + (partition + place) % 3 for place in range(3)] for partition in range(partitions)])
-        until("the files of all logs", lambda: not any(any(it.directory.glob("data/*.new-*")) for it in cluster.brokers.values()))
+        until(
+            "the files of all logs",
+            lambda: not any(any(it.directory.glob("data/*.new-*")) for it in cluster.brokers.values()),
+        )
         yield cluster
 
 
@@ -37,7 +40,12 @@ def producer_p99_ms(cluster, rate, settings=(), seconds=10):
     began, count = time.monotonic(), seconds * rate
     for number in range(count):
         time.sleep(max(0, began + number / rate - time.monotonic()))
-        producer.produce("t", bytes(100), partition=number % partitions, on_delivery=lambda error, it: error or latencies.append(it.latency()))
+        producer.produce(
+            "t",
+            bytes(100),
+            partition=number % partitions,
+            on_delivery=lambda error, it: error or latencies.append(it.latency()),
+        )
         producer.poll(0)
     producer.flush(120)
     assert len(latencies) == count, "records have failed"
@@ -50,7 +58,9 @@ def idempotent_producer(binary):
     for partitions in 200, 20:
         with cloud_cluster(binary, partitions) as cluster:
             for name, is_on in ("plain", False), ("idempotent", True):
-                figures[f"p99 ms, {partitions} partitions, {name}"] = producer_p99_ms(cluster, 2000, {"enable.idempotence": is_on})
+                figures[f"p99 ms, {partitions} partitions, {name}"] = producer_p99_ms(
+                    cluster, 2000, {"enable.idempotence": is_on}
+                )
     return figures
 
 
@@ -68,7 +78,9 @@ def small_writes(binary):
             leader.connect().produce("missed", [0], records, times=256 * 16)
             load = threads.submit(producer_p99_ms, cluster, rate, {"linger.ms": 0})
             follower.start()
-            figures[f"s to catch up {name}"] = seconds_until("the follower is in sync", lambda: cluster.is_in_sync("missed"))
+            figures[f"s to catch up {name}"] = seconds_until(
+                "the follower is in sync", lambda: cluster.is_in_sync("missed")
+            )
             load.result()
     return figures
 
@@ -102,25 +114,40 @@ def replay(binary):
             waits.append(time.monotonic() - asked)
             time.sleep(0.01)
         rate = sum(it.result() for it in replays) / MIB / (time.monotonic() - began)
-        return {"MiB/s of the replay": rate, "p99 ms of the other consumer": p99(waits), "p99 ms of the producer": load.result()}
+        return {
+            "MiB/s of the replay": rate,
+            "p99 ms of the other consumer": p99(waits),
+            "p99 ms of the producer": load.result(),
+        }
 
 
 def scrubbers(binary):
     """A producer sends 500 records a second while the scrubbers are off, and while each reads 32 MiB/s, as for 10 TB."""
-    counters = {"no scrubber": None, "disks": "highwater_scrub_read_bytes_total", "bucket": "highwater_tier_scrub_read_bytes_total"}
+    counters = {
+        "no scrubber": None,
+        "disks": "highwater_scrub_read_bytes_total",
+        "bucket": "highwater_tier_scrub_read_bytes_total",
+    }
 
     def configure(cluster, scrubber=None):
         for broker in cluster.brokers.values():
-            broker.configure("broker", scrub_interval_ms=4000 * (scrubber == "disks"), scrub_bytes_per_second_max=32 * MIB)
+            broker.configure(
+                "broker", scrub_interval_ms=4000 * (scrubber == "disks"), scrub_bytes_per_second_max=32 * MIB
+            )
             (bucket := broker.directory.parent / "bucket").mkdir(exist_ok=True)
-            broker.configure("tier", bucket=bucket.as_uri(), object_bytes=32 * MIB, scrub_interval_ms=4000 * (scrubber == "bucket"))
+            broker.configure(
+                "tier", bucket=bucket.as_uri(), object_bytes=32 * MIB, scrub_interval_ms=4000 * (scrubber == "bucket")
+            )
 
     figures = {}
     with cloud_cluster(binary, 6, configure) as cluster:
         broker = cluster.brokers[1]
         cluster.create("old", [[1, 2, 3]], {"remote.storage.enable": "true"})
         broker.connect().produce("old", [0], batch(MIB // 16), times=768 * 16)
-        until("the uploads", lambda: sum(it.stat().st_size for it in broker.directory.parent.glob("bucket/**/*")) > 700 * MIB)
+        until(
+            "the uploads",
+            lambda: sum(it.stat().st_size for it in broker.directory.parent.glob("bucket/**/*")) > 700 * MIB,
+        )
         for name, counter in counters.items():
             for node in cluster.brokers.values():
                 node.stop()
@@ -128,7 +155,10 @@ def scrubbers(binary):
             configure(cluster, name)
             for node in cluster.brokers.values():
                 node.start()
-            until("all are in sync", lambda: all(node.is_ready() for node in cluster.brokers.values()) and cluster.is_in_sync("t"))
+            until(
+                "all are in sync",
+                lambda: all(node.is_ready() for node in cluster.brokers.values()) and cluster.is_in_sync("t"),
+            )
 
             def scrubbed():
                 return max(node.metric(counter) for node in cluster.brokers.values()) if counter else 0

@@ -23,7 +23,11 @@ def truncation(binary):
         for _ in range(2):
             sizes = {path: path.stat().st_size for path in ahead.segments()}
             connection.send_records("t", partitions, marker)
-            until("the follower has the batch", lambda: all(path.stat().st_size > size for path, size in sizes.items()), pause_s=0.005)
+            until(
+                "the follower has the batch",
+                lambda: all(path.stat().st_size > size for path, size in sizes.items()),
+                pause_s=0.005,
+            )
         before = ahead.bytes_read()
         old.kill()
         new.process.send_signal(signal.SIGCONT)
@@ -36,7 +40,11 @@ def truncation(binary):
         took = seconds_until("the new leader takes writes", is_writable)
         assert "truncating" in ahead.log(), "the follower had nothing to truncate"
         read = (ahead.bytes_read() - before) / len(partitions) / 1024
-        return {"KiB read for each partition": read, "healthy brokers fenced": len(cluster.fenced() - {1}), "s until writes succeed": took}
+        return {
+            "KiB read for each partition": read,
+            "healthy brokers fenced": len(cluster.fenced() - {1}),
+            "s until writes succeed": took,
+        }
 
 
 def multiply_segment(directory, model, batches, batch_bytes, segments):
@@ -80,7 +88,9 @@ def start_with_terabytes(binary):
         figures = {}
         for when in "after a stop", "after a crash":
             broker.start()
-            figures[f"{when}: s"] = seconds_until("the broker is ready", lambda: broker.is_ready() and cluster.is_in_sync("t"), within_s=600)
+            figures[f"{when}: s"] = seconds_until(
+                "the broker is ready", lambda: broker.is_ready() and cluster.is_in_sync("t"), within_s=600
+            )
             figures[f"{when}: MiB read"] = broker.bytes_read() / MIB
             figures[f"{when}: peak MiB"] = broker.resident_bytes(most=True) / MIB
             broker.connect().produce("t", logs, records)
@@ -110,7 +120,12 @@ def stop_and_start(binary):
             cluster.create(topic, [[1]] * len(partitions))
             broker.connect().produce(topic, partitions, batch(100))
 
-        steps = [("stop with new records", broker.stop), ("start", start), ("start after a crash", crash_and_start), ("stop", broker.stop)]
+        steps = [
+            ("stop with new records", broker.stop),
+            ("start", start),
+            ("start after a crash", crash_and_start),
+            ("stop", broker.stop),
+        ]
         # These logs are so new that they have no files yet.
         steps += [(None, start), (None, lambda: create("u")), ("start after a crash with new logs", crash_and_start)]
         steps += [(None, lambda: create("v")), ("stop with new logs", broker.stop)]
@@ -118,5 +133,8 @@ def stop_and_start(binary):
             before, began = broker.fsyncs(), time.monotonic()
             step()
             if name:
-                figures |= {f"{name}: s": time.monotonic() - began, f"{name}: fsyncs for each replica": (broker.fsyncs() - before) / len(partitions)}
+                figures |= {
+                    f"{name}: s": time.monotonic() - began,
+                    f"{name}: fsyncs for each replica": (broker.fsyncs() - before) / len(partitions),
+                }
         return figures

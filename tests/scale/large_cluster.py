@@ -25,7 +25,14 @@ class StandIn:
     def __init__(self, controller, number, port, previous_epoch=-1, deltas=None):
         options = [("grpc.max_receive_message_length", 65 * MIB), ("grpc.use_local_subchannel_pool", 1)]
         self.stub = services.ControllerStub(grpc.insecure_channel(controller.config["controller"]["listen"], options))
-        self.number, self.epoch, self.version, self.snapshots, self.is_fenced, self.is_running = number, None, 0, set(), True, True
+        self.number, self.epoch, self.version, self.snapshots, self.is_fenced, self.is_running = (
+            number,
+            None,
+            0,
+            set(),
+            True,
+            True,
+        )
         registration = messages.RegisterBroker(
             broker_id=number,
             incarnation_id=os.urandom(16),
@@ -81,11 +88,20 @@ class StandIns:
         self.controller.configure("controller", session_timeout_ms=120_000)
         self.controller.start()
         until("an active controller", cluster.elections)
-        self.brokers = {n: StandIn(self.controller, n, self.port, deltas=self.deltas if n == 1 else None) for n in range(1, brokers + 1)}
+        self.brokers = {
+            n: StandIn(self.controller, n, self.port, deltas=self.deltas if n == 1 else None)
+            for n in range(1, brokers + 1)
+        }
         cluster.stack.callback(lambda: [broker.stop() for broker in self.brokers.values()])
         until("all stand-ins are online", lambda: all(broker.is_online() for broker in self.brokers.values()))
         for number in range(partitions // TOPIC_PARTITIONS):
-            topic = {"name": f"t{number}", "partitions": TOPIC_PARTITIONS, "replication_factor": 3, "configs": {}, "assignments": []}
+            topic = {
+                "name": f"t{number}",
+                "partitions": TOPIC_PARTITIONS,
+                "replication_factor": 3,
+                "configs": {},
+                "assignments": [],
+            }
             command = {"admin": {"type": "create_topic", "validate_only": False, **topic}}
             self.brokers[1].stub.Execute(messages.ExecuteRequest(command=json.dumps(command).encode()))
         self.deltas.clear()
@@ -126,10 +142,16 @@ class StandIns:
             if len(state["isr"]) < len(state["replicas"]):
                 isr = [{"broker_id": it, "broker_epoch": self.brokers[it].epoch} for it in state["replicas"]]
                 epochs = {name: state[name] for name in ("leader_epoch", "partition_epoch")}
-                proposals[state["leader"]].append({"partition": {"topic_id": uuid.UUID(topic).bytes, "partition": index}, "new_isr": isr, **epochs})
+                proposals[state["leader"]].append(
+                    {"partition": {"topic_id": uuid.UUID(topic).bytes, "partition": index}, "new_isr": isr, **epochs}
+                )
         for leader, partitions in proposals.items():
             leader = self.brokers[leader]
-            leader.stub.AlterPartitions(messages.AlterPartitionsRequest(broker_id=leader.number, broker_epoch=leader.epoch, partitions=partitions))
+            leader.stub.AlterPartitions(
+                messages.AlterPartitionsRequest(
+                    broker_id=leader.number, broker_epoch=leader.epoch, partitions=partitions
+                )
+            )
 
 
 def failures(binary):
@@ -157,5 +179,8 @@ def slow_join(binary):
         broker.configure("broker", id=99)
         broker.start()
         with contextlib.suppress(AssertionError):
-            return {"brokers left out": 0, "s until it is ready": seconds_until("the broker is ready", broker.is_ready, within_s=60)}
+            return {
+                "brokers left out": 0,
+                "s until it is ready": seconds_until("the broker is ready", broker.is_ready, within_s=60),
+            }
         return {"brokers left out": 1}

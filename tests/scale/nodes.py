@@ -43,7 +43,16 @@ class Connection(wire.Connection):
 
     def send_records(self, topic, partitions, records):
         data = [{"Index": partition, "Records": records} for partition in partitions]
-        self.send("Produce", 7, {"TransactionalId": None, "Acks": -1, "TimeoutMs": 60_000, "TopicData": [{"Name": topic, "PartitionData": data}]})
+        self.send(
+            "Produce",
+            7,
+            {
+                "TransactionalId": None,
+                "Acks": -1,
+                "TimeoutMs": 60_000,
+                "TopicData": [{"Name": topic, "PartitionData": data}],
+            },
+        )
 
     def is_acknowledged(self):
         """Receives the response to `send_records`."""
@@ -51,8 +60,12 @@ class Connection(wire.Connection):
 
     def fetch(self, topic, partitions, offset, bytes_max):
         """Asks for up to `bytes_max` of each partition. Returns the size of the response, which it does not decode."""
-        asked = [{"Partition": partition, "FetchOffset": offset, "PartitionMaxBytes": bytes_max} for partition in partitions]
-        self.send("Fetch", 4, {"ReplicaId": -1, "MaxBytes": 50 * MIB, "Topics": [{"Topic": topic, "Partitions": asked}]})
+        asked = [
+            {"Partition": partition, "FetchOffset": offset, "PartitionMaxBytes": bytes_max} for partition in partitions
+        ]
+        self.send(
+            "Fetch", 4, {"ReplicaId": -1, "MaxBytes": 50 * MIB, "Topics": [{"Topic": topic, "Partitions": asked}]}
+        )
         self.socket.settimeout(120)
         left = size = int.from_bytes(self.read(4))
         while left:
@@ -104,12 +117,23 @@ class Node(cluster.Node):
         device = os.stat(self.directory).st_dev
         device = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
         disk = ((device.parent if (device / "partition").exists() else device) / "dev").read_text().strip()
-        self.limit("blkio", ("blkio.throttle.read_bps_device", f"{disk} {bytes_per_s}"), ("io.max", f"{disk} rbps={bytes_per_s}"))
+        self.limit(
+            "blkio",
+            ("blkio.throttle.read_bps_device", f"{disk} {bytes_per_s}"),
+            ("io.max", f"{disk} rbps={bytes_per_s}"),
+        )
 
     def slow_disk(self, latency_ms):
         library = self.directory / "slow_disk.so"
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).parents[1] / "bench/slow_disk.c"], check=True)
-        self.variables = {"LD_PRELOAD": str(library), "SLOW_DISK_LATENCY_MS": str(latency_ms), "SLOW_DISK_COUNT": str(self.directory / "fsyncs")}
+        subprocess.run(
+            ["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).parents[1] / "bench/slow_disk.c"],
+            check=True,
+        )
+        self.variables = {
+            "LD_PRELOAD": str(library),
+            "SLOW_DISK_LATENCY_MS": str(latency_ms),
+            "SLOW_DISK_COUNT": str(self.directory / "fsyncs"),
+        }
 
     def fsyncs(self):
         """The fsyncs and synchronous writes on the slow disk, in all runs."""
@@ -153,14 +177,34 @@ class Cluster:
         endpoints = {number: endpoint() for number in range(1, controllers + 1)}
         voters = [f"{number}@{advertised}" for number, (_, advertised, _) in endpoints.items()]
         self.controllers = [
-            node("controller", number, link, listen=listen, advertised=advertised, voters=voters, data_dir="data", auto_balance=False)
+            node(
+                "controller",
+                number,
+                link,
+                listen=listen,
+                advertised=advertised,
+                voters=voters,
+                data_dir="data",
+                auto_balance=False,
+            )
             for number, (listen, advertised, link) in endpoints.items()
         ]
         self.brokers = {}
         for number in range(1, brokers + 1):
             listen, advertised, link = endpoint()
-            addresses = {"listen": f"127.0.0.1:{next(ports)}", "internal_listen": listen, "internal_advertised": advertised}
-            self.brokers[number] = node("broker", number, link, data_dirs=["data"], controllers=[it[1] for it in endpoints.values()], **addresses)
+            addresses = {
+                "listen": f"127.0.0.1:{next(ports)}",
+                "internal_listen": listen,
+                "internal_advertised": advertised,
+            }
+            self.brokers[number] = node(
+                "broker",
+                number,
+                link,
+                data_dirs=["data"],
+                controllers=[it[1] for it in endpoints.values()],
+                **addresses,
+            )
         self.nodes = [*self.controllers, *self.brokers.values()]
 
     def __enter__(self):
@@ -180,18 +224,30 @@ class Cluster:
         until("all brokers are ready", lambda: all(broker.is_ready() for broker in self.brokers.values()))
 
     def partitions(self, topic, broker=1):
-        response = self.brokers[broker].connect().call("Metadata", 4, {"Topics": [{"Name": topic}], "AllowAutoTopicCreation": False})
+        response = (
+            self.brokers[broker]
+            .connect()
+            .call("Metadata", 4, {"Topics": [{"Name": topic}], "AllowAutoTopicCreation": False})
+        )
         return response["Topics"][0]["Partitions"]
 
     def is_in_sync(self, topic, broker=1):
         partitions = self.partitions(topic, broker)
-        return partitions and all(it["LeaderId"] > 0 and len(it["IsrNodes"]) == len(it["ReplicaNodes"]) for it in partitions)
+        return partitions and all(
+            it["LeaderId"] > 0 and len(it["IsrNodes"]) == len(it["ReplicaNodes"]) for it in partitions
+        )
 
     def create(self, topic, assignments, configs=()):
         """`assignments` has the brokers of each partition."""
         assignments = [{"PartitionIndex": index, "BrokerIds": brokers} for index, brokers in enumerate(assignments)]
         configs = [{"Name": name, "Value": str(value)} for name, value in dict(configs).items()]
-        new = {"Name": topic, "NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments, "Configs": configs}
+        new = {
+            "Name": topic,
+            "NumPartitions": -1,
+            "ReplicationFactor": -1,
+            "Assignments": assignments,
+            "Configs": configs,
+        }
         request = {"Topics": [new], "timeoutMs": 60_000}
         self.brokers[1].connect().call("CreateTopics", 4, request)
         until(f"the topic {topic}", lambda: self.is_in_sync(topic), pause_s=0.2)

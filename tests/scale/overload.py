@@ -29,7 +29,11 @@ def metadata_storm(binary):
                     responses += 1
                 except OSError:
                     clients.unregister(key.fileobj)
-        return {"healthy brokers fenced": len(cluster.fenced()), "responses": responses, "peak MiB": starved.resident_bytes(most=True) / MIB}
+        return {
+            "healthy brokers fenced": len(cluster.fenced()),
+            "responses": responses,
+            "peak MiB": starved.resident_bytes(most=True) / MIB,
+        }
 
 
 def many_producers(binary):
@@ -49,4 +53,8 @@ def many_producers(binary):
                     writes.send_records("t", partitions, batch(1, ids.receive(60)["ProducerId"]))
                 assert all([writes.is_acknowledged() for _ in range(at_once)]), "a write was rejected"
                 states, peak = states + at_once * len(partitions), broker.resident_bytes(most=True)
-        return {"brokers killed": int(states < 40_000 * len(partitions)), "producer states created": states, "peak MiB": peak / MIB}
+        return {
+            "brokers killed": int(states < 40_000 * len(partitions)),
+            "producer states created": states,
+            "peak MiB": peak / MIB,
+        }

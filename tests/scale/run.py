@@ -24,7 +24,10 @@ STEPS_WITHOUT_FSYNCS = "start", "start after a crash", "stop", "stop with new lo
 SITUATIONS = {
     "truncation": (disks.truncation, {"KiB read for each partition": 1024, "healthy brokers fenced": 0}),
     "start with 2 TiB": (disks.start_with_terabytes, {"after a crash: MiB read": 64, "after a crash: peak MiB": 256}),
-    "stop and start": (disks.stop_and_start, {f"{step}: fsyncs for each replica": 0.1 for step in STEPS_WITHOUT_FSYNCS}),
+    "stop and start": (
+        disks.stop_and_start,
+        {f"{step}: fsyncs for each replica": 0.1 for step in STEPS_WITHOUT_FSYNCS},
+    ),
     "idempotent producer": (cloud_disks.idempotent_producer, {}),
     "small writes": (cloud_disks.small_writes, {}),
     "replay": (cloud_disks.replay, {}),
@@ -40,10 +43,14 @@ SITUATIONS = {
 
 
 def parse_arguments():
-    parser = argparse.ArgumentParser(prog="just scale", description=__doc__.splitlines()[0], epilog="situations: " + "; ".join(SITUATIONS))
+    parser = argparse.ArgumentParser(
+        prog="just scale", description=__doc__.splitlines()[0], epilog="situations: " + "; ".join(SITUATIONS)
+    )
     parser.add_argument("binaries", nargs="+", metavar="NAME=BINARY", type=lambda word: word.split("=", 1))
     parser.add_argument("--only", default="", metavar="REGEX", help="the situations to run (default: all)")
-    parser.add_argument("--runs", type=int, default=1, help="runs of each situation with each binary (default: %(default)s)")
+    parser.add_argument(
+        "--runs", type=int, default=1, help="runs of each situation with each binary (default: %(default)s)"
+    )
     arguments = parser.parse_args()
     for words in arguments.binaries:
         if len(words) != 2 or not Path(words[1]).is_file():
@@ -62,7 +69,11 @@ def main():
         for number, (name, binary) in enumerate(arguments.binaries):
             try:
                 figures = measure(Path(binary).resolve())
-                print(f"{situation}: {name}:", "; ".join(f"{label} {as_text(value)}" for label, value in figures.items()), file=sys.stderr)
+                print(
+                    f"{situation}: {name}:",
+                    "; ".join(f"{label} {as_text(value)}" for label, value in figures.items()),
+                    file=sys.stderr,
+                )
                 results[name].setdefault(situation, []).append(figures)
                 found = [f"{label} is above {limit}" for label, limit in limits.items() if figures[label] > limit]
             except Exception as error:

@@ -30,7 +30,14 @@ VERDICT_MINUTES_MIN = 60
 REMEMBERED_TOPICS = 10_000
 INTERNAL_TOPICS = {"offsets_topic_mib": "__consumer_offsets", "transactions_topic_mib": "__transaction_state"}
 # The figures of a node, each with the rise that does not count. The internal topics keep tombstones for a day.
-NOISE = {"memory_mib": 2, "descriptors": 5, "threads": 3, "data_mib": 1, "data_files": 20, "sled_mib": 1} | dict.fromkeys(INTERNAL_TOPICS, 4)
+NOISE = {
+    "memory_mib": 2,
+    "descriptors": 5,
+    "threads": 3,
+    "data_mib": 1,
+    "data_files": 20,
+    "sled_mib": 1,
+} | dict.fromkeys(INTERNAL_TOPICS, 4)
 SETTINGS = {
     # Long timeouts tolerate a busy machine. Snapshots are frequent, so that the Raft log is truncated many times.
     "controller": {
@@ -58,7 +65,12 @@ SETTINGS = {
 def parse_arguments():
     parser = argparse.ArgumentParser(prog="tests/soak/run.sh", description=__doc__.splitlines()[0])
     parser.add_argument("binary", type=os.path.abspath)
-    parser.add_argument("--minutes", type=float, default=120, help=f"default: %(default)s; less than {VERDICT_MINUTES_MIN} judges no growth")
+    parser.add_argument(
+        "--minutes",
+        type=float,
+        default=120,
+        help=f"default: %(default)s; less than {VERDICT_MINUTES_MIN} judges no growth",
+    )
     parser.add_argument("--output", type=Path, default=Path("target/soak"), metavar="DIR", help="default: %(default)s")
     return parser.parse_args()
 
@@ -105,7 +117,9 @@ def watch(nodes, runners, internal_logs, minutes, path):
                 row = {"seconds": round(seconds), "node": number, "cpu_s": node.cpu_seconds()} | samples[number][-1]
                 rows.writerow({name: round(value, 2) for name, value in row.items()})
             for runner in runners:
-                assert time.monotonic() - runner.last_round_at < STALL_S, f"{runner.name} has finished no round for {STALL_S} s"
+                assert time.monotonic() - runner.last_round_at < STALL_S, (
+                    f"{runner.name} has finished no round for {STALL_S} s"
+                )
             time.sleep(SAMPLE_INTERVAL_S)
     return samples
 
@@ -116,8 +130,15 @@ def report(samples, runners, judges_growth):
     print(f"{'floor of each third':24}" + "".join(f"{f'node {number}':>26}" for number in samples))
     for figure, noise in NOISE.items():
         series = {number: [one[figure] for one in all_of_node] for number, all_of_node in samples.items()}
-        print(f"{figure:24}" + "".join(f"{' '.join(f'{floor:6.1f}' for floor in floors(values)):>26}" for values in series.values()))
-        failed += [f"{figure} of node {number} grows" for number, values in series.items() if judges_growth and not levels_off(values, noise)]
+        print(
+            f"{figure:24}"
+            + "".join(f"{' '.join(f'{floor:6.1f}' for floor in floors(values)):>26}" for values in series.values())
+        )
+        failed += [
+            f"{figure} of node {number} grows"
+            for number, values in series.items()
+            if judges_growth and not levels_off(values, noise)
+        ]
     for runner in runners:
         print(f"{runner.name:24}{runner.rounds:6} rounds, {runner.failures} failed")
         if runner.failures > FAILED_ROUNDS_MAX * runner.rounds or not runner.rounds:
@@ -135,8 +156,14 @@ def main():
     runners = [Runner(workload, clients) for workload in PAUSES_S]
     for runner in runners:
         threading.Thread(target=runner.run, daemon=True).start()
-    until("the internal topics", lambda: set(INTERNAL_TOPICS.values()) <= set(clients.admin.list_topics(timeout=10).topics))
-    described = {figure: json.loads(clients.command("topic", "describe", name, "--output", "json")) for figure, name in INTERNAL_TOPICS.items()}
+    until(
+        "the internal topics",
+        lambda: set(INTERNAL_TOPICS.values()) <= set(clients.admin.list_topics(timeout=10).topics),
+    )
+    described = {
+        figure: json.loads(clients.command("topic", "describe", name, "--output", "json"))
+        for figure, name in INTERNAL_TOPICS.items()
+    }
     internal_logs = {figure: f"{topic['topic_id']}-0" for figure, topic in described.items()}
     samples = watch(nodes, runners, internal_logs, arguments.minutes, arguments.output / "samples.csv")
     judges_growth = arguments.minutes >= VERDICT_MINUTES_MIN

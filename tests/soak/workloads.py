@@ -24,7 +24,8 @@ SMALL_SEGMENTS = {"segment.bytes": 128 << 10, "segment.ms": 30_000}
 STEADY_TOPICS = {
     "by-time": SMALL_SEGMENTS | {"retention.ms": 60_000},
     "by-size": SMALL_SEGMENTS | {"retention.bytes": 512 << 10},
-    "compacted": SMALL_SEGMENTS | {"cleanup.policy": "compact", "delete.retention.ms": 30_000, "min.cleanable.dirty.ratio": 0.2},
+    "compacted": SMALL_SEGMENTS
+    | {"cleanup.policy": "compact", "delete.retention.ms": 30_000, "min.cleanable.dirty.ratio": 0.2},
 }
 
 
@@ -78,7 +79,12 @@ class Clients:
 
     @contextlib.contextmanager
     def member(self, group, protocol):
-        config = {"group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        config = {
+            "group.id": group,
+            "group.protocol": protocol,
+            "auto.offset.reset": "earliest",
+            "enable.auto.commit": False,
+        }
         with contextlib.closing(Consumer(self.config(config))) as consumer:
             consumer.subscribe(["by-time"])
             try:
@@ -100,7 +106,9 @@ def write(producer, topic, records):
     errors = []
     for key, value in records:
         producer.produce(topic, value, key, on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(SOON_S) == 0 and not any(errors), f"{topic}: records were not acknowledged: {set(map(str, errors))}"
+    assert producer.flush(SOON_S) == 0 and not any(errors), (
+        f"{topic}: records were not acknowledged: {set(map(str, errors))}"
+    )
 
 
 def some_records(count=6):
@@ -129,7 +137,9 @@ def steady_transactions(clients):
         for number in itertools.count():
             if messages := [message for message in consumer.consume(1000, 0) if not message.error()]:
                 ends = {message.partition(): message.offset() + 1 for message in messages}
-                consumer.commit(offsets=[TopicPartition("by-time", *end, "m" * 4000) for end in ends.items()], asynchronous=False)
+                consumer.commit(
+                    offsets=[TopicPartition("by-time", *end, "m" * 4000) for end in ends.items()], asynchronous=False
+                )
             for _ in range(3):
                 producer.begin_transaction()
                 write(producer, "by-size", some_records(1))
@@ -187,19 +197,34 @@ def new_thin_clients(clients):
     while True:
         with clients.new_topic() as topic, clients.thin() as stub:
             stub.Publish(records_pb2.PublishRequest(topic=topic, records=records), timeout=SOON_S)
-            stub.Publish(records_pb2.PublishRequest(topic=topic, records=records, publisher_id=new_name("publisher"), sequence=1), timeout=SOON_S)
-            next(it for it in stub.Read(records_pb2.ReadRequest(topic=topic, follow=True), timeout=SOON_S) if it.records)
+            stub.Publish(
+                records_pb2.PublishRequest(
+                    topic=topic, records=records, publisher_id=new_name("publisher"), sequence=1
+                ),
+                timeout=SOON_S,
+            )
+            next(
+                it for it in stub.Read(records_pb2.ReadRequest(topic=topic, follow=True), timeout=SOON_S) if it.records
+            )
             subscribe_and_commit(stub)
         yield
 
 
 def subscribe_and_commit(stub):
     requests = queue.Queue()
-    requests.put(records_pb2.SubscribeRequest(join=records_pb2.SubscribeJoin(group_id=new_name("thin"), topics=["by-time"], credit=10)))
+    requests.put(
+        records_pb2.SubscribeRequest(
+            join=records_pb2.SubscribeJoin(group_id=new_name("thin"), topics=["by-time"], credit=10)
+        )
+    )
     try:
         responses = stub.Subscribe(iter(requests.get, None), timeout=SOON_S)
         delivery = next(response.delivery for response in responses if response.HasField("delivery"))
-        requests.put(records_pb2.SubscribeRequest(commit=records_pb2.SubscribeCommit(commit_id=1, up_to_delivery=delivery.delivery_id)))
+        requests.put(
+            records_pb2.SubscribeRequest(
+                commit=records_pb2.SubscribeCommit(commit_id=1, up_to_delivery=delivery.delivery_id)
+            )
+        )
         next(response for response in responses if response.HasField("commit"))
     finally:
         requests.put(None)
@@ -211,7 +236,16 @@ def new_rust_clients(clients):
         with clients.new_topic() as topic:
             clients.command("produce", topic, stdin="record\n" * 10)
             clients.command("consume", topic, "--group", new_name("rust"), "--from", "earliest", "--max", 10)
-        command = ["consume", "by-time", "--group", new_name("killed"), "--format", "%o", "--bootstrap", clients.bootstrap]
+        command = [
+            "consume",
+            "by-time",
+            "--group",
+            new_name("killed"),
+            "--format",
+            "%o",
+            "--bootstrap",
+            clients.bootstrap,
+        ]
         with subprocess.Popen([clients.binary, *command], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as member:
             has_read = member.stdout.readline()
             member.kill()
@@ -220,7 +254,15 @@ def new_rust_clients(clients):
 
 
 # Each workload with its pause between two rounds, in seconds. The pauses keep the whole soak near a tenth of a core.
-PAUSES_S = {steady_producer: 1, steady_transactions: 1, new_producers: 4, new_groups: 2, new_queues: 15, new_thin_clients: 6, new_rust_clients: 15}
+PAUSES_S = {
+    steady_producer: 1,
+    steady_transactions: 1,
+    new_producers: 4,
+    new_groups: 2,
+    new_queues: 15,
+    new_thin_clients: 6,
+    new_rust_clients: 15,
+}
 
 
 class Runner:

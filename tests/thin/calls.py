@@ -11,7 +11,15 @@ import grpc
 from grpc_status import rpc_status
 
 from cluster import SOON_S, until
-from generated import admin_pb2, admin_pb2_grpc, common_pb2, coordinator_pb2, coordinator_pb2_grpc, records_pb2, records_pb2_grpc
+from generated import (
+    admin_pb2,
+    admin_pb2_grpc,
+    common_pb2,
+    coordinator_pb2,
+    coordinator_pb2_grpc,
+    records_pb2,
+    records_pb2_grpc,
+)
 
 # The deadline of a stream that stays open during several waits.
 STREAM_S = 3 * SOON_S
@@ -61,11 +69,15 @@ def create_topic(channel, name, partitions, **configs):
         layout = {"partitions": partitions, "replication_factor": 3}
     else:
         layout = {"assignments": [{"replicas": replicas} for replicas in partitions]}
-    admin_pb2_grpc.AdminStub(channel).CreateTopic(admin_pb2.CreateTopicRequest(name=name, configs=configs, **layout), timeout=SOON_S)
+    admin_pb2_grpc.AdminStub(channel).CreateTopic(
+        admin_pb2.CreateTopicRequest(name=name, configs=configs, **layout), timeout=SOON_S
+    )
 
 
 def publish_request(topic, *values, partition=0, **fields):
-    return records_pb2.PublishRequest(topic=topic, records=[{"partition": partition, "value": value} for value in values], **fields)
+    return records_pb2.PublishRequest(
+        topic=topic, records=[{"partition": partition, "value": value} for value in values], **fields
+    )
 
 
 def values_of(records):
@@ -100,7 +112,9 @@ class Client(records_pb2_grpc.RecordsStub):
 
     def first_values(self, topic, count, partition=0, **fields):
         """Waits until a partition has `count` records, and returns their values."""
-        return values_of(self.read(topic, partitions=[{"partition": partition}], follow=True, records_max=count, **fields))
+        return values_of(
+            self.read(topic, partitions=[{"partition": partition}], follow=True, records_max=count, **fields)
+        )
 
     def follow(self, topic, **fields):
         """Returns a stream of Read once the broker has admitted it."""
@@ -120,7 +134,9 @@ class Client(records_pb2_grpc.RecordsStub):
     def committed_offsets(self, group_id):
         def fetch():
             request = coordinator_pb2.FindCoordinatorRequest(kind="COORDINATOR_KIND_GROUP", key=group_id)
-            endpoint = coordinator_pb2_grpc.CoordinatorStub(self.channel).FindCoordinator(request, timeout=SOON_S).endpoint
+            endpoint = (
+                coordinator_pb2_grpc.CoordinatorStub(self.channel).FindCoordinator(request, timeout=SOON_S).endpoint
+            )
             with grpc.insecure_channel(f"{endpoint.host}:{endpoint.port}") as channel:
                 request = coordinator_pb2.FetchOffsetsRequest(group_id=group_id)
                 return coordinator_pb2_grpc.CoordinatorStub(channel).FetchOffsets(request, timeout=SOON_S).offsets

@@ -47,7 +47,11 @@ def check_graceful_shutdown(cluster):
     broker = cluster.brokers[VICTIM]
     client = connect(broker.kafka)
     create_queue(client, "idle", [b"one"], LED_BY_SURVIVOR)
-    reader, member, worker = client.follow("idle"), Member(client, 1, "idle-readers", ["idle"]), join_queue(client, "idle")
+    reader, member, worker = (
+        client.follow("idle"),
+        Member(client, 1, "idle-readers", ["idle"]),
+        join_queue(client, "idle"),
+    )
     member.next_record()
     worker.expect(b"one", 1)
     client.create_topic("draining", [[SURVIVOR], [THIRD]])
@@ -111,7 +115,9 @@ def subscriber_follows_the_leader(survivor, name):
     [record] = after.records
     assert record.value == b"after" and record.leader_epoch > before.records[0].leader_epoch, (before, after)
     member.commit(after.delivery_id)
-    assert [(at.offset, at.leader_epoch) for at in survivor.committed_offsets(name)] == [(record.offset + 1, record.leader_epoch)]
+    assert [(at.offset, at.leader_epoch) for at in survivor.committed_offsets(name)] == [
+        (record.offset + 1, record.leader_epoch)
+    ]
     member.leave()
 
 

@@ -25,7 +25,11 @@ def check_commit_by_offsets_stores_the_leader_epoch(client):
 
     commit(offset_after(first))
     [stored] = client.committed_offsets("named")
-    assert (stored.topic_id, stored.offset, stored.leader_epoch) == (first.topic_id, second.offset, first.leader_epoch), stored
+    assert (stored.topic_id, stored.offset, stored.leader_epoch) == (
+        first.topic_id,
+        second.offset,
+        first.leader_epoch,
+    ), stored
     successor = Member(client, 1, "named", ["named"])
     assert successor.next_record() == second
     successor.leave()

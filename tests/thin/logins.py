@@ -33,8 +33,12 @@ class Secured(Node):
         self.configure("node", console_listen="off", metrics_listen=f"127.0.0.1:{port + 2}")
         self.configure("controller", listen=f"127.0.0.1:{port + 1}", data_dir="controller")
         self.configure("broker", listen=f"127.0.0.1:{port}", data_dirs=["broker"])
-        self.configure("security", certificate="own/node-1.pem", certificate_key="own/node-1.key", cluster_ca="own/cluster-ca.pem")
-        self.configure("security", client_ca="own/clients-ca.pem", protocols=["DEFAULT:SASL_SSL"], super_users=["User:admin"])
+        self.configure(
+            "security", certificate="own/node-1.pem", certificate_key="own/node-1.key", cluster_ca="own/cluster-ca.pem"
+        )
+        self.configure(
+            "security", client_ca="own/clients-ca.pem", protocols=["DEFAULT:SASL_SSL"], super_users=["User:admin"]
+        )
         self.configure("security", oauth_jwks="keys.json", oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
 
     def __enter__(self):
@@ -58,7 +62,9 @@ class Secured(Node):
 
     def channel(self, header=None, certificate=None, authority="own", proxy=None):
         """`header` is the value of `authorization`. `certificate` and `authority` name the directories of these files."""
-        files = [f"{authority}/cluster-ca.pem"] + ([f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else [])
+        files = [f"{authority}/cluster-ca.pem"] + (
+            [f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else []
+        )
         credentials = grpc.ssl_channel_credentials(*((self.directory / it).read_bytes() for it in files))
         if header:
             of_call = grpc.metadata_call_credentials(lambda _, response: response([("authorization", header)], None))
@@ -97,7 +103,11 @@ def rejection(channel, topic, timeout=20):
 
 def check_right_logins(server):
     """Each way to authenticate makes the caller alice, with her permissions and no others."""
-    ways = {b"password": {"header": basic("alice", PASSWORD)}, b"certificate": {"certificate": "own"}, b"token": {"header": bearer()}}
+    ways = {
+        b"password": {"header": basic("alice", PASSWORD)},
+        b"certificate": {"certificate": "own"},
+        b"token": {"header": bearer()},
+    }
     for name, login in ways.items():
         with server.channel(**login) as channel:
             assert publish(channel, "orders", name).results[0].HasField("offset")

@@ -40,7 +40,9 @@ def check_automatic_creation_needs_the_permission_of_the_client(server):
     allow(server, "writer", "write", "--topic", "automatic")
     allow(server, "creator", "write,create", "--topic", "automatic")
     server.administer("cluster", "config", "set", "auto.create.topics.enable=true")
-    fails_with(lambda: client_of(server, "writer").publish("automatic", b""), StatusCode.NOT_FOUND, "ERROR_CODE_UNKNOWN_TOPIC")
+    fails_with(
+        lambda: client_of(server, "writer").publish("automatic", b""), StatusCode.NOT_FOUND, "ERROR_CODE_UNKNOWN_TOPIC"
+    )
     client_of(server, "creator").publish("automatic", b"")
     server.administer("cluster", "config", "unset", "auto.create.topics.enable")
 
@@ -75,7 +77,9 @@ def check_users_have_separate_publishers_and_need_only_write(server):
         retry(lambda: client_of(server, user).publish("shared", user.encode(), publisher_id="shop", sequence=1))
     assert admin.first_values("shared", 2) == [b"ann", b"cem"]
     server.administer("transaction", "describe", "__publisher.User:ann/shop/shared")
-    until("the publisher's group", lambda: "shared" in server.administer("group", "describe", "__publisher.User:ann/shop"))
+    until(
+        "the publisher's group", lambda: "shared" in server.administer("group", "describe", "__publisher.User:ann/shop")
+    )
 
 
 def check_streams_end_with_their_session(server):

@@ -23,7 +23,9 @@ IDLE_S = 65
 
 
 def command_of_nginx(config, directory):
-    temporary = "".join(f"{kind}_temp_path {directory};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    temporary = "".join(
+        f"{kind}_temp_path {directory};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    )
     main = f"user root root; daemon off; master_process off; pid {directory}/pid; events {{}}"
     (directory / "nginx.conf").write_text(f"{main} http {{ access_log off; {temporary}\n{config} }}")
     return ["nginx", "-e", "stderr", "-c", directory / "nginx.conf"]
@@ -52,7 +54,9 @@ def check_streams(address, topic):
 def check_proxy(name, command_of, marker, cluster, port):
     if not shutil.which(name):
         return print(f"SKIPPED: {name} is not installed")
-    [config] = [block for block in re.findall(r"^```text\n(.*?)^```$", GUIDE.read_text(), re.M | re.S) if marker in block]
+    [config] = [
+        block for block in re.findall(r"^```text\n(.*?)^```$", GUIDE.read_text(), re.M | re.S) if marker in block
+    ]
     for number, address in enumerate(cluster.bootstrap.split(","), 1):
         config = config.replace(f"broker-{number}:9092", address)
         config = config.replace(f"broker-{number}, port_value: 9092", address.replace(":", ", port_value: "))

@@ -23,7 +23,18 @@ import permissions
 import python_client
 import transactions
 import work
-from calls import Client, Member, connect, create_topic, fails_with, failure_of, next_records, publish_request, retry, values_of
+from calls import (
+    Client,
+    Member,
+    connect,
+    create_topic,
+    fails_with,
+    failure_of,
+    next_records,
+    publish_request,
+    retry,
+    values_of,
+)
 from cluster import SOON_S, SupervisedCluster
 from generated import admin_pb2, admin_pb2_grpc, common_pb2, data_pb2, records_pb2
 
@@ -100,10 +111,14 @@ def check_publish(stubs):
 
 def check_rejected_records(stub):
     """An invalid record fails alone. Other records of the same request are stored."""
+
     def requests():
         for number in range(100):
             key = None if number % 10 == 3 else b"key"
-            records = [records_pb2.PublishRecord(key=b"key", value=b"v"), records_pb2.PublishRecord(key=key, value=b"v")]
+            records = [
+                records_pb2.PublishRecord(key=b"key", value=b"v"),
+                records_pb2.PublishRecord(key=key, value=b"v"),
+            ]
             yield records_pb2.PublishRequest(topic="compacted", records=records, correlation_id=number)
 
     for response in stub.PublishStream(requests(), timeout=30):
@@ -147,7 +162,11 @@ def check_publish_stream(stub):
     offsets = [response.results[0].offset for response in responses if not response.HasField("error")]
     # All records go to one partition, in the order in which they were sent.
     assert offsets == sorted(set(offsets)), offsets
-    read = [record for response in stub.Read(records_pb2.ReadRequest(topic="streamed"), timeout=20) for record in response.records]
+    read = [
+        record
+        for response in stub.Read(records_pb2.ReadRequest(topic="streamed"), timeout=20)
+        for record in response.records
+    ]
     assert [int(record.value) for record in read] == [number for number in range(200) if number != 100]
 
 
@@ -179,7 +198,11 @@ def check_publisher(stubs):
         "ERROR_CODE_INVALID_REQUEST",
     )
     other = records_pb2.PublishRequest(topic="numbered", records=[{}], publisher_id="checkout-7", sequence=4)
-    fails_with(lambda: stubs[0].Publish(other, timeout=30), grpc.StatusCode.FAILED_PRECONDITION, "ERROR_CODE_OUT_OF_ORDER_SEQUENCE")
+    fails_with(
+        lambda: stubs[0].Publish(other, timeout=30),
+        grpc.StatusCode.FAILED_PRECONDITION,
+        "ERROR_CODE_OUT_OF_ORDER_SEQUENCE",
+    )
     asked = records_pb2.GetPublisherRequest(topic="numbered", publisher_id="checkout-7")
     assert stubs[1].GetPublisher(asked, timeout=30).last_sequence == 5
     responses = list(stubs[2].PublishStream((request(sequence) for sequence in (5, 6, 7)), timeout=30))
@@ -244,7 +267,9 @@ def check_read(stubs):
     request = records_pb2.ReadRequest(topic="read", start=start(latest=True), follow=True)
     following = stub.Read(request, timeout=20)
     following.initial_metadata()
-    stubs[1].Publish(records_pb2.PublishRequest(topic="read", records=[records_pb2.PublishRecord(value=b"new")]), timeout=20)
+    stubs[1].Publish(
+        records_pb2.PublishRequest(topic="read", records=[records_pb2.PublishRecord(value=b"new")]), timeout=20
+    )
     assert next_records(following)[0].value == b"new"
     following.cancel()
 
@@ -264,7 +289,9 @@ def check_slow_read_ends_where_the_log_ended_at_its_start(client, address):
 def check_added_partition_is_read_unless_partitions_are_named(client):
     client.create_topic("growing")
     whole, named = client.follow("growing"), client.follow("growing", partitions=[{"partition": 0}])
-    admin_pb2_grpc.AdminStub(client.channel).AlterTopic(admin_pb2.AlterTopicRequest(name="growing", partitions=2), timeout=SOON_S)
+    admin_pb2_grpc.AdminStub(client.channel).AlterTopic(
+        admin_pb2.AlterTopicRequest(name="growing", partitions=2), timeout=SOON_S
+    )
     retry(lambda: client.publish("growing", b"added", partition=1), common_pb2.ERROR_CODE_UNKNOWN_PARTITION)
     assert next_records(whole)[0].value == b"added"
     client.publish("growing", b"named")
@@ -340,7 +367,15 @@ def check_healthy_cluster(binary, directory):
         addresses = cluster.bootstrap.split(",")
         clients = [connect(address) for address in addresses]
         client = clients[0]
-        for topic, partitions in (("plain", 1), ("keyed", 6), ("streamed", 3), ("numbered", 1), ("read", 1), ("grouped", 4), ("jobs", 1)):
+        for topic, partitions in (
+            ("plain", 1),
+            ("keyed", 6),
+            ("streamed", 3),
+            ("numbered", 1),
+            ("read", 1),
+            ("grouped", 4),
+            ("jobs", 1),
+        ):
             create_topic(client.channel, topic, partitions)
         create_topic(client.channel, "compacted", 1, cleanup_policy="compact")
         run(check_by_reflection, addresses[0])
@@ -375,12 +410,22 @@ def check_faulty_cluster(binary, directory):
 
 def check_secured_server(binary, directory):
     with logins.Secured(binary, directory) as server:
-        for check in (logins.check_right_logins, logins.check_wrong_logins, python_client.check_logins, *permissions.CHECKS):
+        for check in (
+            logins.check_right_logins,
+            logins.check_wrong_logins,
+            python_client.check_logins,
+            *permissions.CHECKS,
+        ):
             run(check, server)
 
 
 def main():
-    for check in check_healthy_cluster, check_faulty_cluster, check_secured_server, chaos.check_python_client_under_faults:
+    for check in (
+        check_healthy_cluster,
+        check_faulty_cluster,
+        check_secured_server,
+        chaos.check_python_client_under_faults,
+    ):
         with tempfile.TemporaryDirectory() as directory:
             run(check, sys.argv[1], Path(directory, "data"))
 

@@ -11,7 +11,9 @@ def check_read_committed_ends_at_an_open_transaction(client, addresses):
     client.create_topic("open")
     client.publish("open", b"before")
     # A thin client can't keep a transaction open.
-    producer = Producer({"bootstrap.servers": ",".join(addresses), "transactional.id": "open", "transaction.timeout.ms": 600_000})
+    producer = Producer(
+        {"bootstrap.servers": ",".join(addresses), "transactional.id": "open", "transaction.timeout.ms": 600_000}
+    )
     producer.init_transactions(SOON_S)
 
     def begin(value):
@@ -41,7 +43,9 @@ def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
     def publish(*values):
         return retry(lambda: client.publish("atomic", *values, publisher_id="atomic", sequence=41))
 
-    error = fails_with(lambda: publish(b"valid", bytes(5000)), StatusCode.INVALID_ARGUMENT, "ERROR_CODE_RECORD_TOO_LARGE")
+    error = fails_with(
+        lambda: publish(b"valid", bytes(5000)), StatusCode.INVALID_ARGUMENT, "ERROR_CODE_RECORD_TOO_LARGE"
+    )
     assert not error.outcome_unknown, error
     values = [b"%d" % number for number in range(140)]
     first, again = publish(*values), publish(*values)
@@ -49,8 +53,13 @@ def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
     assert client.first_values("atomic", len(values)) == values
 
     group = "__publisher.atomic"
-    until("the sequence as an offset", lambda: [(at.partition, at.offset) for at in client.committed_offsets(group)] == [(0, 41)])
-    fails_with(Member(client, 1, group, ["atomic"]).next, StatusCode.PERMISSION_DENIED, "ERROR_CODE_GROUP_NOT_AUTHORIZED")
+    until(
+        "the sequence as an offset",
+        lambda: [(at.partition, at.offset) for at in client.committed_offsets(group)] == [(0, 41)],
+    )
+    fails_with(
+        Member(client, 1, group, ["atomic"]).next, StatusCode.PERMISSION_DENIED, "ERROR_CODE_GROUP_NOT_AUTHORIZED"
+    )
 
 
 CHECKS = (check_read_committed_ends_at_an_open_transaction, check_numbered_request_is_stored_as_a_whole_or_not_at_all)

@@ -39,7 +39,9 @@ class Worker:
 
     def acknowledge(self, delivery, decision, **delay):
         decision = records_pb2.WorkDecision.Value(f"WORK_DECISION_{decision}")
-        self.ask(acknowledge=records_pb2.WorkAcknowledge(delivery_ids=[delivery.delivery_id], decision=decision, **delay))
+        self.ask(
+            acknowledge=records_pb2.WorkAcknowledge(delivery_ids=[delivery.delivery_id], decision=decision, **delay)
+        )
         result = self.take(self.results)
         assert (result.delivery_id, result.decision) == (delivery.delivery_id, decision), result
         return result
@@ -65,7 +67,10 @@ def create_queue(client, name, values, partitions=1, ordering="none", lock_ms=3_
     retry(lambda: queue_pb2_grpc.QueuesStub(client.channel).AlterGroupConfigs(request, timeout=SOON_S))
     # Metadata is applied in order, so a broker that knows the topic also knows the configs.
     client.create_topic(name, partitions)
-    client.Publish(records_pb2.PublishRequest(topic=name, records=[{"key": value, "value": value} for value in values]), timeout=SOON_S)
+    client.Publish(
+        records_pb2.PublishRequest(topic=name, records=[{"key": value, "value": value} for value in values]),
+        timeout=SOON_S,
+    )
 
 
 def join_queue(client, name, credit=1):
@@ -157,7 +162,10 @@ def check_hanging_worker_without_credit_gets_no_further_record(client):
 
 def check_rejected_record_becomes_a_dead_letter(client):
     client.create_topic("dlq.rejecting", errors_deadletterqueue_group_enable="true")
-    configs = {"errors.deadletterqueue.topic.name": "dlq.rejecting", "errors.deadletterqueue.copy.record.enable": "true"}
+    configs = {
+        "errors.deadletterqueue.topic.name": "dlq.rejecting",
+        "errors.deadletterqueue.copy.record.enable": "true",
+    }
     create_queue(client, "rejecting", [b"poison"], configs=configs)
     worker = join_queue(client, "rejecting")
     worker.decide(worker.expect(b"poison", 1), "REJECT")
@@ -169,7 +177,9 @@ def check_worker_of_a_consumer_group_is_rejected(client):
     client.create_topic("consumed")
     member = Member(client, 1, "consumed", ["consumed"])
     member.next_of("change")
-    fails_with(lambda: list(join_queue(client, "consumed").call), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_GROUP_ID_NOT_FOUND")
+    fails_with(
+        lambda: list(join_queue(client, "consumed").call), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_GROUP_ID_NOT_FOUND"
+    )
     member.leave()
 
 

@@ -92,7 +92,9 @@ class _Node:
         return next((event["port"] for event in events if event.get("message") == "serving"), None)
 
     def start_error(self, problem):
-        return StartError("\n".join([f"{self.directory.name} {problem}; {self.log} ends with:", *self.read_log()[-30:]]))
+        return StartError(
+            "\n".join([f"{self.directory.name} {problem}; {self.log} ends with:", *self.read_log()[-30:]])
+        )
 
 
 class _Nodes:
