@@ -489,8 +489,9 @@ fn every_public_method_that_changes_a_log_a_leader_or_a_follower_checks_the_inva
 #[test]
 fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let guarantees = "concepts/guarantees.md";
-    let documented: BTreeSet<String> = [("internals/traps.md", "- **T"), (guarantees, "## P"), (guarantees, "### Q")]
+    let pages =
+        [("internals/traps.md", "- **T"), ("concepts/guarantees.md", "## P"), ("concepts/queue-guarantees.md", "## Q")];
+    let documented: BTreeSet<String> = pages
         .iter()
         .flat_map(|(page, beginning)| {
             let text = std::fs::read_to_string(root.join("docs").join(page)).expect("a page of docs/");
@@ -507,10 +508,7 @@ fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
             missing.extend(unknown.map(|number| format!("{number}, in {}", path.display())));
         });
     }
-    assert!(
-        missing.is_empty(),
-        "docs/internals/traps.md and docs/concepts/guarantees.md do not explain these: {missing:#?}"
-    );
+    assert!(missing.is_empty(), "neither the traps nor the guarantees in docs/ explain these: {missing:#?}");
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

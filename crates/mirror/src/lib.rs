@@ -1,7 +1,7 @@
 //! Mirrors: they copy topics and groups from another cluster, the *source*, with each record at its offset.
 //!
 //! A mirror is a client of Kafka's protocol, so the source can be Apache Kafka 2.8 or later, or another Highwater.
-//! `docs/internals/mirrors.md` explains the design, and `docs/concepts/guarantees.md` has the guarantees M1 to M4.
+//! `docs/internals/mirrors.md` explains the design, and `docs/concepts/mirror-guarantees.md` has M1 to M4.
 //!
 //! Operators' commands only change the metadata. Each broker then does its part of what the metadata says:
 //! - `copy`: the leader of a partition fetches its records, and stops the topic if the source diverges (M1, M4).
