@@ -1,6 +1,7 @@
-//! Checks a history against the guarantees P1 to P7 and Q1 to Q7 of `docs/concepts/guarantees.md`. Each has a checker in a
-//! file that is named after it. One more checker, `liveness`, checks that everything works again once all faults are over. Another
-//! one, `metadata`, checks the decisions of the controllers, if the history has them.
+//! Checks a history against P1 to P7 of `docs/concepts/guarantees.md`, and Q1 to Q7 of `queue-guarantees.md` beside it.
+//! Each has a checker in a file that is named after it. One more checker, `liveness`, checks that everything works
+//! again once all faults are over. Another one, `metadata`, checks the decisions of the controllers, if the history has
+//! them.
 //! [`Excuses`] are the losses that the injected faults allow, and [`disks`] judges the disks of a simulation.
 //!
 //! The oracle shares only ids, offsets, the format of batches and the hash of keys with the product's code. It reports only what is
