@@ -65,7 +65,7 @@ impl fmt::Display for Promise {
     }
 }
 
-/// Every kind of violation that the oracle can find. Its reports and `docs/internals/verification.md` use these names.
+/// Every kind of violation that the oracle can find. Its reports use these names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
     /// A read of the whole partition does not have an acknowledged record.
