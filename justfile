@@ -40,6 +40,21 @@ generate:
 fmt:
     cargo fmt --all --check
 
+# Check that lines have at most 120 columns, also in comments and documents
+[group("source")]
+line-lengths:
+    python3 tests/style/line_lengths.py
+
+# Lint the Python files, and check their formatting; installs the pinned version of ruff
+[group("source")]
+python-lint:
+    ruff=$(tests/install.sh ruff)/bin/ruff; "$ruff" check; "$ruff" format --check
+
+# Lint the shell scripts; needs ShellCheck
+[group("source")]
+shell-lint:
+    git ls-files -z '*.sh' .ci :^.ci/passed-steps | xargs -0 shellcheck --external-sources
+
 # Run clippy, also on the fuzzer; needs a C++ compiler
 [group("source")]
 lint:
@@ -61,10 +76,15 @@ book:
 deny:
     cargo deny --locked check licenses bans sources
 
-# Lint the .proto files; skipped without buf
+# Lint the .proto files, check their format, and that highwater.v1 has only grown since its release; skipped without buf
 [group("source")]
 proto:
-    if command -v buf >/dev/null; then buf lint proto; else echo "SKIPPED: buf is not installed"; fi
+    #!/usr/bin/env bash
+    set -euo pipefail
+    command -v buf >/dev/null || { echo "SKIPPED: buf is not installed"; exit; }
+    buf lint proto
+    buf format --diff --exit-code proto
+    buf breaking proto --against tests/releases/api.binpb
 
 # Lint the hosted workflows; skipped without actionlint
 [group("source")]
@@ -97,7 +117,8 @@ simulation:
 [group("debug build")]
 mutants base="main":
     mkdir -p "{{ target }}/mutants"
-    git diff --no-ext-diff --no-color --src-prefix=a/ --dst-prefix=b/ --merge-base "{{ base }}" -- '*.rs' > "{{ target }}/mutants/changes.diff"
+    git diff --no-ext-diff --no-color --src-prefix=a/ --dst-prefix=b/ --merge-base "{{ base }}" \
+      -- '*.rs' > "{{ target }}/mutants/changes.diff"
     cargo mutants --in-diff "{{ target }}/mutants/changes.diff" --output "{{ target }}/mutants" --gitignore=true \
       --package=highwater-{types,settings,metrics,security,record,replication-core,metadata,diagnostics,coordination}
 
@@ -154,8 +175,8 @@ console: release
 
 # Test gRPC with generated stubs, and the Python client, also under faults
 [group("release binary")]
-thin-client: release
-    timeout 600 tests/thin/run.sh "{{ binary }}"
+grpc-client: release
+    timeout 600 tests/grpc-clients/run.sh "{{ binary }}"
 
 # Test with Kafka's own clients; takes pytest's arguments
 [group("release binary")]
@@ -168,7 +189,7 @@ kafka *arguments: release
 conformance: release
     timeout 900 tests/conformance/run.sh "{{ binary }}"
 
-# Measure this build with librdkafka, and other binaries or clusters beside it: `just bench kafka=10.0.0.5:9092 --runs 5`
+# Measure this build with librdkafka, beside other binaries or clusters: `just bench kafka=10.0.0.5:9092 --runs 5`
 [group("release binary")]
 [positional-arguments]
 bench *arguments: release
@@ -179,6 +200,14 @@ bench *arguments: release
 [positional-arguments]
 scale *arguments: release
     tests/python/run.sh tests/scale/run.py "Highwater={{ binary }}" "$@"
+
+# Store the data, the names and the gRPC API of this version in tests/releases, for the checks of later builds
+[group("before a release")]
+record-release: release
+    buf build proto --exclude-source-info --output tests/releases/api.binpb
+    tests/python/run.sh tests/kafka/public_names.py "{{ binary }}" tests/releases/names.txt
+    tests/python/run.sh tests/kafka/released_data.py "{{ binary }}" \
+      "tests/releases/$("{{ binary }}" --version | cut -d ' ' -f 2).tar.xz"
 
 # Check the dependencies against the RustSec database
 [group("before a release")]
@@ -220,10 +249,11 @@ previous-release commit="":
       cargo build --locked -p highwater-cli)
     ln -sf "$previous/target/debug/highwater" "{{ target }}/previous/highwater"
 
-# Upgrade a stopped cluster of the previous release, and verify its data; takes another commit instead
+# Upgrade a cluster of the previous release, roll it back, and verify its data; takes another commit instead
 [group("before a release")]
 upgrade commit="": release (previous-release commit)
-    HIGHWATER_PREVIOUS=$(realpath "{{ target }}/previous/highwater") timeout 900 tests/kafka/run.sh "{{ binary }}" upgrade.py
+    HIGHWATER_PREVIOUS=$(realpath "{{ target }}/previous/highwater") \
+      timeout 900 tests/kafka/run.sh "{{ binary }}" upgrade.py
 
 # Upgrade, evict, break, scale and renew a release of the Helm chart under load
 [group("before a release")]
@@ -256,7 +286,8 @@ regressions: simulator
 scenarios seeds="2": simulator
     for faults in left-behind rejoin stale shrink stale-epoch-cache deposed controllers-restart double-vote \
       bit-rot returned wiped corrupt-returns-first; do \
-      "{{ simulator }}" --seeds {{ seeds }} --seed 1 --size large --minutes 0.1 --faults "$faults" --workloads table,acks,hasty,transactions; \
+      "{{ simulator }}" --seeds {{ seeds }} --seed 1 --size large --minutes 0.1 --faults "$faults" \
+        --workloads table,acks,hasty,transactions; \
     done
 
 # Simulate random seeds. They follow from `first_seed`, so a second attempt runs the one that has failed
@@ -289,7 +320,8 @@ progress *faults: release
 # Test the guide's configurations for nginx and Envoy; needs micromamba, and skips Envoy unless it is installed
 [group("before a release")]
 proxies: release
-    PATH="$(tests/install.sh nginx nginx=1.31.1)/bin:$PATH" timeout 600 tests/python/run.sh tests/thin/proxies.py "{{ binary }}"
+    PATH="$(tests/install.sh nginx nginx=1.31.1)/bin:$PATH" \
+      timeout 600 tests/python/run.sh tests/grpc-clients/proxies.py "{{ binary }}"
 
 # Check that nothing acknowledged is lost when all nodes lose power, on real file systems; skipped without root
 [group("before a release")]

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Runs recipes of the justfile as steps, for `run` and `release-check`. Installs what each step needs, and prints a
-# summary of its output. If `passed` names a file, a step that passes is recorded there, and does not run again until its
-# inputs change. Its output is then kept in the directory `outputs`.
+# summary of its output. If `passed` names a file, a step that passes is recorded there, and does not run again until
+# its inputs change. Its output is then kept in the directory `outputs`.
 export CARGO_TERM_COLOR=never
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
 export PATH="$PATH:$tools/bin"
@@ -27,8 +27,8 @@ quietly() { # name, command...
   echo "== $name: FAILED (exit $code) after $((SECONDS - start)) s: $*"
   # librdkafka logs each refused connection, which would push the failure out of the output.
   sed -i '/|FAIL|rdkafka#.*Connection refused/d' "$logs/$name"
-  grep -anE '^(error|warning: unused)|panicked at|FAILED|failed' "$logs/$name" | grep -av 'ok\. .* 0 failed\|\.\.\. ok$' |
-    cut -c 1-300 | head -n 40 || true
+  grep -anE '^(error|warning: unused)|panicked at|FAILED|failed' "$logs/$name" |
+    grep -av 'ok\. .* 0 failed\|\.\.\. ok$' | cut -c 1-300 | head -n 40 || true
   echo "--- the end of its output:"
   tail -n 60 "$logs/$name"
   exit 1
@@ -36,7 +36,10 @@ quietly() { # name, command...
 
 summary() { # name, file with its output
   case $1 in
-    cargo-test | s3) awk '/^test result/ { p += $4; f += $6; i += $8 } END { printf "%d passed, %d failed, %d skipped\n", p, f, i }' "$2" ;;
+    cargo-test | s3)
+      awk '/^test result/ { p += $4; f += $6; i += $8 }
+        END { printf "%d passed, %d failed, %d skipped\n", p, f, i }' "$2"
+      ;;
     quickstart) tail -n 25 "$2" ;;
     containers) grep -aE 'SKIPPED|image:|acknowledged|blocks run' "$2" ;;
     chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
@@ -45,7 +48,8 @@ summary() { # name, file with its output
     power-loss) tail -n 1 "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
-    test | simulation | regressions | simulation-long | simulation-mirror | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
+    test | simulation | regressions | simulation-long | simulation-mirror) tail -n 1 "$2" ;;
+    code-blocks | console | grpc-client | kafka | conformance) tail -n 1 "$2" ;;
   esac
 }
 
@@ -69,6 +73,8 @@ conda_install() { # name, version
 # Takes a Rust tool from conda-forge, which takes seconds. Compiles the tool if that is not possible.
 tool_install() { conda_install "$@" || cargo install --locked --debug --root "$tools" "$1@$2"; } # name, version
 
+shellcheck_install() { conda_install shellcheck 0.11.0 || apt_install shellcheck; }
+
 debian() { quietly "install $1" apt_install "$@"; } # package...
 tool() { has "$1" || quietly "install $1" tool_install "$@"; }
 python_with_venv() { python3 -c 'import venv, ensurepip' 2>/dev/null || debian python3 python3-venv; }
@@ -76,16 +82,22 @@ python_with_venv() { python3 -c 'import venv, ensurepip' 2>/dev/null || debian p
 install_for() { # step
   case $1 in
     book) python_with_venv; tool mdbook 0.5.2 ;;
+    line-lengths) has python3 || debian python3 ;;
+    python-lint) python_with_venv; quietly "install ruff" tests/install.sh ruff ;;
+    shell-lint) has shellcheck || quietly "install shellcheck" shellcheck_install ;;
     deny | advisories) tool cargo-deny 0.19.0 ;;
     workflows) has actionlint || ! has micromamba || quietly "install actionlint" conda_install actionlint 1.7.12 ;;
     proto) has buf || ! has micromamba || quietly "install buf" conda_install buf 1.66.0 ;;
     dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
-    deploy | thin-client | proxies | conformance) python_with_venv ;;
+    deploy | grpc-client | proxies | conformance) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     kafka | upgrade) install_for code-blocks; has curl || debian curl; has javac || debian default-jdk-headless ;;
-    console) python_with_venv; { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core ;;
+    console)
+      python_with_venv
+      { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core
+      ;;
     containers)
       if timeout 10 docker info >/dev/null 2>&1; then
         install_for code-blocks
@@ -161,8 +173,8 @@ start_lane() { # name, niceness, step...
   local lane=$1 niceness=$2 name
   shift 2
   for name; do install_for "$name"; done
-  # Job control gives the steps a process group. `setsid` would also give them an equal share of the CPU, whatever `nice`
-  # says (autogroups, see sched(7)).
+  # Job control gives the steps a process group. `setsid` would also give them an equal share of the CPU, whatever
+  # `nice` says (autogroups, see sched(7)).
   set -m
   (
     set +m
@@ -185,7 +197,7 @@ join_lane() { # name
 # Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
 # release binary is built. The caller joins that lane.
 check_change() { # step...
-  steps fmt deny book proto workflows
+  steps fmt line-lengths python-lint shell-lint deny book proto workflows
   start_lane build 19 release
   steps cargo-test
   join_lane build
@@ -193,7 +205,7 @@ check_change() { # step...
   # These steps call cargo, so they must not wait for its lock behind `lint` and `doc`.
   steps code-blocks s3
   start_lane source 19 lint simulation
-  steps kafka quickstart containers deploy console thin-client conformance dist-test
+  steps kafka quickstart containers deploy console grpc-client conformance dist-test
   join_lane source
 }
 

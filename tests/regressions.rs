@@ -73,7 +73,7 @@ fn a_recorded_file_has_all_that_its_seed_has_drawn() {
     let directory = TempDir::new().expect("a temporary directory");
     for (seed, faults) in ["all"; 10].into_iter().chain(SCHEDULED_KINDS.split_whitespace()).enumerate() {
         let drawn = ["--seed", &seed.to_string(), "--faults", faults, "--plan"];
-        let record = ["--record", "unused", "--marks", "LogInDoubt", "--what", "a \"bug\""];
+        let record = ["--record", "unused", "--marks", "LogPossiblyTruncated", "--what", "a \"bug\""];
         let text = output_of(&[&drawn[..], &record].concat(), 0);
         let file = write(&directory, &text);
         assert_eq!(output_of(&["--replay", path_text(&file), "--plan"], 0), output_of(&drawn, 0));

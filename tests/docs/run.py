@@ -4,15 +4,15 @@
 Usage: python3 tests/docs/run.py path/to/highwater [PAGE ...] [--image IMAGE]
 Needs cargo, kcat, and Python with venv; the blocks install the rest by pip, in the versions that the other tests use.
 
-A block is run by its language: none is bash, ```python is Python, ```toml and ```rust are an example of the client, and ```text is not
-code. Blocks of one page and language share a process, so that they share what they define. An invisible comment right before a block
-can say
+A block is run by its language: none is bash, ```python is Python, ```toml and ```rust are an example of the client,
+and ```text is not code. Blocks of one page and language share a process, so that they share what they define. An
+invisible comment right before a block can say
     <!-- not run: REASON -->
     <!-- run beside the blocks after it, once it says: TEXT -->
     <!-- prints: TEXT -->
     <!-- with Docker -->, or "with Docker; " before one of the last two
-Blocks with Docker run only with --image, and then no others do. IMAGE replaces highwater:latest in them, so that the test leaves an image
-with that name alone. tests/containers/run.sh builds the image, and removes the containers.
+Blocks with Docker run only with --image, and then no others do. IMAGE replaces highwater:latest in them, so that the
+test leaves an image with that name alone. tests/containers/run.sh builds the image, and removes the containers.
 """
 
 import argparse
@@ -30,13 +30,14 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-# The pages of one list share a directory and what runs in it. Each list begins with a new directory, and with free ports.
+# The pages of one list share a directory and what runs in it. Each list begins with a new directory, and with free
+# ports.
 PAGES = [
     ["README.md"],
     [
         "docs/getting-started/first-cluster.md",
         "docs/guides/command-line.md",
-        "docs/guides/thin-clients.md",
+        "docs/guides/grpc-clients.md",
         "docs/guides/rust-workers.md",
         "docs/guides/queues.md",
     ],
@@ -136,7 +137,8 @@ class Place:
         tools = self.scratch / "tools"
         tools.mkdir()
         (tools / "highwater").symlink_to(binary)
-        # The pages must name all packages that they use, so they get an empty environment. Only the tools use the shared one.
+        # The pages must name all packages that they use, so they get an empty environment. Only the tools use the
+        # shared one.
         shared = subprocess.check_output([ROOT / "tests/install.sh", "python"], text=True).strip()
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.scratch / "venv"], check=True)
         write_wrapper(tools / "pip", f"{shared}/bin/pip", "--python", f"{self.scratch}/venv")
@@ -201,7 +203,10 @@ def start_beside(place, path, text):
 
 
 def run_page(place, page, beside):
-    """Runs the blocks of a page. Adds those that keep running to `beside`. Returns how many were run, and how many were not."""
+    """Runs the blocks of a page.
+
+    Adds those that keep running to `beside`. Returns how many were run, and how many were not.
+    """
     text = (ROOT / page).read_text()
     sessions, manifest, counts = {}, "", [0, 0]
     try:
@@ -277,4 +282,5 @@ def main():
     print(f"{sum(run for run, _ in counts)} blocks run, {sum(not_run for _, not_run in counts)} not run")
 
 
-main()
+if __name__ == "__main__":
+    main()

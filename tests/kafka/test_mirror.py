@@ -48,7 +48,10 @@ def allow(cluster, user, *acls):
 
 
 def start_with_acls(cluster):
-    """Starts a cluster in which the tests' clients have all permissions by ACLs. A fence would not stop a super user."""
+    """Starts a cluster in which the tests' clients have all permissions by ACLs.
+
+    A fence would not stop a super user.
+    """
     for broker in cluster.brokers.values():
         broker.configure("security", super_users=["User:admin"], allow_everyone_if_no_acl=True)
     cluster.start()
@@ -157,7 +160,7 @@ def test_create_names_a_wrong_address_password_or_permission(source, cluster, mi
         log_in(mirror, source, user)
         error = mirror.rejection("create")
         assert permission in error and topic in error, error
-    assert topic not in topics(cluster) and "no mirror" in mirror.rejection("status")
+    assert topic not in topics(cluster) and "unknown mirror" in mirror.rejection("status")
 
 
 def test_a_dry_run_reports_and_changes_nothing(source, cluster, mirror):
@@ -171,7 +174,7 @@ def test_a_dry_run_reports_and_changes_nothing(source, cluster, mirror):
     assert (plan["source_brokers"], plan["groups"]) == (3, [group])
     assert any("min.insync.replicas=1" in warning for warning in plan["warnings"]), plan
     assert (topics(source), topics(cluster), source.command("acl", "list")) == before
-    assert "no mirror" in mirror.rejection("status")
+    assert "unknown mirror" in mirror.rejection("status")
 
 
 # M1: the same records at the same offsets
@@ -414,7 +417,7 @@ def test_an_open_transaction_makes_a_cut_over_give_up(source, cluster, mirror):
     assert "Alter on the cluster" in mirror.rejection("cut-over", "--force")
     mirror.until_listed("topic", topic, "has no fence", lambda it: not it["is_fenced"])
     log_in(mirror, source, "mover")
-    assert "open transaction" in mirror.rejection("cut-over", "--force", "--give-up-after", "2s")
+    assert "open transaction" in mirror.rejection("cut-over", "--force", "--abort-after", "2s")
     status = mirror.until_listed("topic", topic, "has no fence", lambda it: not it["is_fenced"])
     assert status["state"] == "following" and "open transaction" in status["cut_over_failure"]
     until("the source has no fence", lambda: not fences(source, topic))

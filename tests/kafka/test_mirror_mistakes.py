@@ -1,4 +1,7 @@
-"""Operators do things in the wrong order, or on the wrong cluster. A mirror rejects or reports what would lose records."""
+"""Operators do things in the wrong order, or on the wrong cluster.
+
+A mirror rejects or reports what would lose records.
+"""
 
 import confluent_kafka
 import grpc
@@ -207,7 +210,7 @@ def test_offsets_of_a_recreated_topic_are_not_copied(source, cluster, mirror, to
 def test_partitions_that_the_source_gets_after_a_promotion_are_reported(source, mirror, topic):
     mirror.run(*CUT_OVER)
     source.command("topic", "alter", topic, "--partitions", 2, "--yes")
-    mirror.until_source_problem("has got partitions at the source")
+    mirror.until_source_problem("has gained partitions at the source")
 
 
 def test_verify_agrees_after_the_mirrored_records_are_deleted(cluster, mirror, topic):

@@ -247,7 +247,7 @@ def test_another_cluster_at_the_same_address_is_not_copied(source, cluster, mirr
     mirror.until_source_problem("belongs to cluster impostor")
     log.add(1)
     other, _ = new_log(source, mirror, "other")
-    assert "impostor" in mirror.rejection("cut-over", "--no-fence", "--force", "--give-up-after", "1s")
+    assert "impostor" in mirror.rejection("cut-over", "--no-fence", "--force", "--abort-after", "1s")
     assert [(it["topic"], it["state"], copied_to(it)) for it in mirror.status()["topics"]] == [
         (topic, "following", [1])
     ]

@@ -77,11 +77,13 @@ def test_a_producer_that_runs_across_a_deletion_and_a_restore_loses_nothing(clus
     topic, sent = producer.__name__, [str(number) for number in range(10)]
     create(cluster, topic, *TIERED)
     with producer(cluster, topic) as send:
-        # A broker remembers five batches of a producer. `highwater produce` uses their sequence numbers again in the restored topic.
+        # A broker remembers five batches of a producer. `highwater produce` uses their sequence numbers again in the
+        # restored topic.
         for value in sent[:3]:
             send(value)
         uploaded(cluster, bucket, topic, 3)
-        # The restore loses a record that is not uploaded, so librdkafka's next sequence number does not continue the restored ones.
+        # The restore loses a record that is not uploaded, so librdkafka's next sequence number does not continue the
+        # restored ones.
         cluster.command("topic", "alter", topic, "-c", "remote.log.copy.disable=true")
         until("uploads are paused", lambda: tier_status(cluster, topic)["paused"])
         send("lost")
@@ -123,7 +125,7 @@ def test_a_restore_ends_before_a_gap_or_is_complete_once_the_object_is_back(clus
 
 
 @pytest.mark.parametrize("topic", ["brought-back", "given-up"])
-def test_a_consumer_waits_at_a_missing_object_until_it_is_back_or_given_up(cluster, bucket, tmp_path, topic):
+def test_a_consumer_waits_at_a_missing_object_until_it_is_back_or_discarded(cluster, bucket, tmp_path, topic):
     create(cluster, topic, *TIERED, "-c", "local.retention.ms=1", "-c", "segment.ms=1")
     upload(cluster, topic, "a", "b", "c")
     until("the records have left the disk", lambda: tier_status(cluster, topic)["local_start_offset"] >= 2)

@@ -96,7 +96,10 @@ def wait_for_tier(cluster, topic, end, local_start):
 
 
 def assert_all_clients_read(cluster, topic, numbers, status, searched):
-    """Checks the committed records, the offsets, and a search by time. `searched` is a record's number and its offset."""
+    """Checks the committed records, the offsets, and a search by time.
+
+    `searched` is a record's number and its offset.
+    """
     start, end = status["start_offset"], status["end_offset"]
     expected, timestamp = [value(number) for number in numbers], FIRST_TIMESTAMP + searched[0]
     # kafka-python would take seconds to compute the CRCs.
@@ -249,7 +252,7 @@ def test_versioning_undoes_a_wrong_retention(single, locked):
     wait_for_a_deletion()
     assert locked.tier_objects(orders) == objects
     assert ranges(restore(single, "topic", "orders", "--as", "orders-old", *options)) == [(0, 3)]
-    assert "lacks the offsets 0..3" in str(too_early["warnings"])
+    assert "is missing the offsets 0..3" in str(too_early["warnings"])
 
     # The source deletes a later object, and leaves those that the copy reads.
     upload(single, "orders", "d")

@@ -65,7 +65,7 @@ class Tools:
 
 @pytest.fixture(scope="module")
 def cluster(binary, tmp_path_factory):
-    """Brokers with two data dirs each. There is access control, and everybody is an administrator."""
+    """Brokers with two data directories each. There is access control, and everybody is an administrator."""
     running = Cluster(binary, tmp_path_factory.mktemp("tools"))
     for node in (running.controller, *running.brokers.values()):
         node.configure("security", super_users=["User:ANONYMOUS"])
@@ -195,7 +195,7 @@ def test_logs_are_moved_to_other_disks(cluster, tools):
     Confluent(cluster.kafka).produce("disks", [Record(b"x" * 1000, partition=0) for _ in range(100)])
 
     def dirs():
-        """The data dirs of each broker that have the topic."""
+        """The data directories of each broker that have the topic."""
         described = json.loads(tools.run(LOG_DIRS, "--describe", "--topic-list", "disks").splitlines()[-1])
         used = {it["broker"]: [dir for dir in it["logDirs"] if dir["partitions"]] for it in described["brokers"]}
         return {broker: {dir["logDir"] for dir in found} for broker, found in used.items()}

@@ -116,7 +116,7 @@ fn input_without_an_effect_is_reported(at: &str) {
         ("queue create late -t jobs --from offset:99 --dry-run", 0, "has no offset 99"),
         ("queue alter plain --backoff 0 --backoff-max 5s", 0, "has no effect without --backoff"),
         ("queue alter plain --ordered --unset share.ordering", 2, "both set and unset"),
-        ("queue alter plain --unset share.order", 1, "there is no group config"),
+        ("queue alter plain --unset share.order", 1, "unknown group config"),
         ("produce jobs --value late --deliver-in 200h", 0, "before they are due"),
     ] {
         let output = Command::new(BINARY).args(args.split(' ')).args(["-b", at]).output().expect("the binary runs");

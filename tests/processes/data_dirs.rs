@@ -1,5 +1,5 @@
-//! Replicas move to another data dir of their broker while records are written: by the command line, and by Kafka's
-//! protocol. Data dirs are known by their ids.
+//! Replicas move to another data directory of their broker while records are written: by the command line, and by
+//! Kafka's protocol. Data directories are known by their ids.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::cli::{fails, succeeds};
 use crate::common::{Fixture, PARTITIONS, SOON, TOPIC, broker, wait_until};
 use crate::kafka::{Kafka, name};
 
-/// Writes a second data dir into the configuration of a broker, as for a new disk. Returns its path.
+/// Writes a second data directory into the configuration of a broker, as for a new disk. Returns its path.
 fn add_data_dir(fixture: &Fixture, id: BrokerId) -> String {
     let node = fixture.cluster.node(broker(id)).expect("a node");
     let first = node.data_dir();
@@ -30,7 +30,7 @@ fn add_data_dir(fixture: &Fixture, id: BrokerId) -> String {
     second
 }
 
-/// Asks a broker to move replicas to a data dir. Returns the error codes.
+/// Asks a broker to move replicas to a data directory. Returns the error codes.
 async fn alter(kafka: &mut Kafka, version: i16, dir: &str, partitions: Vec<i32>) -> Vec<i16> {
     let topic = AlterReplicaLogDirTopic::default().with_name(name(TOPIC)).with_partitions(partitions);
     let dir = AlterReplicaLogDir::default().with_path(StrBytes::from_string(dir.to_owned())).with_topics(vec![topic]);
@@ -38,7 +38,7 @@ async fn alter(kafka: &mut Kafka, version: i16, dir: &str, partitions: Vec<i32>)
     response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code).collect()
 }
 
-/// Returns the partitions of the topic that a broker uses in a data dir.
+/// Returns the partitions of the topic that a broker uses in a data directory.
 async fn used_in(kafka: &mut Kafka, dir: &str) -> Vec<i32> {
     let described = kafka.call(4, &DescribeLogDirsRequest::default().with_topics(None)).await;
     let results = described.results.iter().filter(|result| Path::new(&*result.log_dir) == Path::new(dir));
@@ -66,7 +66,7 @@ async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written()
     // It leads partition 0, and follows others in the rest.
     succeeds(&at, &format!("topic move-dir {TOPIC} --partition 0 --broker {id} --to {new_dir}"), "");
     let unknown = format!("topic move-dir {TOPIC} --partition 0 --broker {id} --to /nowhere");
-    assert!(fails(&at, &unknown, "", 1).contains(&new_dir), "the message has the data dirs that there are");
+    assert!(fails(&at, &unknown, "", 1).contains(&new_dir), "the message has the data directories that there are");
     let mut kafka = Kafka::connect(&fixture, id).await;
     assert_eq!(used_in(&mut kafka, &new_dir).await, [0]);
     for version in 1..=2 {
@@ -114,15 +114,15 @@ async fn a_broker_on_an_empty_mount_point_names_the_data_dir_that_it_misses() {
     let path = node.data_dir();
     let log = node.log_path();
     let listed = fixture.client.admin().data_dirs(id).await.expect("the broker responds");
-    let dir_id = listed[0].state.id.expect("the data dir has an id").to_string();
+    let dir_id = listed[0].state.id.expect("the data directory has an id").to_string();
     assert!(std::fs::read_to_string(path.join("meta.json")).expect("a meta file").contains(&dir_id));
     assert!(succeeds(&fixture.cluster.bootstrap(), "cluster describe --output json", "").contains(&dir_id));
 
     fixture.kill(broker(id));
-    std::fs::rename(&path, path.with_file_name("unmounted")).expect("the data dir can be renamed");
+    std::fs::rename(&path, path.with_file_name("unmounted")).expect("the data directory can be renamed");
     fixture.start(broker(id));
     let names_it = |line: &str| line.contains("is missing") && line.contains(&dir_id);
-    wait_until("the broker names the data dir", || {
+    wait_until("the broker names the data directory", || {
         std::fs::read_to_string(&log).is_ok_and(|log| log.lines().any(names_it))
     })
     .await;

@@ -234,7 +234,7 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
 
     // The same topic is written through gRPC.
     let grpc = fixture.cluster.node(broker(leader)).expect("the node exists").port();
-    let mut thin = RecordsClient::connect(format!("http://127.0.0.1:{grpc}")).await.expect("the broker listens");
+    let mut grpc_client = RecordsClient::connect(format!("http://127.0.0.1:{grpc}")).await.expect("the broker listens");
     let record = |value: u32| v1::PublishRecord {
         value: Some(value.to_string().into()),
         partition: Some(0),
@@ -246,11 +246,14 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         records: (next..next + 10).map(record).collect(),
         ..Default::default()
     };
-    let published =
-        timeout(SOON, thin.publish(publish)).await.expect("a response").expect("the write is stored").into_inner();
+    let published = timeout(SOON, grpc_client.publish(publish))
+        .await
+        .expect("a response")
+        .expect("the write is stored")
+        .into_inner();
     assert_eq!(published.results.len(), 10);
     let all: Vec<u32> = (0..next + 10).collect();
-    let mut responses = thin
+    let mut responses = grpc_client
         .read(v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() })
         .await
         .expect("the read starts")

@@ -178,7 +178,7 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
     wait_until("broker 1 online", is_back).await;
     wait_until_all_brokers_know(&at);
     for (command, reason) in [("balance", "uneven numbers of replicas"), ("remove-broker 1", "is being removed")] {
-        let running = RunningCommand::start(&at, &format!("cluster {command} --at-once 1"));
+        let running = RunningCommand::start(&at, &format!("cluster {command} --max-concurrent 1"));
         fixture.wait_partitions("a move", |all| all.iter().any(PartitionMetadata::is_moving)).await;
         wait_until_all_brokers_know(&at);
         assert!(succeeds(&at, "cluster moves", "").contains(reason));

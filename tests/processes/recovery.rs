@@ -56,7 +56,7 @@ async fn kill_9_of_every_process_in_the_middle_of_a_load_loses_nothing_acknowled
 /// A flipped bit on one replica must not lose data (T43, NATS #7549). The corruption is found when the batch is read,
 /// at the latest, and the batch is fetched from another replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
+async fn a_bit_flipped_on_the_disk_of_one_replica_is_repaired_and_never_served() {
     let mut fixture = Fixture::new().await;
     let writers = fixture.start_writers();
     fixture.wait_acknowledged(1000).await;
@@ -112,7 +112,7 @@ async fn an_old_snapshot_of_the_first_broker_to_return_loses_nothing() {
     fixture.cluster.resume(BAD_BROKER).expect("the broker is paused");
     write_to_each_partition(&fixture, "after");
     kill_brokers_in_turn(&mut fixture).await;
-    std::fs::remove_dir_all(&data).expect("the data dir can be removed");
+    std::fs::remove_dir_all(&data).expect("the data directory can be removed");
     std::fs::rename(&snapshot, &data).expect("the snapshot can be renamed");
     start_bad_broker_first(&mut fixture).await;
     assert_eq!(count_records(&fixture), 2 * PARTITIONS as usize);

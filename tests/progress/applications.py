@@ -101,14 +101,14 @@ def python_client(**options):
     return next(client for client in clients if client._brokers._addresses[0] == BOOTSTRAP.split(",")[0])
 
 
-def thin_publish(role, topic, partitions, publisher_id=None):
+def grpc_publish(role, topic, partitions, publisher_id=None):
     client = python_client(publisher_id=publisher_id)
     for value in paced_values(role):
         client.publish_batch(topic, [highwater_client.Message(value, partition=partition) for partition in partitions])
         report(role, value)
 
 
-def thin_consume():
+def grpc_consume():
     for record in python_client().subscribe(GROUP, "events"):
         report("consume", record.value)
 
@@ -116,10 +116,10 @@ def thin_consume():
 APPLICATIONS = {
     "librdkafka": [librdkafka_produce, librdkafka_consume, librdkafka_transact],
     "Rust": [rust_produce, rust_consume],
-    "thin": [
-        lambda: thin_publish("produce", "events", [0]),
-        thin_consume,
-        lambda: thin_publish("transact", CLIENT, TRANSACTION_PARTITIONS, TRANSACTIONAL_ID),
+    "grpc": [
+        lambda: grpc_publish("produce", "events", [0]),
+        grpc_consume,
+        lambda: grpc_publish("transact", CLIENT, TRANSACTION_PARTITIONS, TRANSACTIONAL_ID),
     ],
 }
 

@@ -1,7 +1,7 @@
 """Gives one node a fault that is never lifted, and prints the longest stall of each client.
 
 Each fault gets a new cluster. The broker with the fault leads the partition of the producers and consumers, coordinates
-their groups and transactions, and is the thin clients' gateway. The test fails if a client stalls for too long, if a
+their groups and transactions, and is the gRPC clients' gateway. The test fails if a client stalls for too long, if a
 healthy broker is fenced or fails a probe of the Helm chart, or if an acknowledged record is missing.
 """
 
@@ -34,13 +34,13 @@ from jvm import compiled  # noqa: E402
 
 LIMIT_S = 15
 # The time after which each client leaves a silent broker: socket.timeout.ms, request.timeout.ms, and HTTP/2 pings.
-OWN_TIMEOUT_S = {"librdkafka": 60, "Java": 30, "Rust": 6, "thin": 10}
+OWN_TIMEOUT_S = {"librdkafka": 60, "Java": 30, "Rust": 6, "grpc": 10}
 # Each client must still make progress this long after the fault, because a stall can begin when a session expires.
 WATCH_S = 30
 # A stall is measured for this long beyond its limit.
 OVERTIME_S = 20
 # The replicas of each partition. A transaction spans all brokers, so that its coordinator must reach each of them.
-TOPICS = {"events": ["1:2:3"]} | dict.fromkeys(["librdkafka", "Java", "thin"], ["1:2:3", "2:3:1", "3:1:2"])
+TOPICS = {"events": ["1:2:3"]} | dict.fromkeys(["librdkafka", "Java", "grpc"], ["1:2:3", "2:3:1", "3:1:2"])
 
 
 class Client:
@@ -53,7 +53,7 @@ class Client:
         roles = ["produce", "consume", "transact"] if name in TOPICS else ["produce", "consume"]
         self.reports = {role: {} for role in roles}
         group = find_name(cluster, coordinator_pb2.COORDINATOR_KIND_GROUP, name)
-        template = "__publisher.{}/thin" if name == "thin" else "{}"
+        template = "__publisher.{}/grpc" if name == "grpc" else "{}"
         transactional_id = find_name(cluster, coordinator_pb2.COORDINATOR_KIND_TRANSACTION, name, template)
         if name == "Java":
             command = compiled("ProgressClient").command()

@@ -30,7 +30,7 @@ Examples:
   highwater-sim --for 5m                         # fresh seeds for five minutes, on all cores
   highwater-sim --mirror --seeds 20              # two clusters, of which one mirrors the other
   highwater-sim --regressions tests/sim/regressions
-  highwater-sim --seed 7 --record tests/sim/regressions/NAME.toml --marks LogInDoubt --what 'what was wrong'")]
+  highwater-sim --seed 7 --record tests/sim/regressions/NAME.toml --marks LogPossiblyTruncated --what 'what was wrong'")]
 pub struct Args {
     /// The seed to run, or the first of several. With --for, the default is drawn from the clock.
     #[arg(long)]
@@ -55,7 +55,7 @@ pub struct Args {
     #[arg(long, value_name = "FAULT", conflicts_with_all = ["faults", "mirror", "replay", "regressions"])]
     pub lasting: Option<NodeFault>,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
-    /// none, or a list of transactions, zombies, pipeline, table, trims, thin, seeks, acks, retention,
+    /// none, or a list of transactions, zombies, pipeline, table, trims, grpc, seeks, acks, retention,
     /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
     /// kafka-trims, kafka-retention, kafka-table, kafka-classic-group, kafka-consumer-group,
     /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets, and in both protocols queue, ordered-queue,

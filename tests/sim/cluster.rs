@@ -28,7 +28,7 @@ pub const BROKERS: u32 = 3;
 /// The number of brokers including the spare ones. Only runs that add and remove brokers have spare ones.
 pub const ALL_BROKERS: u32 = 5;
 pub const PORT: u16 = 9092;
-/// The data dirs of each broker. Most runs use only the first one.
+/// The data directories of each broker. Most runs use only the first one.
 pub const DATA_DIRS: [&str; 2] = ["/data", "/data2"];
 
 pub fn controller_host(id: u64) -> String {

@@ -1,6 +1,6 @@
 //! The administrator of the simulated cluster, on a host of its own. Changes the quorum of controllers and moves
 //! replicas during other faults, and reports who leads. Its [`Scaler`] changes the brokers, and its [`Rescuer`]
-//! gives up what the faults have destroyed.
+//! discards what the faults have destroyed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -213,9 +213,9 @@ async fn move_replicas(
     client.admin().move_replicas(&moves).await.map(drop)
 }
 
-/// Draws a data dir for each replica. All logs begin to move simultaneously.
+/// Draws a data directory for each replica. All logs begin to move simultaneously.
 async fn move_logs(client: &Client, draw: u64) -> Result<(), AdminError> {
-    let rng = Rng::new(draw, "data dirs");
+    let rng = Rng::new(draw, "data directories");
     for topic in client.admin().list_topics().await? {
         for partition in &topic.partitions {
             for broker in partition.replicas.iter().copied() {

@@ -1,7 +1,8 @@
-//! The part of the administrator that gives up what the faults have destroyed, once they are over.
+//! The part of the administrator that discards what the faults have destroyed, once they are over.
 //!
-//! Inside the fault model it holds no election, unless a broker is gone for good. Any other partition without a leader
-//! stays so, and the run fails. It also resumes deletion after a restore of the metadata, even during the faults.
+//! Inside the fault model it holds no election, unless a broker is permanently gone. Any other partition without a
+//! leader stays so, and the run fails. It also resumes deletion after a restore of the metadata, even during the
+//! faults.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -68,7 +69,7 @@ impl Rescuer {
             admin.alter_topic(topic.name.as_str(), proactive).await?;
             self.event_log.add(format!("done: {} waits for no missing disk any more", topic.name));
         }
-        if self.watch.borrow().has_given_up_records() {
+        if self.watch.borrow().has_discarded_records() {
             let all = admin.find_hanging_transactions(None, HANGING_AFTER).await?;
             for hanging in all.into_iter().filter(|hanging| self.may_hang(hanging)) {
                 self.watch.borrow().count(Excuse::HangingTransaction);
@@ -87,7 +88,7 @@ impl Rescuer {
         for (tp, committed) in tiers {
             let Some((topic, state)) = image.topic(tp.topic).zip(image.partition(tp)) else { continue };
             let is_before_gap =
-                |tier: &TierState| !tier.is_in_doubt(state.leader_epoch) && tier.end() < committed.start;
+                |tier: &TierState| !tier.is_unverified(state.leader_epoch) && tier.end() < committed.start;
             if image.restorations > 0 && image.tier(tp).is_some_and(is_before_gap) {
                 self.watch.borrow().count(Excuse::ForgottenDeletion);
                 admin.delete_records(topic.name.as_str(), tp.partition, Some(committed.start)).await?;
@@ -105,7 +106,7 @@ impl Rescuer {
             image.topic_by_name(hanging.topic.as_str()).map(|topic| TopicPartition::new(topic.id, hanging.partition));
         let coordinators = image.topic_by_name(TRANSACTIONS_TOPIC).into_iter().flat_map(|topic| topic.iter());
         let mut partitions = coordinators.map(|(partition, _)| partition).chain(own);
-        partitions.any(|partition| self.watch.borrow().has_given_up(partition))
+        partitions.any(|partition| self.watch.borrow().has_discarded(partition))
     }
 
     /// Returns whether a leader with corrupt records waits for another replica's disk, which the faults have destroyed. The
@@ -113,14 +114,14 @@ impl Rescuer {
     fn waits_for_destroyed_disk(&self, topic: &TopicState) -> bool {
         let image = self.metadata.newest();
         let waits = |state: &PartitionState| {
-            // All brokers in use are back, so a fenced one is gone for good.
+            // All brokers in use are back, so a fenced one is permanently gone.
             let is_destroyed =
                 !state.missing_replicas().is_empty() || state.removing.iter().any(|broker| !image.is_active(*broker));
             state.leader.is_some_and(|leader| state.is_unusable(leader)) && is_destroyed
         };
         self.watch.borrow().is_beyond_model()
             && topic.config().unclean_election != UncleanElection::Proactive
-            && topic.iter().any(|(partition, state)| waits(state) && self.watch.borrow().has_given_up(partition))
+            && topic.iter().any(|(partition, state)| waits(state) && self.watch.borrow().has_discarded(partition))
     }
 
     /// The election is held for all partitions of the topic that have no leader, so each of them needs a reason.

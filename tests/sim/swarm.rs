@@ -59,7 +59,7 @@ pub struct Swarm {
     pub is_reckless: bool,
     /// The number of brokers that the cluster starts with.
     pub brokers: u32,
-    /// The number of data dirs of each broker.
+    /// The number of data directories of each broker.
     pub data_dirs: usize,
     /// The number of partitions of each internal topic. `None`: the default.
     pub internal_partitions: Option<u32>,
@@ -277,7 +277,7 @@ impl fmt::Display for Swarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds: Vec<String> = self.kinds.iter().map(Kind::to_string).collect();
         write!(f, "size {}; faults {}; {} controller(s); ", self.size, kinds.join(","), self.voter_count())?;
-        write!(f, "{} brokers with {} data dir(s)", self.brokers, self.data_dirs)?;
+        write!(f, "{} brokers with {} data directory(s)", self.brokers, self.data_dirs)?;
         if self.link.round_trip_ms > 0 {
             write!(f, "; {} ms between nodes", self.link.round_trip_ms)?;
         }

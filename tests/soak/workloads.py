@@ -64,7 +64,9 @@ class Clients:
     def new_topic(self):
         """Yields the name of a topic that is deleted after the block.
 
-        New producers write only to such topics. A partition remembers each producer for a day, and no setting shortens that."""
+        New producers write only to such topics. A partition remembers each producer for a day, and no setting shortens
+        that.
+        """
         name = new_name("topic")
         self.create_topic(name, SMALL_SEGMENTS)
         try:
@@ -95,7 +97,7 @@ class Clients:
                 until("the revocation", lambda: consumer.poll(0.1) is None and not consumer.assignment())
 
     @contextlib.contextmanager
-    def thin(self):
+    def records_stub(self):
         """Yields the service Records on a new connection to any broker."""
         with grpc.insecure_channel(random.choice(self.addresses)) as channel:
             yield records_pb2_grpc.RecordsStub(channel)
@@ -131,7 +133,9 @@ def steady_producer(clients):
 
 
 def steady_transactions(clients):
-    """The long id and the offsets' metadata fill the internal topics' segments of 16 MiB, so that compaction has work there too."""
+    """The long id and the offsets' metadata fill the internal topics' segments of 16 MiB, so that compaction has work
+    there too.
+    """
     producer = clients.transactional_producer("steady".ljust(1000, "-"))
     with clients.member("steady", "consumer") as consumer:
         for number in itertools.count():
@@ -191,11 +195,11 @@ def new_queues(clients):
         yield
 
 
-def new_thin_clients(clients):
+def new_grpc_clients(clients):
     """Publishers with and without an id, a reader and a member of a group. Their streams end with their connection."""
     records = [records_pb2.PublishRecord(key=key, value=value) for key, value in some_records()]
     while True:
-        with clients.new_topic() as topic, clients.thin() as stub:
+        with clients.new_topic() as topic, clients.records_stub() as stub:
             stub.Publish(records_pb2.PublishRequest(topic=topic, records=records), timeout=SOON_S)
             stub.Publish(
                 records_pb2.PublishRequest(
@@ -214,7 +218,7 @@ def subscribe_and_commit(stub):
     requests = queue.Queue()
     requests.put(
         records_pb2.SubscribeRequest(
-            join=records_pb2.SubscribeJoin(group_id=new_name("thin"), topics=["by-time"], credit=10)
+            join=records_pb2.SubscribeJoin(group_id=new_name("grpc"), topics=["by-time"], credit=10)
         )
     )
     try:
@@ -231,7 +235,10 @@ def subscribe_and_commit(stub):
 
 
 def new_rust_clients(clients):
-    """The command line tool writes, and reads as a member of a group. Another member is killed, and so never leaves its group."""
+    """The command line tool writes, and reads as a member of a group.
+
+    Another member is killed, and so never leaves its group.
+    """
     while True:
         with clients.new_topic() as topic:
             clients.command("produce", topic, stdin="record\n" * 10)
@@ -260,7 +267,7 @@ PAUSES_S = {
     new_producers: 4,
     new_groups: 2,
     new_queues: 15,
-    new_thin_clients: 6,
+    new_grpc_clients: 6,
     new_rust_clients: 15,
 }
 

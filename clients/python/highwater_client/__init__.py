@@ -1,4 +1,4 @@
-"""A client for Highwater that needs only gRPC. docs/guides/thin-clients.md has examples.
+"""A client for Highwater that needs only gRPC. docs/guides/grpc-clients.md has examples.
 
 It continues at another broker when one fails, stores each record once, and commits what the application has processed.
 It logs retries and stalls as warnings of the logger `highwater_client`.

@@ -113,7 +113,7 @@ class Client:
         return None if response.is_duplicate and not is_retry else response
 
     def read(self, topic: str, *, start: Start = "earliest", follow: bool = False) -> Iterator[Record]:
-        """Yields each committed record of a topic once, without a group. Stops at the end, unless it shall `follow`."""
+        """Yields each committed record of a topic once, without a group. Stops at the end, unless `follow` is set."""
         request = pb.ReadRequest(topic=topic, start={start: True}, follow=follow, report_stalls=True)
 
         def open_stream(channel: grpc.Channel) -> Stream:

@@ -30,10 +30,10 @@ CONNECTION_FAILURES = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNA
 
 
 class HighwaterError(Exception):
-    """A failure that a retry can't help, or that has outlasted the client's timeout.
+    """A failure that is not retriable, or that has outlasted the client's timeout.
 
     `code` is the name of an error code, such as "UNKNOWN_TOPIC". With `outcome_unknown`, the request may have taken
-    effect all the same. With `retriable`, it may succeed later.
+    effect anyway. With `retriable`, it may succeed later.
     """
 
     def __init__(self, code: str, message: str, retriable: bool = False, outcome_unknown: bool = False):

@@ -93,7 +93,7 @@ class _Member:
             self.prefetch = min(PREFETCH_RECORDS, 1 + PREFETCH_BYTES * len(records) // response.ByteSize())
         log_stalls(response)
         if response.commit.HasField("error"):
-            log.warning("a commit has failed, so records may come again: %s", response.commit.error.message)
+            log.warning("a commit has failed, so records may be redelivered: %s", response.commit.error.message)
         if response.change.kind == pb.ASSIGNMENT_CHANGE_KIND_REVOKED:
             gone = {(partition.topic, partition.partition) for partition in response.change.partitions}
             kept = [record for record in self.waiting if (record.topic, record.partition) not in gone]
@@ -125,7 +125,7 @@ def _leaving() -> Iterator[None]:
     try:
         yield
     except HighwaterError as error:
-        log.warning("the stream has failed at its end, so records may come again: %s", error)
+        log.warning("the stream has failed at its end, so records may be redelivered: %s", error)
 
 
 class Job:
@@ -138,15 +138,15 @@ class Job:
         self._stream, self._id, self._is_decided = stream, delivery.delivery_id, False
 
     def accept(self) -> None:
-        """Finishes the record. The loop does this by itself when it asks for the next job."""
+        """Finishes the record. The loop does this automatically when it asks for the next job."""
         self._decide(pb.WORK_DECISION_ACCEPT)
 
     def release(self, delay: float | None = None) -> None:
-        """Lets the record come again after the queue's back-off, or after `delay` seconds."""
+        """Releases the record for redelivery after the queue's back-off, or after `delay` seconds."""
         self._decide(pb.WORK_DECISION_RELEASE, None if delay is None else round(delay * 1000))
 
     def reject(self) -> None:
-        """Gives up on the record. It becomes a dead letter if the queue has a topic for them."""
+        """Rejects the record. It becomes a dead letter if the queue has a topic for them."""
         self._decide(pb.WORK_DECISION_REJECT)
 
     def renew(self) -> None:
@@ -186,5 +186,5 @@ class Worker(_Consumer[Job]):
         log_stalls(response)
         for result in response.results:
             if result.HasField("error"):
-                log.warning("a decision has failed, so its record may come again: %s", result.error.message)
+                log.warning("an acknowledgement has failed, so its record may be redelivered: %s", result.error.message)
         return list(response.deliveries)

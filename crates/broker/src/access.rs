@@ -141,11 +141,11 @@ impl AccessControl {
             ),
             (false, true) => Some(
                 "access control is off: the last ACL was deleted, and security.super_users is empty on this broker; \
-                 every client that can connect may do everything",
+                 every client that can connect has full access",
             ),
             (true, true) if has_users_only(after) && !has_users_only(before) => Some(
                 "access control is off: the cluster has users but no ACL, and security.super_users is empty on this \
-                 broker; every client that can connect may do everything, also change the passwords of others",
+                 broker; every client that can connect has full access, and can change other users' passwords",
             ),
             (true, true) | (false, false) => None,
         }
@@ -168,6 +168,12 @@ impl AccessControl {
     /// Returns whether `caller` needs ACLs for what it does.
     pub(crate) fn applies_to(&self, caller: &Caller) -> bool {
         !caller.is_node && self.is_enabled()
+    }
+
+    /// Returns the user for whom the partitions and group configs count that `caller` creates. Returns `None` for nodes
+    /// and super users, and without access control.
+    pub(crate) fn creator(&self, caller: &Caller) -> Option<Principal> {
+        (self.applies_to(caller) && !self.super_users.contains(&caller.principal)).then(|| caller.principal.clone())
     }
 
     /// Returns the newest users and ACLs. Returns `None` if the broker has no metadata yet.

@@ -2,10 +2,12 @@
 //! `audit`.
 //!
 //! **Invariants**
-//! - Each change that was made has a line, also if the client did not wait for the response.
+//! - Each change that was made has a line, also if the client did not wait for the response. The log drops no
+//!   such line: [`AuditBacklog`] rejects the change instead.
 //! - Texts from clients are fields, which the log quotes. So none of them can look like another field or line.
 //! - No line has a password, a key or a credential.
 
+mod backlog;
 mod limiter;
 mod mirrors;
 
@@ -20,6 +22,7 @@ use highwater_security::{AclFilter, Principal};
 use highwater_types::share::is_origin_key;
 use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicPartition};
 
+pub use self::backlog::{AUDIT_BACKLOG, AuditBacklog};
 pub(crate) use self::limiter::AuditLimiter;
 use self::limiter::{LineLimit, Subject};
 use crate::caller::Caller;
@@ -37,7 +40,7 @@ const FAILED_LOGINS: LineLimit = LineLimit { interval: Duration::from_secs(10), 
 /// their partitions themselves commit all the time.
 const OUTSIDE_COMMITS: LineLimit = LineLimit { interval: Duration::from_secs(600), subjects_max: 10_000 };
 /// The action in the lines about such commits.
-pub(crate) const OUTSIDE_COMMIT: &str = "commit offsets as no member";
+pub(crate) const OUTSIDE_COMMIT: &str = "commit offsets as a non-member";
 
 /// The sender of a request, as the audit log shows it.
 struct Who<'a> {
@@ -129,9 +132,14 @@ struct Description {
 }
 
 impl<'a> AdminChange<'a> {
-    pub fn new(caller: &'a Caller, action: &'static str, resource: impl Into<String>) -> Self {
-        let description = Description { action, resource: resource.into(), details: None };
-        Self { caller, description, outcome_is_known: false }
+    /// Fails if the log has no room for more changes of `caller`. The change must then not be made.
+    pub fn begin(caller: &'a Caller, action: &'static str, resource: impl Into<String>) -> Result<Self, RequestError> {
+        Self::described(caller, Description { action, resource: resource.into(), details: None })
+    }
+
+    fn described(caller: &'a Caller, description: Description) -> Result<Self, RequestError> {
+        AUDIT_BACKLOG.check(caller)?;
+        Ok(Self { caller, description, outcome_is_known: false })
     }
 
     /// Adds what becomes of the resource.
@@ -141,10 +149,13 @@ impl<'a> AdminChange<'a> {
         self
     }
 
-    /// Returns the change that a command makes. Returns `None` if the command is only validated.
-    pub(crate) fn by_command(caller: &'a Caller, command: &AdminCommand, image: &ClusterImage) -> Option<Self> {
-        let description = Description::of_command(command, image)?;
-        Some(Self { caller, description, outcome_is_known: false })
+    /// Begins the change that a command makes. Returns `None` if the command is only validated.
+    pub(crate) fn by_command(
+        caller: &'a Caller,
+        command: &AdminCommand,
+        image: &ClusterImage,
+    ) -> Result<Option<Self>, RequestError> {
+        Description::of_command(command, image).map(|description| Self::described(caller, description)).transpose()
     }
 
     /// Writes the line. Returns the result, for the client.
@@ -168,6 +179,8 @@ impl<'a> AdminChange<'a> {
         let reason = reason.map(shorten_item);
         let reason = reason.as_deref();
         for (resource, details) in lines(resource, details.as_deref()) {
+            let texts = [Some(principal), Some(resource), details, reason];
+            AUDIT_BACKLOG.charge(self.caller, texts.into_iter().flatten().map(str::len).sum());
             tracing::info!(
                 target: "audit",
                 principal, address, listener, resource, details, outcome, reason,
@@ -238,7 +251,7 @@ impl Description {
                 (if *drained { "drain broker" } else { "undrain broker" }, broker.to_string(), String::new())
             }
             AdminCommand::SetDataDirCordoned { broker, path, cordoned } => {
-                let action = if *cordoned { "cordon data dir" } else { "uncordon data dir" };
+                let action = if *cordoned { "cordon data directory" } else { "uncordon data directory" };
                 (action, format!("{path} on broker {broker}"), String::new())
             }
             AdminCommand::UnregisterBroker { broker } => ("unregister broker", broker.to_string(), String::new()),

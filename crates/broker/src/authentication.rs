@@ -142,7 +142,7 @@ impl Authentication {
         let Some(certificate) = peer.certificate() else { return Ok(Session::unlimited(Principal::anonymous())) };
         let subject = &certificate.subject;
         self.rules.apply(subject, certificate.common_name.as_deref()).map(Session::unlimited).ok_or_else(|| {
-            let message = format!("no rule in security.principal_rules makes a user of the certificate of {subject:?}");
+            let message = format!("no rule in security.principal_rules maps the certificate of {subject:?} to a user");
             self.failed_login("", peer.address, message)
         })
     }

@@ -128,13 +128,13 @@ impl BrokerConfig {
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let wrong = |message: &str| Err(StartError::Config(message.to_owned()));
         if self.settings.data_dirs.is_empty() {
-            return wrong("a broker needs at least one data dir");
+            return wrong("a broker needs at least one data directory");
         }
         let mut sorted = self.settings.data_dirs.clone();
         sorted.sort();
         sorted.dedup();
         if sorted.len() < self.settings.data_dirs.len() {
-            return wrong("the same data dir is named twice");
+            return wrong("the same data directory is named twice");
         }
         let mut names: Vec<_> = self.listeners.iter().map(|listener| listener.name.as_str()).collect();
         names.extend([DEFAULT_LISTENER, NODES_LISTENER]);

@@ -24,20 +24,20 @@ pub enum StartError {
 pub enum Fatal {
     #[error(transparent)]
     Cluster(#[from] LinkFatal),
-    #[error("all data dirs of this broker are offline; the last one to fail: {0}")]
+    #[error("all data directories of this broker are offline; the last one to fail: {0}")]
     Storage(String),
     #[error(
-        "the data dir {path} failed while the broker started: {why}. If its disk is full, free some space. \
+        "the data directory {path} failed while the broker started: {why}. If its disk is full, free some space. \
          Otherwise repair the disk, or remove it from data_dirs",
         path = path.display()
     )]
     DataDirAtStart { path: std::path::PathBuf, why: String },
-    #[error("the data dirs don't belong to this cluster: {0}")]
+    #[error("the data directories don't belong to this cluster: {0}")]
     ForeignCluster(String),
 }
 
 impl Fatal {
-    /// Returns whether a new process can continue with the same data dirs.
+    /// Returns whether a new process can continue with the same data directories.
     pub fn can_restart(&self) -> bool {
         matches!(self, Self::Cluster(LinkFatal::OtherMetadata(_)))
     }

@@ -68,7 +68,7 @@ pub struct JoinedBroker {
 }
 
 impl BrokerParts {
-    /// Checks the configuration, opens the data dirs, and recovers the logs.
+    /// Checks the configuration, opens the data directories, and recovers the logs.
     pub async fn open(
         config: BrokerConfig,
         env: &Env,

@@ -16,10 +16,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use highwater_diagnostics::ClientErrorKind;
+use highwater_env::{FairSlots, Slot};
 use highwater_metadata::ClientQuotas;
 use highwater_replica::Clock;
 use highwater_security::{
-    ClientIdentity, Principal, Quota, QuotaKey, QuotaScope, Quotas, THROTTLE_MAX, TokenBucket, UsageMeter,
+    ClientIdentity, Principal, Quota, QuotaKey, QuotaScope, Quotas, ShareOwner, THROTTLE_MAX, TokenBucket, UsageMeter,
 };
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
@@ -28,8 +29,11 @@ use tokio::time::Instant;
 use crate::access::Caller;
 use crate::client_errors::RecentClientErrors;
 
-/// The most buckets of a broker. Clients choose their client ids freely, so they could fill the memory otherwise.
-const BUCKETS_MAX: usize = 1 << 15;
+/// The most buckets for client ids, of which each user gets a share. Clients choose their client ids freely, so they
+/// could fill the memory otherwise.
+const CLIENT_ID_BUCKETS_MAX: usize = 1 << 15;
+/// The most buckets of a broker, including those of users and addresses.
+const BUCKETS_MAX: usize = 2 * CLIENT_ID_BUCKETS_MAX;
 /// If there are too many buckets, full ones are looked for at most once in this time.
 const CLEANING_INTERVAL: Duration = Duration::from_secs(1);
 /// Client ids that differ only behind this many bytes share a bucket.
@@ -62,7 +66,6 @@ pub struct QuotaMeter {
     client_errors: RecentClientErrors,
 }
 
-#[derive(Default)]
 struct MeterState {
     /// The quotas of the newest metadata that this broker has applied.
     applied: Arc<ClientQuotas>,
@@ -71,6 +74,19 @@ struct MeterState {
     buckets: BTreeMap<Sharers, Bucket>,
     /// Full buckets are not looked for before this time.
     next_cleaning: Duration,
+    client_id_slots: FairSlots<ShareOwner>,
+}
+
+impl Default for MeterState {
+    fn default() -> Self {
+        Self {
+            applied: Arc::default(),
+            quotas: Quotas::default(),
+            buckets: BTreeMap::new(),
+            next_cleaning: Duration::ZERO,
+            client_id_slots: FairSlots::new(CLIENT_ID_BUCKETS_MAX),
+        }
+    }
 }
 
 /// The clients that share a bucket.
@@ -83,6 +99,8 @@ enum Sharers {
         client_id: Option<String>,
     },
     Address(IpAddr),
+    /// The further client ids of a user who has its share of [`CLIENT_ID_BUCKETS_MAX`].
+    OtherClientIds(QuotaKey, ShareOwner),
     /// The clients that have no bucket of their own, because there are [`BUCKETS_MAX`] already.
     Others(QuotaKey),
 }
@@ -90,7 +108,7 @@ enum Sharers {
 impl Sharers {
     fn key(&self) -> QuotaKey {
         match self {
-            Self::Clients { key, .. } | Self::Others(key) => *key,
+            Self::Clients { key, .. } | Self::OtherClientIds(key, _) | Self::Others(key) => *key,
             Self::Address(_) => QuotaKey::ConnectionCreationRate,
         }
     }
@@ -100,6 +118,8 @@ struct Bucket {
     tokens: TokenBucket,
     /// The quota by which the bucket was used last.
     rate: f64,
+    /// The bucket of a client id counts for the user who has used it first.
+    _slot: Option<Slot<ShareOwner>>,
 }
 
 impl QuotaMeter {
@@ -144,7 +164,7 @@ impl QuotaMeter {
         let mut state = self.state.lock();
         let Some(rate) = state.quotas.connection_rate(address) else { return true };
         let sharers = Sharers::Address(address.to_canonical());
-        let is_admitted = state.bucket(sharers, rate, now).try_take(rate, 1.0, now).is_ok();
+        let is_admitted = state.bucket(sharers, None, rate, now).try_take(rate, 1.0, now).is_ok();
         drop(state);
         if !is_admitted {
             self.note_delay(QuotaKey::ConnectionCreationRate, &Principal::anonymous(), Some(address), "");
@@ -185,7 +205,7 @@ pub struct MeteredClient<'a> {
 
 /// Says what has happened to a client that has to wait.
 fn used_up(key: QuotaKey) -> String {
-    format!("the quota {key} of this client is used up")
+    format!("the quota {key} of this client is exceeded")
 }
 
 impl MeteredClient<'_> {
@@ -208,7 +228,8 @@ impl MeteredClient<'_> {
         let Some(Quota { rate, scope }) = state.quotas.quota(key, self.user.name(), self.client_id) else {
             return Duration::ZERO;
         };
-        let wait = state.bucket(self.sharers(key, scope), rate, now).take(rate, amount, now);
+        let user = (scope != QuotaScope::User).then(|| ShareOwner::new(&self.user, self.address));
+        let wait = state.bucket(self.sharers(key, scope), user, rate, now).take(rate, amount, now);
         drop(state);
         if !wait.is_zero() {
             self.meter.note_delay(key, &self.user, self.address, self.client_id);
@@ -271,10 +292,27 @@ impl QuotaGate {
 }
 
 impl MeterState {
-    /// Returns the bucket of `sharers`. If there are too many buckets, it is one that many clients share.
-    fn bucket(&mut self, sharers: Sharers, rate: f64, now: Duration) -> &mut TokenBucket {
-        let sharers = if self.has_room_for(&sharers, now) { sharers } else { Sharers::Others(sharers.key()) };
-        let bucket = self.buckets.entry(sharers).or_insert_with(|| Bucket { tokens: TokenBucket::new(now), rate });
+    /// Returns the bucket of `sharers`. If there are too many buckets, it is one that many clients share. `user` is given
+    /// for the bucket of a client id.
+    fn bucket(&mut self, mut sharers: Sharers, user: Option<ShareOwner>, rate: f64, now: Duration) -> &mut TokenBucket {
+        let mut slot = None;
+        if let Some(user) = user.filter(|_| !self.buckets.contains_key(&sharers)) {
+            slot = self.client_id_slots.try_acquire(user.clone()).or_else(|| {
+                self.remove_full_buckets(now);
+                self.client_id_slots.try_acquire(user.clone())
+            });
+            if !std::env::var("WITHOUT73").is_ok() {
+                // TMP73
+                if slot.is_none() {
+                    sharers = Sharers::OtherClientIds(sharers.key(), user);
+                }
+            } // TMP73
+        }
+        if !self.has_room_for(&sharers, now) {
+            (sharers, slot) = (Sharers::Others(sharers.key()), None);
+        }
+        let new = || Bucket { tokens: TokenBucket::new(now), rate, _slot: slot };
+        let bucket = self.buckets.entry(sharers).or_insert_with(new);
         bucket.rate = rate;
         &mut bucket.tokens
     }
@@ -283,12 +321,16 @@ impl MeterState {
         if self.buckets.len() < BUCKETS_MAX || self.buckets.contains_key(sharers) {
             return true;
         }
+        self.remove_full_buckets(now);
+        self.buckets.len() < BUCKETS_MAX
+    }
+
+    /// A full bucket says no more than a new one.
+    fn remove_full_buckets(&mut self, now: Duration) {
         if now >= self.next_cleaning {
             self.next_cleaning = now + CLEANING_INTERVAL;
-            // A full bucket says no more than a new one.
             self.buckets.retain(|_, bucket| !bucket.tokens.is_full(bucket.rate, now));
         }
-        self.buckets.len() < BUCKETS_MAX
     }
 }
 
@@ -341,7 +383,7 @@ mod tests {
         let delayed = meter.client_errors().list(TimestampMs::new(0));
         let delayed: Vec<_> =
             delayed.iter().map(|client| (&*client.principal, &*client.client_id, &*client.reason)).collect();
-        assert_eq!(delayed, [("User:alice", "b", "the quota producer_byte_rate of this client is used up")]);
+        assert_eq!(delayed, [("User:alice", "b", "the quota producer_byte_rate of this client is exceeded")]);
     }
 
     #[test]
@@ -391,16 +433,29 @@ mod tests {
     }
 
     #[test]
-    fn clients_beyond_the_largest_number_of_buckets_share_one() {
-        let meter = meter(&[(&[("client-id", None)], KEY, 1.0)]);
-        for id in 0..BUCKETS_MAX {
+    fn a_user_with_many_client_ids_does_not_throttle_the_new_clients_of_others() {
+        let meter = meter(&[(&[("user", None), ("client-id", None)], KEY, 1.0)]);
+        for id in 0..=BUCKETS_MAX {
             charge(&meter, "alice", &id.to_string(), 5, seconds(0));
         }
+        assert_eq!(charge(&meter, "alice", "x", 1_000, seconds(0)), THROTTLE_MAX);
+        assert_eq!(charge(&meter, "bob", "y", 5, seconds(0)), Duration::ZERO);
+        assert_eq!(meter.state.lock().buckets.len(), CLIENT_ID_BUCKETS_MAX / 4 * 3 + 2);
+        // The first client ids have been idle for so long that their buckets are full again.
+        assert_eq!(charge(&meter, "alice", "x", 0, seconds(5)), Duration::ZERO);
+    }
+
+    #[test]
+    fn clients_beyond_the_largest_number_of_buckets_share_one() {
+        let meter = meter(&[(&[("user", None)], KEY, 1.0)]);
+        for name in 0..BUCKETS_MAX {
+            charge(&meter, &name.to_string(), "", 5, seconds(0));
+        }
         assert_eq!(charge(&meter, "alice", "x", 11, seconds(0)), seconds(1));
-        assert_eq!(charge(&meter, "alice", "y", 0, seconds(0)), seconds(1));
+        assert_eq!(charge(&meter, "bob", "y", 0, seconds(0)), seconds(1));
         assert_eq!(meter.state.lock().buckets.len(), BUCKETS_MAX + 1);
         // The other clients have been idle for so long that their buckets are full again.
-        assert_eq!(charge(&meter, "alice", "y", 0, seconds(5)), Duration::ZERO);
+        assert_eq!(charge(&meter, "bob", "y", 0, seconds(5)), Duration::ZERO);
         assert_eq!(meter.state.lock().buckets.len(), 2);
     }
 

@@ -1,4 +1,4 @@
-//! Connects with TLS and a password. Run it with `--features tls`, beside the server of docs/guides/thin-clients.md.
+//! Connects with TLS and a password. Run it with `--features tls`, beside the server of docs/guides/grpc-clients.md.
 use highwater_client::{Client, ClientTls};
 
 #[tokio::main]

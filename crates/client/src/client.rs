@@ -396,8 +396,8 @@ impl ClientInner {
         let hidden = if self.connector.login.is_some() { ", or this user may not see it" } else { "" };
         let is_visible = |topic: &str| self.on_behalf_of.as_ref().is_none_or(|user| user.sees_topic(topic));
         match self.image().similar_topic(name, is_visible) {
-            Some(similar) => format!("there is no topic {name:?}{hidden}; did you mean {similar:?}?"),
-            None => format!("there is no topic {name:?}{hidden}; create it, or check the name"),
+            Some(similar) => format!("unknown topic {name:?}{hidden}; did you mean {similar:?}?"),
+            None => format!("unknown topic {name:?}{hidden}; create it, or check the name"),
         }
     }
 

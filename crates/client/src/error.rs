@@ -1,5 +1,5 @@
 //! The errors of this crate, one type for each kind of operation. Each error says whether a retry can help. An error of
-//! a write also says whether the write may have taken effect all the same.
+//! a write also says whether the write may have taken effect anyway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub enum ConnectError {
         reason: String,
     },
     /// There is no token to authenticate with.
-    #[error("can't get the token to log in with: {reason}")]
+    #[error("can't get the authentication token: {reason}")]
     NoToken {
         /// The error of the function that returns the token.
         reason: String,
@@ -74,8 +74,8 @@ pub struct InvalidSetting {
     pub allowed: &'static str,
 }
 
-/// Why a record was not acknowledged. Its [`outcome`](Self::outcome) says whether the record may be stored all the
-/// same.
+/// Why a record was not acknowledged. Its [`outcome`](Self::outcome) says whether the record may be stored
+/// anyway.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}{}", partition_name(topic, *partition), outcome_text(*outcome))]
 pub struct ProduceError {
@@ -271,8 +271,8 @@ pub enum ConsumeError {
     /// The tokio runtime in which the consumer was created has ended, and with it the background tasks that read.
     /// Create a new consumer.
     #[error(
-        "the tokio runtime in which this consumer was made has ended, and with it the tasks that read: make a new \
-         consumer"
+        "the tokio runtime in which this consumer was created has shut down, and its background tasks with it: create \
+         a new consumer"
     )]
     RuntimeEnded,
     /// The brokers did not respond in time. Repeating the call may help.

@@ -3,7 +3,7 @@
 //! **Invariants**
 //! - The number of connections is bounded, and so are the requests and the streams of updates. If there are too many,
 //!   viewers have to wait, and producers and consumers do not.
-//! - Requests keep no reference to a broker that shuts down, so that its successor can open the data dirs.
+//! - Requests keep no reference to a broker that shuts down, so that its successor can open the data directories.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -48,7 +48,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Controller;
 
 impl Controller {
-    /// Opens the store in the configured data dir. Blocks, and is meant for the start of a process.
+    /// Opens the store in the configured data directory. Blocks, and is meant for the start of a process.
     pub fn open_store(config: &ControllerConfig) -> Result<Arc<dyn MetaStore>, StartError> {
         SledStore::explain_panics();
         let directory = config.settings.data_dir.join("metadata");

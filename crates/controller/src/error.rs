@@ -22,13 +22,13 @@ pub enum StartError {
     #[error("the controller's data directory {path} {format}", path = path.display())]
     Format { path: PathBuf, format: UnsupportedFormat },
     #[error(
-        "the data dir belongs to cluster {found}, and the configuration asks for cluster {asked}: set the right \
-         one, or start with an empty data dir"
+        "the data directory belongs to cluster {found}, and the configuration asks for cluster {asked}: set the right \
+         one, or start with an empty data directory"
     )]
     WrongCluster { asked: String, found: String },
     #[error(
-        "the data dir belongs to controller {found}, and this is configured as controller {asked}: set \
-         controller.id to {found}, or start with an empty data dir"
+        "the data directory belongs to controller {found}, and this is configured as controller {asked}: set \
+         controller.id to {found}, or start with an empty data directory"
     )]
     WrongController { asked: ControllerId, found: ControllerId },
     #[error("Raft does not start: {0}")]

@@ -82,7 +82,7 @@ impl<F: Fn() -> String> Guide<F> {
                 let _ = timeout(FIRST_BYTES_TIMEOUT, reject_kafka(put_back(connection, first))).await;
             }
             ClientProtocol::Tls => {
-                self.warn(&connection, "a client speaks TLS to this controller's port, which has none")
+                self.warn(&connection, "a client speaks TLS to this controller's port, which does not use TLS")
             }
         }
         None

@@ -62,7 +62,8 @@ impl Membership {
         match members.get(&id) {
             Some((at, true)) if *at == node => {}
             Some((at, true)) => {
-                let message = format!("controller {id} votes already, at {}:{}; remove it first", at.host, at.port);
+                let message =
+                    format!("controller {id} is already a voter, at {}:{}; remove it first", at.host, at.port);
                 return Err(error(ErrorCode::Conflict, message));
             }
             learner => {
@@ -107,7 +108,7 @@ impl Membership {
                 if self.remove_from_metadata(controller).await? {
                     return Ok(());
                 }
-                Err(error(ErrorCode::UnknownController, format!("there is no controller {id}")))
+                Err(error(ErrorCode::UnknownController, format!("unknown controller {id}")))
             }
             Some((_, false)) => self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await,
             Some((_, true)) if members.values().filter(|(_, votes)| *votes).count() == 1 => {

@@ -32,7 +32,7 @@ pub(crate) enum Absence {
     /// The copy is not on the disks that the broker has now.
     Lost,
     /// The copy may lack records since a crash.
-    InDoubt,
+    PossiblyTruncated,
     /// The broker has restarted without a clean shutdown, and its log has not been compared with another one yet.
     Unverified,
     /// The metadata lists the broker as unfenced, but it does not respond.
@@ -79,7 +79,7 @@ impl Absence {
             Self::Corrupt => ("has corrupt records", "have corrupt records"),
             Self::Unusable => ("can't use its replica", "can't use their replicas"),
             Self::Lost => ("has lost its replica", "have lost their replicas"),
-            Self::InDoubt => ("may have lost records in a crash", "may have lost records in a crash"),
+            Self::PossiblyTruncated => ("may have lost records in a crash", "may have lost records in a crash"),
             Self::Unverified => ("waits to compare logs after a crash", "wait to compare logs after a crash"),
             Self::Unresponsive => ("does not respond", "do not respond"),
             Self::Throttled(_) => {
@@ -165,8 +165,8 @@ fn why_not_elected(partition: &PartitionOfTopic<'_>, broker: BrokerId) -> Absenc
     let condition = state.condition(broker);
     if condition.lost.is_some() {
         Absence::Lost
-    } else if condition.doubtful {
-        Absence::InDoubt
+    } else if condition.possibly_truncated {
+        Absence::PossiblyTruncated
     } else if state.last_known_elr.contains(&broker) && state.log_search.is_none() {
         Absence::Unverified
     } else {
@@ -232,7 +232,7 @@ impl Causes {
             Absence::FallingBehind => format!("Check the disk, the network and the load of {who}."),
             Absence::Unusable
             | Absence::Lost
-            | Absence::InDoubt
+            | Absence::PossiblyTruncated
             | Absence::Unverified
             | Absence::Leaderless
             | Absence::Unknown => {

@@ -76,7 +76,7 @@ pub fn allow_unclean_elections(topic: &TopicName) -> String {
     format!("highwater topic alter {topic} --config unclean.leader.election=balanced")
 }
 
-/// Lets a leader give up corrupt records without waiting for possible copies.
+/// Lets a leader discard corrupt records without waiting for possible copies.
 pub fn stop_waiting_for_copies(topic: &TopicName) -> String {
     format!("highwater topic alter {topic} --config unclean.leader.election=proactive")
 }

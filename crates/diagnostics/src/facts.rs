@@ -274,7 +274,7 @@ fn lag_fact(report: &ClusterReport, group: &GroupReport) -> String {
         0 if lag == 0 => return "It has read everything.".to_owned(),
         0 => String::new(),
         number if number == group.partitions.len() => return "Its lag is not known.".to_owned(),
-        number => format!(" This leaves out {}, in which the lag is not known.", count(number, "partition")),
+        number => format!(" This excludes {}, in which the lag is not known.", count(number, "partition")),
     };
     let waits_for_transaction = group.partitions.iter().any(|partition| partition.backlog.waits_for_transaction);
     let trend = match group.trend() {
@@ -311,7 +311,7 @@ fn broker_facts(report: &ClusterReport, id: BrokerId) -> Vec<String> {
     }
     match report.brokers.get(&id) {
         Some(response) => facts.extend(response_facts(response)),
-        None => facts.push("It does not respond, so nothing is known of its disks and its traffic.".to_owned()),
+        None => facts.push("It does not respond, so its disk usage and traffic are unknown.".to_owned()),
     }
     facts
 }

@@ -51,7 +51,7 @@ finding_kinds! {
          compare their logs after a crash.",
         "Start the brokers that the finding names.";
     REPLICAS_LOST = Outage, "replicas_lost",
-        "Partitions are offline. Each replica that is left may lack records.",
+        "Partitions are offline. Every remaining replica may be missing records.",
         "Mount the disk that is missing. If there is none, run an unclean election, which loses records.";
     WRITES_REJECTED = Outage, "writes_rejected",
         "Writes with `acks=all` are rejected, because a partition has fewer in-sync replicas than \
@@ -64,7 +64,7 @@ finding_kinds! {
         "Transactions can't begin or end. The topic that stores them can't be created or used.",
         "Start more brokers.";
     TRANSACTION_HANGS = Outage, "transaction_hangs",
-        "`read_committed` consumers get no new ones. A transaction has been open for longer than any \
+        "`read_committed` consumers are blocked. A transaction has been open for longer than any \
          producer may keep it open.",
         "Abort the transaction.";
     RECORDS_CORRUPT = Outage, "records_corrupt",
@@ -76,7 +76,7 @@ finding_kinds! {
     TIER_OBJECT_MISSING = Outage, "tier_object_missing",
         "Old records can't be read, because an object in the bucket is missing or corrupt. Consumers stop there.",
         "Start all brokers with replicas of the partition, and wait ten minutes: an in-sync replica that has the records \
-         takes over, and uploads them again. Otherwise bring the object back from the bucket's versioning. As a last \
+         takes over, and uploads them again. Otherwise restore the object from the bucket's versioning. As a last \
          resort, delete all records up to its end, with `highwater topic delete-records`.";
     TIER_BLOCKS_PARTITION = Outage, "tier_blocks_partition",
         "A partition is offline. After an unclean election or a restore, its leader has to read \
@@ -87,7 +87,7 @@ finding_kinds! {
         "Remove the cause that the error names. If the snapshot is gone, delete the topic, and restore it again.";
     NO_ACTIVE_CONTROLLER = Risk, "no_active_controller",
         "No controller is active, although enough of them respond. Until one is, no leader can be elected.",
-        "Wait some seconds. If that does not help, check the logs of the controllers.";
+        "Wait a few seconds. If that does not help, check the logs of the controllers.";
     CERTIFICATE_REJECTED = Risk, "certificate_rejected",
         "A node is cut off from the cluster, because other nodes no longer accept its certificate: it is revoked, or \
          its CA was removed.",
@@ -112,8 +112,8 @@ finding_kinds! {
         "A broker creates the logs of more than 100 new partitions. Until it is done, clients wait for these partitions.",
         "Wait. If it takes more than a minute, check the broker's disk.";
     BROKER_UNRESPONSIVE = Risk, "broker_unresponsive",
-        "The controllers count a broker as online, but it does not respond to some or all of the other brokers. Clients \
-         may not reach it either.",
+        "The controllers consider a broker online, but it does not respond to some or all of the other brokers. \
+         Clients may not reach it either.",
         "Check the broker's log, and the network between the brokers.";
     REPLICAS_BEHIND = Risk, "replicas_behind",
         "A broker is catching up. Meanwhile, its partitions are under-replicated.",
@@ -122,8 +122,8 @@ finding_kinds! {
         "A broker is online, and its replicas of some partitions are out of sync for an unknown reason.",
         "Check the broker's log.";
     SAFETY_CHECK_FAILED = Risk, "safety_check_failed",
-        "A replica is offline because a safety check has failed: its leader lacks committed records, or there is a \
-         bug. Its files may have the only copy of some records.",
+        "A replica is offline because a safety check has failed: its leader is missing committed records, or there is \
+         a bug. Its files may have the only copy of some records.",
         "Copy the replica's directory to a safe place, and check the leader's disk. If that disk is the bad one, or if \
          several replicas report this, let this replica lead: see \"A safety check has failed\" in the operations \
          guide. Otherwise stop the broker, move the directory out of the data directory, and start the broker, which \
@@ -143,7 +143,8 @@ finding_kinds! {
         "A disk will be full within an hour at the current rate, or within a day if it is nearly full already.",
         "Free some space, or lower the retention of the largest topics.";
     DISK_SLOW = Risk, "disk_slow",
-        "The fsync p50 of a disk is above 100 ms, and not for lack of CPU. Producers wait, whichever replica leads.",
+        "The fsync p50 of a disk is above 100 ms, and CPU starvation does not explain it. Producers wait, whichever \
+         replica leads.",
         "Check the disk and what else uses it. Stop the broker if the disk can't be repaired soon.";
     TIER_UNREACHABLE = Risk, "tier_unreachable",
         "Calls to the bucket fail. Uploads, retention and reads of old records wait, so tiered topics grow on the disks.",
@@ -162,8 +163,8 @@ finding_kinds! {
         "Brokers have different values of `tier.bucket`. A new leader does not find what the old one has uploaded.",
         "Give all brokers the same bucket and prefix, and copy the objects of the other buckets into it.";
     TIER_TAKEN_OVER = Risk, "tier_taken_over",
-        "Another cluster has taken objects of this one over after a restore. This one does not delete them.",
-        "If the other cluster has replaced this one, stop this one. If it is gone for good, delete its claims.";
+        "Another cluster has taken over objects of this cluster after a restore. This cluster does not delete them.",
+        "If the other cluster has replaced this one, stop this one. If it is permanently gone, delete its claims.";
     TIER_CLUSTER_CLONED = Risk, "tier_cluster_cloned",
         "The bucket has a catalog with this cluster's id that this cluster has not written. One of two clusters was started \
          from copies of the other's disks. This one deletes no objects.",
@@ -208,7 +209,7 @@ finding_kinds! {
          needed. Deleting the mirror ends this check, which is also right if the source now mirrors this cluster.";
     ACCESS_CONTROL_MISSING = Risk, "access_control_missing",
         "A broker has no super users, although other brokers have some or the cluster has ACLs. Without ACLs, every \
-         client may do everything through that broker.",
+         client has full access through that broker.",
         "Set `security.super_users` on that broker, and restart it.";
     ADDRESS_SHARED = Risk, "address_shared",
         "Several brokers advertise the same address. Clients reach only one of them there.",
@@ -241,7 +242,7 @@ finding_kinds! {
         "Start it again, or run `highwater group remove-member`.";
     MEMBER_STALLED = Risk, "member_stalled",
         "A consumer has stopped fetching or committing, or its requests are rejected, although records wait for it.",
-        "Follow the finding: it lists the causes that the facts leave open.";
+        "Follow the finding: it lists the possible causes.";
     PARTITIONS_UNASSIGNED = Risk, "partitions_unassigned",
         "A consumer group reads a topic, but no member has some of its partitions, and records wait there.",
         "Wait for the members to refresh their metadata. If that does not help, check the assignor.";
@@ -267,14 +268,14 @@ finding_kinds! {
         "Follow the finding: it names the first record of the key, or the delay.";
     QUEUE_FALLS_BEHIND = Risk, "queue_falls_behind",
         "The workers of a queue finish fewer records than producers write, or records wait and the queue has no workers. \
-         Delayed records do not count.",
+         Delayed records are ignored.",
         "Start more workers. Delete the queue if nobody needs it any more.";
     QUEUE_DELAY_TOO_LONG = Risk, "queue_delay_too_long",
         "A record of a queue is due after its retention ends, or in more than ten years. In an ordered queue, its key \
          waits too.",
         "Raise the retention, or release or reject the record. Write `highwater-deliver-at` in milliseconds.";
     QUEUE_RECORDS_DELETED = Risk, "queue_records_deleted",
-        "Records were deleted in the last 24 hours before a queue had finished them. Compacted topics do not count.",
+        "Records were deleted in the last 24 hours before a queue had finished them. Compacted topics are ignored.",
         "Write the records again, if their producers still have them. Keep records for longer.";
     LEARNER_UNREACHABLE = Risk, "learner_unreachable",
         "A learner (non-voting controller) does not respond. Nothing depends on it.",
@@ -284,20 +285,20 @@ finding_kinds! {
         "Stop it and remove it again, or undrain it to keep it.";
     BROKER_UNSTABLE = Notice, "broker_unstable",
         "A broker has crashed or missed its heartbeats at least 3 times in the last 10 minutes. Clean \
-         shutdowns do not count.",
+         shutdowns are ignored.",
         "Check its machine and its log at the times that `highwater events` lists.";
     UNCLEAN_ELECTION = Notice, "unclean_election",
-        "A replica that may have lacked records became the leader in the last 24 hours, or a broker keeps a log that \
-         it has set aside after such an election. Acknowledged records may be lost.",
-        "Check whether records are missing. Write those again, from their producers or from the log that was set \
-         aside.";
+        "A replica that may have been missing records became the leader in the last 24 hours, or a broker keeps a log \
+         that it has quarantined after such an election. Acknowledged records may be lost.",
+        "Check whether records are missing. Write those again, from their producers or from the log that was \
+         quarantined.";
     NO_SPARE_REPLICA = Notice, "no_spare_replica",
         "A topic has several replicas, and `min.insync.replicas` demands all of them. Writes with `acks=all` are rejected \
          whenever one of its brokers restarts. `highwater cluster health` prints a warning, and still exits with 0.",
         "Raise the replication factor, or lower `min.insync.replicas`.";
     BALANCER_PAUSED = Notice, "balancer_paused",
         "Automatic balancing is paused: moves were cancelled within the last hour, or a broker has not reported its disk \
-         usage. `controller.auto_balance=false` does not count.",
+         usage. This is not reported if `controller.auto_balance=false`.",
         "Wait, or balance the cluster manually.";
     MOVE_STUCK = Notice, "move_stuck",
         "A move of replicas needs a broker that is down, throttled or too slow, or the leader's log is corrupt. Clients \
@@ -315,10 +316,11 @@ finding_kinds! {
         "The produce latency p50 of a broker is above 100 ms and four times its usual value, or above a second.",
         "Follow the finding: it names a slow disk, a slow link between brokers, or a broker that waits for a CPU.";
     LIMIT_NEAR = Notice, "limit_near",
-        "A broker has 90 % of the connections, replicas or producer states that it may have.",
+        "A broker has 90 % of the connections, replicas or producer states that its limits allow.",
         "Raise the limit, or correct the client that uses it up.";
     PRODUCER_CHURN = Notice, "producer_churn",
-        "A client creates idempotent producers all the time, and does not keep them. They cost brokers memory.",
+        "A client keeps creating idempotent producers instead of reusing one. Each producer uses memory on the \
+         brokers.",
         "Reuse one producer in the application.";
     REQUEST_FLOOD = Notice, "request_flood",
         "A client sends more than 100 requests a second that move no records, such as Metadata, OffsetCommit or empty \
@@ -328,10 +330,10 @@ finding_kinds! {
         "A client has more than 200 connections, most of them idle, and keeps opening new ones.",
         "Let the application close its clients, or reuse one.";
     RECORDS_ARRIVE_EXPIRED = Notice, "records_arrive_expired",
-        "In the last 10 minutes, a producer has written records whose timestamps are older than `retention.ms`, and than \
-         an hour. Retention can delete them before anybody reads them.",
+        "In the last 10 minutes, a producer has written records whose timestamps are older than `retention.ms`, and \
+         more than an hour old. Retention can delete them before anybody reads them.",
         "Correct the producer's timestamps, or set `message.timestamp.type=LogAppendTime`.";
-    CLOCK_WRONG = Notice, "clock_wrong",
+    CLOCK_SKEW = Notice, "clock_skew",
         "The clock of a broker differs from the cluster's time by more than a minute. It decides whether tokens and \
          certificates are valid.",
         "Synchronize the clock of its machine.";
@@ -346,9 +348,9 @@ finding_kinds! {
          `tier.scrub_interval_ms`.";
     GROUPS_NOT_CHECKED = Notice, "groups_not_checked",
         "A broker has not described its consumer groups in time. Their problems are missing among the findings.",
-        "Ask again. If it persists, check the load of the broker.";
+        "Try again. If it persists, check the load of the broker.";
     GROUP_BEHIND = Notice, "group_behind",
-        "A consumer group is more than a minute behind producers that write, and catches up.",
+        "A consumer group is more than a minute behind its producers, and is catching up.",
         "Wait.";
     LAST_RECORD_UNCOMMITTED = Notice, "last_record_uncommitted",
         "A consumer group has had a lag of exactly 1 for a minute, although it has committed after that record was written.",
@@ -358,7 +360,7 @@ finding_kinds! {
         "Check the members' subscriptions, unless the change is intended.";
     GROUP_WITHOUT_MEMBERS = Notice, "group_without_members",
         "A consumer group has no members any more, and new records wait for it. A group that has run once for less than 5 \
-         minutes, and whose members have left cleanly, does not count.",
+         minutes, and whose members have left cleanly, is ignored.",
         "Start its members. Delete the group if nobody needs it any more.";
     QUEUE_LOCKS_EXPIRE = Notice, "queue_locks_expire",
         "The locks of at least 5 % of a queue's deliveries have expired in the last minutes. Workers crash or are too slow, \
@@ -389,7 +391,7 @@ finding_kinds! {
          here changed.",
         "Wait.";
     ACCESS_CONTROL_OFF = Notice, "access_control_off",
-        "The cluster has users, but no ACL and no super users. Every client that can connect may do everything.",
+        "The cluster has users, but no ACL and no super users. Every client that can connect has full access.",
         "Set `security.super_users` on all brokers, and create ACLs for the other users.";
     ACCESS_SETTINGS_DIFFER = Notice, "access_settings_differ",
         "Brokers differ in a setting that decides what clients may do. A client's permissions depend on the broker \

@@ -111,7 +111,7 @@ pub fn condense<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Find
     }
     for (number, last) in kinds.into_values().filter(|(number, _)| *number > SHOWN_MAX) {
         let others = count(number - SHOWN_MAX, "more finding");
-        kept[last].why.push_str(&format!(" This list leaves out {others} of this kind: ask about a topic or a group."));
+        kept[last].why.push_str(&format!(" This list omits {others} of this kind: ask about a topic or a group."));
     }
     kept
 }

@@ -1,6 +1,6 @@
-//! Sends thin clients away while the broker can't reach the rest of its cluster.
+//! Sends gRPC clients away while the broker can't reach the rest of its cluster.
 //!
-//! The gateway's own client retries for as long as the fault lasts. A thin client would see a silent stream, and could
+//! The gateway's own client retries for as long as the fault lasts. A gRPC client would see a silent stream, and could
 //! not tell it from an idle topic.
 
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use crate::error::status;
 
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Tells a gateway whether its broker can serve thin clients. Clones share the state.
+/// Tells a gateway whether its broker can serve gRPC clients. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Availability(watch::Sender<Option<Arc<str>>>);
 

@@ -10,7 +10,7 @@ use highwater_types::ErrorCode;
 use tonic::Extensions;
 
 use crate::GatewayLimits;
-use crate::thin_client::ThinClient;
+use crate::caller::Caller;
 
 /// The bytes for which a request takes one slot. A smaller request takes none.
 const SLOT_BYTES: usize = 64 << 10;
@@ -42,9 +42,9 @@ impl DecompressionBudget {
     }
 
     /// Lets `share` grow until it covers the last request. Fails if the client has its share of the budget.
-    pub fn cover(&self, share: &mut DecompressionShare, client: &ThinClient) -> Result<(), v1::Error> {
+    pub fn cover(&self, share: &mut DecompressionShare, client: &Caller) -> Result<(), v1::Error> {
         let needed = share.largest.0.load(Relaxed) / SLOT_BYTES;
-        let message = "this client has its share of the memory for decompressed requests; try again later";
+        let message = "this client has reached its share of the memory for decompressed requests; try again later";
         while share.slots.len() < needed {
             let slot = self.0.try_acquire(client.share_owner());
             share.slots.push(slot.ok_or_else(|| v1::Error::new(ErrorCode::Throttled, message))?);

@@ -1,4 +1,4 @@
-//! Converts errors of the client library into the errors that thin clients are given.
+//! Converts errors of the client library into the errors that gRPC clients are given.
 
 use highwater_client::{
     AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, ErrorCode, InvalidSetting, Outcome,
@@ -17,7 +17,7 @@ pub(crate) fn unexpected_credit() -> v1::Error {
 
 /// The error of a broker that is shutting down, and has done nothing for the request.
 pub(crate) fn ending() -> v1::Error {
-    v1::Error::new(ErrorCode::BrokerShuttingDown, "this broker shuts down; connect to another one")
+    v1::Error::new(ErrorCode::BrokerShuttingDown, "this broker is shutting down; connect to another one")
 }
 
 pub(crate) fn status(error: impl IntoError) -> Status {

@@ -1,4 +1,4 @@
-//! The service for thin clients, `highwater.v1.Records`. It takes and returns plain records through any broker. A
+//! The service for gRPC clients, `highwater.v1.Records`. It takes and returns plain records through any broker. A
 //! client in any language needs only the .proto files.
 //!
 //! The gateway is a client of the cluster that happens to run inside a broker. It finds leaders by metadata like any
@@ -8,6 +8,7 @@
 #![warn(missing_docs)]
 
 mod availability;
+mod caller;
 mod decompressed;
 mod delivery_ids;
 mod error;
@@ -20,7 +21,6 @@ mod service;
 mod stalls;
 mod state;
 mod subscribe;
-mod thin_client;
 mod trace_context;
 mod wire;
 mod work;
@@ -32,11 +32,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 pub use availability::Availability;
+pub use caller::{AutoCreate, ClientControl};
 pub use highwater_settings::GatewayLimits;
 use server::RecordsService;
 use service::Service;
 use state::GatewayState;
-pub use thin_client::{AutoCreate, ClientControl};
 
 /// The service's full name, as health checks and reflection use it.
 pub const SERVICE_NAME: &str = "highwater.v1.Records";
@@ -68,7 +68,7 @@ impl Gateway {
         Self { joins_traces, ..self }
     }
 
-    /// Returns the switch by which the broker sends thin clients away.
+    /// Returns the switch by which the broker sends gRPC clients away.
     pub fn availability(&self) -> Availability {
         self.state.availability.clone()
     }

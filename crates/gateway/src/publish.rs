@@ -7,9 +7,9 @@ use highwater_proto::v1;
 use highwater_security::ShareOwner;
 use prost::Message as _;
 
+use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
 use crate::state::{GatewayState, SharedProducer};
-use crate::thin_client::ThinClient;
 use crate::{publisher, wire};
 
 /// The records of a request that producers have accepted, in the request's order. The outcome of each may still be
@@ -29,25 +29,25 @@ const MESSAGES_BYTES_MAX: usize = 1 << 20;
 const RECORD_OVERHEAD_BYTES: usize = 36;
 
 /// Fails if the request has no records, or if the client may not write to its topic.
-pub(crate) fn check(thin_client: &ThinClient, request: &v1::PublishRequest) -> Result<(), v1::Error> {
+pub(crate) fn check(caller: &Caller, request: &v1::PublishRequest) -> Result<(), v1::Error> {
     if request.records.is_empty() {
         return Err(invalid("a publish request needs at least one record"));
     }
-    thin_client.check_topic(Operation::Write, &request.topic)
+    caller.check_topic(Operation::Write, &request.topic)
 }
 
 /// Hands the records of a request to the producer, in order. Waits while the user has its share of the buffer.
 /// `failed_before` is the lowest sequence number of the request's publisher that has failed on the same stream.
 pub(crate) async fn accept(
     state: &GatewayState,
-    thin_client: &ThinClient,
+    caller: &Caller,
     request: v1::PublishRequest,
     failed_before: Option<u64>,
 ) -> Result<Accepted, v1::Error> {
-    check(thin_client, &request)?;
-    thin_client.auto_create_topic(&request.topic).await;
+    check(caller, &request)?;
+    caller.auto_create_topic(&request.topic).await;
     if !request.publisher_id.is_empty() {
-        return Box::pin(publisher::publish(state, thin_client, &request, failed_before)).await.map(Accepted::Stored);
+        return Box::pin(publisher::publish(state, caller, &request, failed_before)).await.map(Accepted::Stored);
     }
     if request.sequence != 0 {
         return Err(invalid("a sequence needs a publisher_id; without one, a repeated request is stored again"));
@@ -56,7 +56,7 @@ pub(crate) async fn accept(
     state.find_topic(&request.topic).await?;
     let client = state.node_client().await?;
     let topic = TopicRef::from(request.topic.clone());
-    let share = buffer.share(thin_client.share_owner());
+    let share = buffer.share(caller.share_owner());
     let bytes = request.encoded_len() + request.records.len() * RECORD_OVERHEAD_BYTES;
     share.wait_for_room(bytes).await;
     let charge = share.charge(bytes);
@@ -99,14 +99,14 @@ impl Publishing {
     }
 
     /// Waits until the outcome of every record is known, and notes a failure for the client.
-    pub async fn respond(self, thin_client: &ThinClient) -> v1::PublishResponse {
+    pub async fn respond(self, caller: &Caller) -> v1::PublishResponse {
         let Self { correlation_id, topic, accepted } = self;
         let response = match accepted {
             Ok(accepted) => accepted.respond(correlation_id).await,
             Err(error) => v1::PublishResponse { correlation_id, error: Some(error), ..Default::default() },
         };
         if let Some(error) = &response.error {
-            thin_client.note_error(&topic, error);
+            caller.note_error(&topic, error);
         }
         response
     }

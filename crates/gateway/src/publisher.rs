@@ -39,10 +39,10 @@ use highwater_security::Relay;
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
 use tokio::time::Instant;
 
+use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
 use crate::publish::stored_at;
 use crate::state::{DELIVERY_TIMEOUT, GatewayState};
-use crate::thin_client::ThinClient;
 use crate::wire;
 use stored::{SequenceCheck, StoredRange, check_sequence, digest};
 
@@ -55,7 +55,7 @@ const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
 
-/// A publisher's [name](ThinClient::publisher_name), and a topic that it publishes to.
+/// A publisher's [name](Caller::publisher_name), and a topic that it publishes to.
 type PublisherKey = (String, String);
 
 /// The sessions of publishers on this broker.
@@ -103,7 +103,8 @@ impl Publishers {
             let idle = slots.of.iter().filter(|(_, slot)| Arc::strong_count(slot) == 1);
             let longest = idle.min_by_key(|(_, slot)| slot.last_use()).map(|(key, _)| key.clone());
             let Some(longest) = longest else {
-                let message = format!("{} publishers are at work here; try another broker, or later", self.max);
+                let message =
+                    format!("{} publishers are active on this broker; try another broker, or later", self.max);
                 return Err(v1::Error::new(ErrorCode::Throttled, message));
             };
             slots.of.remove(&longest);
@@ -131,12 +132,12 @@ pub(crate) struct StoredRequest {
 /// Stores the request's records, if they are not stored already.
 pub(crate) async fn publish(
     state: &GatewayState,
-    thin_client: &ThinClient,
+    caller: &Caller,
     request: &v1::PublishRequest,
     failed_before: Option<u64>,
 ) -> Result<StoredRequest, v1::Error> {
     check_request(request)?;
-    let key = (thin_client.publisher_name(&request.publisher_id), request.topic.clone());
+    let key = (caller.publisher_name(&request.publisher_id), request.topic.clone());
     let slot = state.publishers.slot(&key)?;
     let mut kept = slot.session.lock().await;
     // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
@@ -155,7 +156,7 @@ pub(crate) async fn publish(
     }
     // There is no session yet, or another broker has served this publisher in the meantime. A new session asks the
     // group what is stored.
-    let session = PublisherSession::open(state, thin_client, &key, topic_id).await?;
+    let session = PublisherSession::open(state, caller, &key, topic_id).await?;
     let (published, session) = session.publish(&key, request, failed_before).await;
     *kept = session;
     published.into_result()
@@ -164,16 +165,16 @@ pub(crate) async fn publish(
 /// Returns the last stored sequence number of a publisher, or 0. Fences its attempts at other brokers.
 pub(crate) async fn last_sequence(
     state: &GatewayState,
-    thin_client: &ThinClient,
+    caller: &Caller,
     publisher_id: &str,
     topic: &str,
 ) -> Result<u64, v1::Error> {
     check_id(publisher_id)?;
-    let key = (thin_client.publisher_name(publisher_id), topic.to_owned());
+    let key = (caller.publisher_name(publisher_id), topic.to_owned());
     let slot = state.publishers.slot(&key)?;
     let mut kept = slot.session.lock().await;
     *kept = None;
-    let session = PublisherSession::open(state, thin_client, &key, state.find_topic(topic).await?).await?;
+    let session = PublisherSession::open(state, caller, &key, state.find_topic(topic).await?).await?;
     Ok(kept.insert(session).stored.as_ref().map_or(0, |stored| stored.last))
 }
 
@@ -215,7 +216,7 @@ fn check_request(request: &v1::PublishRequest) -> Result<(), v1::Error> {
     check_id(&request.publisher_id)?;
     if request.sequence == 0 || i64::try_from(request.sequence).is_err() {
         return Err(invalid(format!(
-            "a publisher numbers its requests from 1 on; {} is no sequence",
+            "a publisher's sequence numbers start at 1; {} is not a valid sequence",
             request.sequence
         )));
     }
@@ -243,11 +244,11 @@ impl From<TransactionError> for StoreFailure {
 impl PublisherSession {
     async fn open(
         state: &GatewayState,
-        thin_client: &ThinClient,
+        caller: &Caller,
         (publisher, topic): &PublisherKey,
         topic_id: TopicId,
     ) -> Result<Self, v1::Error> {
-        let client = thin_client.cluster_client(state.node_client().await?, Relay::Publisher);
+        let client = caller.cluster_client(state.node_client().await?, Relay::Publisher);
         let buffer_bytes = state.limits.publish_bytes_max;
         let config = TransactionalConfig::new(transactional_id(publisher, topic))
             .timeout(TRANSACTION_TIMEOUT)

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::availability::ResponseStream;
+use crate::caller::Caller;
 use crate::decompressed::DecompressionShare;
 use crate::error::{ending, invalid, status};
 use crate::publish::{self, Accepted, Publishing};
@@ -24,7 +25,6 @@ use crate::read::Reading;
 use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
 use crate::subscribe;
-use crate::thin_client::ThinClient;
 use crate::{trace_context, work};
 
 /// The request that joins a group may take this long to arrive.
@@ -42,26 +42,26 @@ impl Service {
 
     /// Returns the share of the memory for readers that the sender of `call` has.
     pub fn read_memory<T>(&self, call: &Request<T>) -> ByteShare<ShareOwner> {
-        self.state.read_memory.share(self.state.thin_client(call).share_owner())
+        self.state.read_memory.share(self.state.caller(call).share_owner())
     }
 }
 
 #[tonic::async_trait]
 impl Records for Service {
     async fn publish(&self, request: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
-        let thin_client = self.state.thin_client(&request);
+        let caller = self.state.caller(&request);
         let (metadata, extensions, mut request) = request.into_parts();
-        publish::check(&thin_client, &request).map_err(status)?;
-        let _slot = self.state.admit_call(&thin_client).map_err(status)?;
+        publish::check(&caller, &request).map_err(status)?;
+        let _slot = self.state.admit_call(&caller).map_err(status)?;
         let mut share = DecompressionShare::of(&extensions);
-        self.state.decompressed.cover(&mut share, &thin_client).map_err(status)?;
-        thin_client.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
+        self.state.decompressed.cover(&mut share, &caller).map_err(status)?;
+        caller.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
         }
         let publish = pin!(async {
-            let accept = |request| publish::accept(&self.state, &thin_client, request, None);
-            Publishing::begin(request, accept).await.respond(&thin_client).await
+            let accept = |request| publish::accept(&self.state, &caller, request, None);
+            Publishing::begin(request, accept).await.respond(&caller).await
         });
         let response = self.state.availability.guard(publish).await?;
         match response.error {
@@ -78,14 +78,14 @@ impl Records for Service {
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
         self.state.check_serving().map_err(status)?;
         let (responses, out) = responses();
-        let thin_client = self.state.thin_client(&request);
-        if thin_client.may_write_any_topic() {
-            responses.hold(self.state.admit_stream(&thin_client).map_err(status)?);
+        let caller = self.state.caller(&request);
+        if caller.may_write_any_topic() {
+            responses.hold(self.state.admit_stream(&caller).map_err(status)?);
         }
         let (accepted, to_settle) = mpsc::channel(self.state.limits.stream_requests_max);
         let state = Arc::clone(&self.state);
-        tokio::spawn(accept_requests(state, thin_client.clone(), request, accepted, responses.clone()));
-        tokio::spawn(serve_requests(thin_client, to_settle, responses));
+        tokio::spawn(accept_requests(state, caller.clone(), request, accepted, responses.clone()));
+        tokio::spawn(serve_requests(caller, to_settle, responses));
         Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 
@@ -93,30 +93,30 @@ impl Records for Service {
         &self,
         request: Request<v1::GetPublisherRequest>,
     ) -> Result<Response<v1::GetPublisherResponse>, Status> {
-        let thin_client = self.state.thin_client(&request);
+        let caller = self.state.caller(&request);
         let v1::GetPublisherRequest { topic, publisher_id } = request.get_ref();
-        thin_client.check_topic(Operation::Write, topic).map_err(status)?;
-        let _slot = self.state.admit_call(&thin_client).map_err(status)?;
-        thin_client.auto_create_topic(topic).await;
-        let found = Box::pin(publisher::last_sequence(&self.state, &thin_client, publisher_id, topic));
+        caller.check_topic(Operation::Write, topic).map_err(status)?;
+        let _slot = self.state.admit_call(&caller).map_err(status)?;
+        caller.auto_create_topic(topic).await;
+        let found = Box::pin(publisher::last_sequence(&self.state, &caller, publisher_id, topic));
         let found = self.state.availability.guard(found).await?;
-        let last_sequence = found.inspect_err(|error| thin_client.note_error(topic, error)).map_err(status)?;
+        let last_sequence = found.inspect_err(|error| caller.note_error(topic, error)).map_err(status)?;
         Ok(Response::new(v1::GetPublisherResponse { last_sequence }))
     }
 
     type ReadStream = ResponseStream<v1::ReadResponse>;
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        let thin_client = self.state.thin_client(&request);
-        thin_client.check_topic(Operation::Read, &request.get_ref().topic).map_err(status)?;
+        let caller = self.state.caller(&request);
+        caller.check_topic(Operation::Read, &request.get_ref().topic).map_err(status)?;
         let (responses, out) = responses();
-        responses.hold(self.state.admit_stream(&thin_client).map_err(status)?);
-        let client = self.state.client_for(&thin_client).await.map_err(status)?;
+        responses.hold(self.state.admit_stream(&caller).map_err(status)?);
+        let client = self.state.client_for(&caller).await.map_err(status)?;
         let topic = request.get_ref().topic.clone();
-        thin_client.auto_create_topic(&topic).await;
-        let reading = pin!(Reading::open(&client, thin_client.clone(), request.into_inner(), &self.state.limits));
+        caller.auto_create_topic(&topic).await;
+        let reading = pin!(Reading::open(&client, caller.clone(), request.into_inner(), &self.state.limits));
         let reading = self.state.availability.guard(reading).await?;
-        let reading = reading.inspect_err(|error| thin_client.note_error(&topic, error)).map_err(status)?;
+        let reading = reading.inspect_err(|error| caller.note_error(&topic, error)).map_err(status)?;
         let state = Arc::clone(&self.state);
         tokio::spawn(async move {
             let ended = tokio::select! {
@@ -139,8 +139,8 @@ impl Records for Service {
         self.state.check_serving().map_err(status)?;
         let (responses, out) = responses();
         let state = Arc::clone(&self.state);
-        let thin_client = state.thin_client(&request);
-        tokio::spawn(Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), responses)));
+        let caller = state.caller(&request);
+        tokio::spawn(Box::pin(subscribe::subscribe(state, caller, request.into_inner(), responses)));
         Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 
@@ -149,8 +149,8 @@ impl Records for Service {
     async fn work(&self, request: Request<Streaming<v1::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
         self.state.check_serving().map_err(status)?;
         let (responses, out) = responses();
-        let thin_client = self.state.thin_client(&request);
-        tokio::spawn(Box::pin(work::work(Arc::clone(&self.state), thin_client, request.into_inner(), responses)));
+        let caller = self.state.caller(&request);
+        tokio::spawn(Box::pin(work::work(Arc::clone(&self.state), caller, request.into_inner(), responses)));
         Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 }
@@ -173,7 +173,7 @@ enum PublishStep {
 /// if that does not arrive in time.
 async fn accept_requests(
     state: Arc<GatewayState>,
-    thin_client: ThinClient,
+    caller: Caller,
     call: Request<Streaming<v1::PublishRequest>>,
     taken: mpsc::Sender<PublishStep>,
     responses: Responses<v1::PublishResponse>,
@@ -193,17 +193,17 @@ async fn accept_requests(
             }
             () = taken.closed() => return,
             () = async { sleep_until(deadline).await }, if !responses.has_slot() => {
-                let principal = &thin_client.identity().principal;
+                let principal = &caller.identity().principal;
                 let message = format!("{principal} may write to no topic, and sent no authorized request within {timeout:?}");
-                state.log_rejection(&thin_client, &message);
+                state.log_rejection(&caller, &message);
                 Err(status(v1::Error::new(ErrorCode::TopicNotAuthorized, message)))
             }
-            request = next_request(&state, &thin_client, &mut share, &mut requests) => request,
+            request = next_request(&state, &caller, &mut share, &mut requests) => request,
         };
         let step = match request {
             Ok(Some(request)) => {
                 let accept =
-                    |request, failed_before| accept_with_slot(&state, &thin_client, &responses, request, failed_before);
+                    |request, failed_before| accept_with_slot(&state, &caller, &responses, request, failed_before);
                 tokio::select! {
                     biased;
                     publishing = Publishing::begin(request, |request| failed.track(request, accept)) => {
@@ -226,42 +226,42 @@ async fn accept_requests(
 /// Accepts a request of a stream. First takes a slot for the stream, if it has none and the request is authorized.
 async fn accept_with_slot(
     state: &GatewayState,
-    thin_client: &ThinClient,
+    caller: &Caller,
     responses: &Responses<v1::PublishResponse>,
     request: v1::PublishRequest,
     failed_before: Option<u64>,
 ) -> Result<Accepted, v1::Error> {
     if !responses.has_slot() {
-        publish::check(thin_client, &request)?;
-        responses.hold(state.admit_stream(thin_client)?);
+        publish::check(caller, &request)?;
+        responses.hold(state.admit_stream(caller)?);
     }
-    publish::accept(state, thin_client, request, failed_before).await
+    publish::accept(state, caller, request, failed_before).await
 }
 
 /// Returns the next request, once the client's quota allows it. Until then, HTTP/2's flow control stops the client.
 async fn next_request(
     state: &GatewayState,
-    thin_client: &ThinClient,
+    caller: &Caller,
     share: &mut DecompressionShare,
     requests: &mut Streaming<v1::PublishRequest>,
 ) -> Result<Option<v1::PublishRequest>, Status> {
     let request = requests.message().await?;
     if let Some(request) = &request {
-        state.decompressed.cover(share, thin_client).map_err(status)?;
-        thin_client.wait_and_charge(QuotaKey::ProducerByteRate, request).await;
+        state.decompressed.cover(share, caller).map_err(status)?;
+        caller.wait_and_charge(QuotaKey::ProducerByteRate, request).await;
     }
     Ok(request)
 }
 
 /// Responds to requests in their order.
 async fn serve_requests(
-    thin_client: ThinClient,
+    caller: Caller,
     mut taken: mpsc::Receiver<PublishStep>,
     responses: Responses<v1::PublishResponse>,
 ) {
     while let Some(step) = taken.recv().await {
         let response = match step {
-            PublishStep::Taken(publishing) => publishing.respond(&thin_client).await,
+            PublishStep::Taken(publishing) => publishing.respond(&caller).await,
             PublishStep::End(ended) => return responses.end_with(ended),
         };
         if responses.send(response).await.is_err() {

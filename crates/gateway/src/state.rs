@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Request;
 
+use crate::caller::{Caller, ClientControl};
 use crate::decompressed::DecompressionBudget;
 use crate::error::{IntoError as _, ending};
 use crate::publisher::Publishers;
-use crate::thin_client::{ClientControl, ThinClient};
 use crate::{Availability, GatewayLimits};
 
 /// The gateway's client may take this long to connect to the broker that it runs in.
@@ -30,7 +30,7 @@ const MISSING_TOPIC_WAIT: Duration = Duration::from_millis(20);
 const MISSING_FOR: Duration = Duration::from_secs(10);
 /// The number of missing topics that are remembered. It is bounded because clients choose the names.
 const MISSING_MAX: usize = 1000;
-/// A record of a thin client may wait this long to be stored. After this time the client is told that the outcome is
+/// A record of a gRPC client may wait this long to be stored. After this time the client is told that the outcome is
 /// unknown.
 pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -96,14 +96,14 @@ impl GatewayState {
     }
 
     /// Returns the sender of a call.
-    pub fn thin_client<T>(&self, request: &Request<T>) -> ThinClient {
-        ThinClient::new(request.extensions(), self.control.clone())
+    pub fn caller<T>(&self, request: &Request<T>) -> Caller {
+        Caller::new(request.extensions(), self.control.clone())
     }
 
-    /// Returns a client of the cluster that has the permissions of `thin_client`, and its share of the memory.
-    pub async fn client_for(&self, thin_client: &ThinClient) -> Result<Client, v1::Error> {
-        let client = thin_client.cluster_client(self.node_client().await?, Relay::Gateway);
-        Ok(client.reading_within(self.read_memory.share(thin_client.share_owner())))
+    /// Returns a client of the cluster that has the permissions of `caller`, and its share of the memory.
+    pub async fn client_for(&self, caller: &Caller) -> Result<Client, v1::Error> {
+        let client = caller.cluster_client(self.node_client().await?, Relay::Gateway);
+        Ok(client.reading_within(self.read_memory.share(caller.share_owner())))
     }
 
     /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries again.
@@ -123,10 +123,7 @@ impl GatewayState {
             return Ok(topic.id);
         }
         self.missing().note(name, Instant::now());
-        Err(v1::Error::new(
-            ErrorCode::UnknownTopic,
-            format!("there is no topic {name:?}; create it, or check the name"),
-        ))
+        Err(v1::Error::new(ErrorCode::UnknownTopic, format!("unknown topic {name:?}; create it, or check the name")))
     }
 
     fn missing(&self) -> MutexGuard<'_, MissingTopics> {
@@ -152,20 +149,20 @@ impl GatewayState {
 
     /// Admits a unary call, which counts until the result is dropped. Fails if there are too many, in all or of this
     /// client, or if the broker shuts down.
-    pub fn admit_call(&self, client: &ThinClient) -> Result<CallSlot, v1::Error> {
+    pub fn admit_call(&self, client: &Caller) -> Result<CallSlot, v1::Error> {
         self.admit(&self.calls, client, "calls", self.limits.calls_max)
     }
 
     /// Admits a stream, which counts until the result is dropped. Fails as [`Self::admit_call`] does.
-    pub fn admit_stream(&self, client: &ThinClient) -> Result<CallSlot, v1::Error> {
+    pub fn admit_stream(&self, client: &Caller) -> Result<CallSlot, v1::Error> {
         self.admit(&self.streams, client, "streams", self.limits.streams_max)
     }
 
     /// Logs why a call or a stream was rejected, at a limited rate.
-    pub fn log_rejection(&self, client: &ThinClient, why: &str) {
+    pub fn log_rejection(&self, client: &Caller, why: &str) {
         if let Some(held_back) = self.rejections.admit() {
             let ClientIdentity { principal, address } = client.identity();
-            tracing::warn!(?principal, ?address, why, held_back, "rejected a call of a thin client");
+            tracing::warn!(?principal, ?address, why, held_back, "rejected a call of a gRPC client");
         }
     }
 
@@ -177,13 +174,16 @@ impl GatewayState {
     fn admit(
         &self,
         slots: &FairSlots<ShareOwner>,
-        client: &ThinClient,
+        client: &Caller,
         what: &str,
         max: usize,
     ) -> Result<CallSlot, v1::Error> {
         self.check_serving()?;
         slots.try_acquire(client.share_owner()).ok_or_else(|| {
-            let why = format!("this client has its share of the {max} {what} that thin clients can have open here");
+            let why = format!(
+                "this client has reached its share of the {max} {what} that gRPC clients can have open \
+                here"
+            );
             self.log_rejection(client, &why);
             v1::Error::new(ErrorCode::Throttled, format!("{why}; try another broker, or later"))
         })
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn a_stream_beyond_the_limit_is_rejected_until_another_one_ends() {
         let state = state(&CancellationToken::new());
-        let client = state.thin_client(&Request::new(()));
+        let client = state.caller(&Request::new(()));
         let held = state.admit_stream(&client).unwrap();
         assert_eq!(
             state.admit_stream(&client).map(drop).map_err(|error| error.error_code()),
@@ -259,7 +259,7 @@ mod tests {
     fn a_broker_that_shuts_down_rejects_calls_with_a_retriable_error() {
         let ending = CancellationToken::new();
         let state = state(&ending);
-        let client = state.thin_client(&Request::new(()));
+        let client = state.caller(&Request::new(()));
         ending.cancel();
         let error = state.admit_call(&client).map(drop).unwrap_err();
         assert_eq!(error.error_code(), ErrorCode::BrokerShuttingDown);

@@ -40,8 +40,8 @@ impl AdminService {
         })
     }
 
-    /// Checks the health of the cluster. The response has the paths of data dirs, so the caller needs permission to
-    /// describe the cluster.
+    /// Checks the health of the cluster. The response has the paths of data directories, so the caller needs permission
+    /// to describe the cluster.
     pub(super) async fn check(&self, caller: &Caller) -> Result<CheckClusterResponse, RequestError> {
         let (cluster, report) = tokio::join!(self.describe(caller), self.insight.report(caller));
         let report = report?;

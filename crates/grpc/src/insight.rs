@@ -144,7 +144,7 @@ fn find_subject(report: &ClusterReport, asked: Option<Asked>) -> Result<Subject,
 fn find_broker(report: &ClusterReport, id: u32) -> Result<&BrokerState, RequestError> {
     report.image.broker(BrokerId::new(id)).ok_or_else(|| {
         let known = report.image.brokers.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let message = format!("there is no broker {id}; the cluster has the brokers {known}");
+        let message = format!("unknown broker {id}; the cluster has the brokers {known}");
         RequestError::new(ErrorCode::UnknownBroker, message)
     })
 }
@@ -157,8 +157,8 @@ fn group_ids(report: &ClusterReport) -> impl Iterator<Item = &GroupId> {
 /// Says that something does not exist. Suggests the most similar of the `known` names.
 fn missing<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> String {
     match find_similar(name, known) {
-        Some(similar) => format!("there is no {what} {name:?}; did you mean {similar:?}?"),
-        None => format!("there is no {what} {name:?}"),
+        Some(similar) => format!("unknown {what} {name:?}; did you mean {similar:?}?"),
+        None => format!("unknown {what} {name:?}"),
     }
 }
 

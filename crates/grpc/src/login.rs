@@ -136,7 +136,7 @@ impl SessionEnd {
 
 /// Returns the error of a call whose session has ended. It is retriable, because the client may have a new credential.
 fn session_ended() -> Status {
-    let message = "the client's login has ended: call again, with a new token if the old one has expired";
+    let message = "the client's session has expired: call again, with a new token if the old one has expired";
     status_from_error(RequestError::new(ErrorCode::Unavailable, message))
 }
 

@@ -65,7 +65,7 @@ impl Metadata for MetadataService {
         let view = ClientView::from_request(request, self, |request| request.topics)?;
         let first = self.link.reached(MetadataVersion::new(1));
         if tokio::time::timeout(FIRST_IMAGE_TIMEOUT, first).await.is_err() {
-            let message = "this broker has not heard from a controller yet; ask another one, or try again";
+            let message = "this broker has not heard from a controller yet; try another one, or try again";
             return Err(status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message)));
         }
         view.check_access().map_err(status_from_error)?;

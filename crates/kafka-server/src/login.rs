@@ -235,7 +235,7 @@ impl Login {
                 Ok(response.into_bytes())
             }
             State::Idle | State::Failed => {
-                let message = "SaslHandshake has to come first, and this listener has to have logins";
+                let message = "SaslHandshake must come first, and requires a listener that uses SASL";
                 Err(RequestError::new(ErrorCode::InvalidRequest, message))
             }
         }

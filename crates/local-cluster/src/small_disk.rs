@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use crate::platform;
 
-/// The file that takes up space. It is beside the broker's data dir and not in it, because the broker would not
+/// The file that takes up space. It is beside the broker's data directory and not in it, because the broker would not
 /// expect it there.
 const FILLER_FILE: &str = "filler";
 

@@ -180,7 +180,7 @@ impl PartitionState {
 
     /// Returns whether nothing is known against a replica's log.
     pub fn seems_intact(&self, broker: BrokerId) -> bool {
-        self.has_current_history(broker) && !self.condition(broker).doubtful && !self.is_unusable(broker)
+        self.has_current_history(broker) && !self.condition(broker).possibly_truncated && !self.is_unusable(broker)
     }
 
     /// Returns false if the replica's log may be from before an unclean election, which reuses offsets.
@@ -207,7 +207,8 @@ impl PartitionState {
         (own.log_start_offset < start && start <= own.log_end_offset).then_some(start)
     }
 
-    /// Stores a report. Each unverified log that ends before the high watermark of another one is doubtful from now on.
+    /// Stores a report. Each unverified log that ends before the high watermark of another one is possibly truncated
+    /// from now on.
     pub(crate) fn add_log_end(&mut self, end: ReplicaLogEnd) {
         self.log_ends.retain(|known| known.broker != end.broker);
         self.log_ends.push(end);
@@ -216,7 +217,7 @@ impl PartitionState {
             // The log on an empty mount point says nothing about the one that may return.
             let is_unverified = self.last_known_elr.contains(&end.broker) && self.lost_storage(end.broker).is_none();
             if end.log_end_offset < committed && is_unverified {
-                self.update_condition(end.broker, |condition| condition.doubtful = true);
+                self.update_condition(end.broker, |condition| condition.possibly_truncated = true);
             }
         }
     }

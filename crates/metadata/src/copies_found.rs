@@ -3,16 +3,16 @@
 //! The controllers count a replica as a full copy by what they know of its broker. Only the broker sees what its disks
 //! have now. They may be new, or an older backup of themselves, or not mounted, or somebody removed a partition's
 //! files. **If data is missing, that proves nothing by itself**: neither that the partition is new, nor that its data
-//! is gone for good (T52).
+//! is permanently gone (T52).
 //!
 //! A *run* of a broker is the life of one process. Its broker epoch is the number of the run. A run counts as
 //! *unfenced* if the broker was unfenced in it.
 //!
-//! A data dir has an id (KIP-858), which says *which* one it is, and notes its last run, which says *how new* it is.
-//! The controllers know the ids and the number of the broker's last unfenced run. The id alone vouches for no copy,
+//! A data directory has an id (KIP-858), which says *which* one it is, and notes its last run, which says *how new* it
+//! is. The controllers know the ids and the number of the broker's last unfenced run. The id alone vouches for no copy,
 //! because a backup has it too.
 //!
-//! **Example** of one partition on broker 1, which was last unfenced in run 5, with data dir A:
+//! **Example** of one partition on broker 1, which was last unfenced in run 5, with data directory A:
 //! 1. When run 6 starts, A is not mounted. There is an empty directory instead, which gets the id B. The copy is
 //!    [`LogPresence::Missing`], and the controllers note that it was last in use in run 5. Broker 1 does not lead, and
 //!    fetches the partition again.
@@ -20,8 +20,8 @@
 //!    [`LogPresence::Returned`], with everything that it had.
 //! 3. For run 8 somebody puts a backup from run 3 in its place. It has the id A, but says "run 3", and the broker was
 //!    last unfenced in run 7. So the copy is missing again.
-//! 4. Before run 9 somebody removes the partition's directory. A is there, and says "run 8". No other data dir can
-//!    have the copy, so it is [`LogPresence::Gone`].
+//! 4. Before run 9 somebody removes the partition's directory. A is there, and says "run 8". No other data directory
+//!    can have the copy, so it is [`LogPresence::Gone`].
 //!
 //! A run may end before the controllers have heard its report. So every later start must come to the same verdict,
 //! although that run has created an empty log in the place of the lost one.
@@ -36,22 +36,23 @@ use crate::image::BrokerState;
 use crate::partition_state::PartitionState;
 use crate::replica_condition::{LogPresence, LossKind, LostStorage};
 
-/// The data dirs of one run of a broker: the id of each, and its path in that run. The path is only for messages.
+/// The data directories of one run of a broker: the id of each, and its path in that run. The path is only for
+/// messages.
 pub type DataDirPaths = BTreeMap<DataDirId, String>;
 
-/// A data dir, as a starting broker finds it.
+/// A data directory, as a starting broker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataDirFound {
-    /// No other data dir of the broker has this id.
+    /// No other data directory of the broker has this id.
     pub id: DataDirId,
-    /// The last run in which the data dir was in use, up to [`DataDirsFound::served_max`]. [`BrokerEpoch::NONE`] for a
-    /// new data dir.
+    /// The last run in which the data directory was in use, up to [`DataDirsFound::served_max`]. [`BrokerEpoch::NONE`]
+    /// for a new data directory.
     pub last_run: BrokerEpoch,
 }
 
 impl BrokerState {
-    /// Returns the id and the former path of each data dir of the last unfenced run that `found` lacks, or has only an
-    /// older copy of. An empty result proves nothing, because the metadata may not know these data dirs.
+    /// Returns the id and the former path of each data directory of the last unfenced run that `found` lacks, or has
+    /// only an older copy of. An empty result proves nothing, because the metadata may not know these data directories.
     pub fn missing_data_dirs(&self, found: &[DataDirFound]) -> Vec<(DataDirId, &str)> {
         let is_there = |id: DataDirId| found.iter().any(|dir| dir.id == id && dir.last_run >= self.served_epoch);
         self.served_data_dirs.iter().filter(|(id, _)| !is_there(**id)).map(|(id, path)| (*id, path.as_str())).collect()
@@ -64,7 +65,7 @@ pub enum CopyFound {
     /// The partition has no directory, or an empty one.
     Nothing,
     Log {
-        /// The last run of the broker in which this data dir was in use.
+        /// The last run of the broker in which this data directory was in use.
         data_dir_served: BrokerEpoch,
         /// The run in which the log was created. `None` if that is not known, and [`BrokerEpoch::NONE`] if the log was
         /// created before the broker had a broker epoch.
@@ -72,26 +73,27 @@ pub enum CopyFound {
     },
 }
 
-/// The data dirs of a broker, as it finds them when it starts.
+/// The data directories of a broker, as it finds them when it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataDirsFound {
     /// The last run in which the broker was unfenced, as the controllers know it.
     pub broker_served: BrokerEpoch,
     /// The last run in which the broker may have been unfenced: see [`last_possibly_served`].
     pub served_max: BrokerEpoch,
-    /// Every data dir of the broker's last unfenced run is known to be there, as that run has left it.
+    /// Every data directory of the broker's last unfenced run is known to be there, as that run has left it.
     pub are_complete: bool,
 }
 
 impl DataDirsFound {
-    /// Compares the data dirs in `found` with what the metadata knows of `broker`, whose new process has registered.
+    /// Compares the data directories in `found` with what the metadata knows of `broker`, whose new process has
+    /// registered.
     pub fn new(broker: &BrokerState, found: &[DataDirFound]) -> Self {
         let broker_served = broker.served_epoch;
         let are_complete = if broker_served == BrokerEpoch::NONE {
-            // The controllers count on no data dir.
+            // The controllers count on no data directory.
             true
         } else if found.iter().any(|dir| dir.last_run > broker_served) {
-            // Restored metadata has forgotten the last run, and which data dirs it had.
+            // Restored metadata has forgotten the last run, and which data directories it had.
             false
         } else {
             !broker.served_data_dirs.is_empty() && broker.missing_data_dirs(found).is_empty()
@@ -130,7 +132,7 @@ impl DataDirsFound {
                 let returns = (served_epoch..=served_max).contains(&data_dir_served);
                 if returns && is_original { LogPresence::Returned } else { LogPresence::AsKnown }
             }
-            // The data dir that had the copy is back, and the copy is not on it.
+            // The data directory that had the copy is back, and the copy is not on it.
             CopyFound::Nothing if self.are_complete && served_epoch == self.broker_served => LogPresence::Gone,
             CopyFound::Nothing => LogPresence::AsKnown,
         }
@@ -144,9 +146,9 @@ impl DataDirsFound {
         if is_later && self.broker_served != BrokerEpoch::NONE { CopyFound::Nothing } else { copy }
     }
 
-    /// Orders two copies of `broker` in the partition `state` that are in two data dirs. The greater one counts. A copy
-    /// that returns ranks highest, because nothing has replaced it yet. Otherwise the copy whose data dir was in
-    /// use later ranks higher.
+    /// Orders two copies of `broker` in the partition `state` that are in two data directories. The greater one counts.
+    /// A copy that returns ranks highest, because nothing has replaced it yet. Otherwise the copy whose data directory
+    /// was in use later ranks higher.
     pub fn rank(&self, broker: BrokerId, state: &PartitionState, copy: CopyFound) -> impl Ord + use<> {
         let served = match self.without_replacement(copy) {
             CopyFound::Nothing => None,

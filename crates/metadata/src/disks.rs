@@ -37,7 +37,7 @@ pub(crate) fn relief_goal(total: u64, used: u64) -> u64 {
     part_of(total, DISK_USE_GOAL).min(used.saturating_sub(at_least))
 }
 
-/// The space of the disk on which a data dir is.
+/// The space of the disk on which a data directory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DataDirSpace {
     /// 0: not known.

@@ -111,7 +111,7 @@ pub(crate) fn decide_leadership(
         next.unclean_asked = false;
     }
     if let Some(report) = unclean {
-        reach::mark_if(report.given_up().is_some(), Mark::UncleanElectionGivesUpRecords);
+        reach::mark_if(report.discarded().is_some(), Mark::UncleanElectionDiscardsRecords);
         reach::mark_if(!report.not_heard.is_empty(), Mark::UncleanElectionWithoutAll);
         next.recovering = true;
         next.abandoned_epochs = None;
@@ -135,7 +135,7 @@ pub(crate) fn with_new_partition_epoch(old: &PartitionState, mut next: Partition
     })
 }
 
-/// The members of the ISR are full copies by definition: no doubt about them and no lost storage counts any more, and
+/// The members of the ISR are full copies by definition: a possible truncation and lost storage no longer matter, and
 /// none is a newcomer.
 ///
 /// That includes the winner of an unclean election. Its log is the copy from then on, so the disk that it had lost must
@@ -146,7 +146,7 @@ fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId]) {
         if isr.contains(&broker) {
             condition.lost = None;
             condition.returned_from = None;
-            condition.doubtful = false;
+            condition.possibly_truncated = false;
             condition.may_diverge = false;
             condition.new_since = None;
         }
@@ -168,8 +168,8 @@ impl Replicas<'_> {
         (self.rules.active)(broker) && !self.next.is_unusable(broker)
     }
 
-    /// Returns whether an operator gives up the replica: its log can't be opened, and an unclean election is asked for.
-    fn is_given_up(&self, broker: BrokerId) -> bool {
+    /// Returns whether an operator abandons the replica: its log can't be opened, and an unclean election is asked for.
+    fn is_abandoned(&self, broker: BrokerId) -> bool {
         self.next.unclean_asked && self.next.is_unopened(broker)
     }
 
@@ -187,7 +187,7 @@ impl Replicas<'_> {
     /// or unusable stay only if no member is usable: they may have acknowledged records that no other replica has.
     fn keep_in_sync(&self, wished_isr: &[BrokerId]) -> Vec<BrokerId> {
         let mut isr = replicas_where(self.next, |b| {
-            let may_stay = !self.unverified.contains(&b) && !self.is_given_up(b);
+            let may_stay = !self.unverified.contains(&b) && !self.is_abandoned(b);
             wished_isr.contains(&b) && may_stay && (self.rules.unfenced)(b)
         });
         if isr.iter().any(|b| self.is_usable(*b)) {
@@ -249,7 +249,7 @@ impl Replicas<'_> {
         if let Some(leader) = in_sync {
             return Some((leader, isr));
         }
-        let eligible = replicas_where(self.next, |b| self.is_copy(b) && !isr.contains(&b) && !self.is_given_up(b));
+        let eligible = replicas_where(self.next, |b| self.is_copy(b) && !isr.contains(&b) && !self.is_abandoned(b));
         if let Some(leader) = eligible.iter().copied().find(|b| self.is_usable(*b)) {
             reach::mark(Mark::ElectedFromElr);
             return Some((leader, vec![leader]));

@@ -15,7 +15,7 @@ pub enum CommandError {
     NoCluster,
     #[error(
         "broker {broker} has data of cluster {found}, and this is cluster {cluster}: it was pointed at the wrong \
-         controllers or the wrong data dir"
+         controllers or the wrong data directory"
     )]
     WrongCluster { broker: BrokerId, found: String, cluster: String },
     #[error(
@@ -29,9 +29,9 @@ pub enum CommandError {
     )]
     DuplicateRegistration { broker: BrokerId, broker_epoch: BrokerEpoch },
     #[error(
-        "this process ran at the same time as broker {broker}, with other data dirs, so the id stays reserved for that \
-         broker; set another broker.id, or to replace the broker, start this process again {wait_s} s after it has \
-         stopped"
+        "this process ran at the same time as broker {broker}, with other data directories, so the id stays reserved \
+         for that broker; set another broker.id, or to replace the broker, start this process again {wait_s} s after \
+         it has stopped"
     )]
     BrokerIdReserved { broker: BrokerId, wait_s: u64 },
     #[error(
@@ -53,14 +53,14 @@ pub enum CommandError {
          and run `highwater cluster undrain {broker}`"
     )]
     BrokerRemoved { broker: BrokerId },
-    #[error("all producer ids are given out")]
+    #[error("the producer ids are exhausted")]
     NoProducerIds,
     #[error("broker {broker} is shutting down")]
     ShuttingDown { broker: BrokerId },
 
-    #[error("there is no topic {name:?}")]
+    #[error("unknown topic {name:?}")]
     UnknownTopic { name: String },
-    #[error("there is no topic with id {topic}; it may have been deleted")]
+    #[error("unknown topic id {topic}; it may have been deleted")]
     UnknownTopicId { topic: TopicId },
     #[error("there is no partition {partition}: the topic has {partitions} partitions, numbered from 0")]
     UnknownPartition { partition: TopicPartition, partitions: usize },
@@ -87,7 +87,7 @@ pub enum CommandError {
     #[error("broker {broker} can't be unregistered: {why}")]
     BrokerInUse { broker: BrokerId, why: String },
 
-    #[error("there is a topic {name:?} already")]
+    #[error("topic {name:?} already exists")]
     TopicExists { name: String },
     #[error("{message}")]
     InvalidTopicName { message: String },
@@ -109,7 +109,7 @@ pub enum CommandError {
     #[error("the command was rejected because of a bug, and has changed nothing: in {partition}, {why}")]
     BrokenInvariant { partition: TopicPartition, why: String },
 
-    #[error("there is no controller {controller}")]
+    #[error("unknown controller {controller}")]
     UnknownController { controller: ControllerId },
     #[error("user {user:?} has no such credential")]
     UnknownUser { user: String },

@@ -20,7 +20,7 @@ use crate::image::{ClusterImage, JsonError};
 /// The number of terms that an image keeps. If a broker knows only older terms, its metadata counts as a part of the
 /// history.
 const TERMS_MAX: usize = 256;
-/// The number of terms in a [`MetadataHistory`], which brokers send and write to their data dirs.
+/// The number of terms in a [`MetadataHistory`], which brokers send and write to their data directories.
 const TERMS_STATED_MAX: usize = 64;
 /// The number of brokers in a [`MetadataHistory`]. A history has to fit into 4 KiB as JSON, so every
 /// [`BROKERS_PER_TERM`] brokers take the place of one term.

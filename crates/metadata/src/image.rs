@@ -1,10 +1,12 @@
 //! The state of the cluster at one metadata version.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
+use highwater_security::Principal;
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion,
     PartitionId, ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
@@ -66,14 +68,14 @@ pub struct BrokerState {
     /// The last broker epoch in which the broker was unfenced; [`BrokerEpoch::NONE`] if it never was. By this number a
     /// starting broker tells whether its disks are those of its last unfenced run (see [`crate::DataDirsFound`]).
     pub served_epoch: BrokerEpoch,
-    /// The data dirs with which the process has registered (KIP-858).
+    /// The data directories with which the process has registered (KIP-858).
     #[serde(default, skip_serializing_if = "DataDirPaths::is_empty")]
     pub data_dirs: DataDirPaths,
-    /// The data dirs of the run `served_epoch`, which have all copies that the controllers count on. Empty if they are
-    /// not known.
+    /// The data directories of the run `served_epoch`, which have all copies that the controllers count on. Empty if
+    /// they are not known.
     #[serde(default, skip_serializing_if = "DataDirPaths::is_empty")]
     pub served_data_dirs: DataDirPaths,
-    /// The identity of the lock on the broker's data dir, where it proves something (see
+    /// The identity of the lock on the broker's data directory, where it proves something (see
     /// [`Registration::data_dir_lock`]).
     ///
     /// [`Registration::data_dir_lock`]: crate::Registration::data_dir_lock
@@ -161,6 +163,16 @@ pub struct TopicState {
     /// `None`: the topic has never been mirrored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<Arc<TopicMirror>>,
+    /// The partitions that count toward the share of a user, in ascending order. All others count for nobody.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub creators: Vec<CreatedPartitions>,
+}
+
+/// Consecutive partitions of a topic that one user has created.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreatedPartitions {
+    pub user: Principal,
+    pub partitions: Range<usize>,
 }
 
 impl TopicState {
@@ -172,7 +184,31 @@ impl TopicState {
         configs: BTreeMap<String, String>,
     ) -> Self {
         let partitions = partitions.into_iter().map(CopyOnWrite::from).collect();
-        Self { id, name, partitions, configs, defaulted: BTreeSet::new(), was_compacted: false, mirror: None }
+        let defaulted = BTreeSet::new();
+        Self { id, name, partitions, configs, defaulted, was_compacted: false, mirror: None, creators: Vec::new() }
+    }
+
+    pub(crate) fn add_partitions(&mut self, partitions: &[PartitionState], creator: Option<&Principal>) {
+        let first = self.partitions.len();
+        self.partitions.extend(partitions.iter().cloned().map(Into::into));
+        if let Some(user) = creator {
+            self.note_creator(user, first);
+        }
+    }
+
+    /// Counts the partitions from `first` to the last one for `user`.
+    pub(crate) fn note_creator(&mut self, user: &Principal, first: usize) {
+        let end = self.partitions.len();
+        match self.creators.last_mut() {
+            Some(last) if last.user == *user && last.partitions.end == first => last.partitions.end = end,
+            _ => self.creators.push(CreatedPartitions { user: user.clone(), partitions: first..end }),
+        }
+    }
+
+    /// Returns the partitions that count for `user`.
+    pub(crate) fn created_by(&self, user: &Principal) -> impl Iterator<Item = &[CopyOnWrite<PartitionState>]> {
+        let own = self.creators.iter().filter(move |created| created.user == *user);
+        own.filter_map(|created| self.partitions.get(created.partitions.clone()))
     }
 
     /// Returns the effective configuration. An override that this version of the program does not know is ignored.
@@ -244,6 +280,9 @@ pub struct ClusterImage {
     /// The configs of groups. A change creates a new `Arc`, as for `access`.
     #[serde(default, skip_serializing_if = "GroupConfigs::is_empty")]
     pub group_configs: Arc<GroupConfigs>,
+    /// The users toward whose shares groups with configs count. All other groups count for nobody.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub group_creators: Arc<BTreeMap<GroupId, Principal>>,
     #[serde(default, skip_serializing_if = "ClusterConfigs::is_empty")]
     pub cluster_configs: ClusterConfigs,
     /// The records in the bucket.

@@ -9,7 +9,7 @@
 //! - The absence of a report of corruption proves nothing: nobody may have read the records, or their broker has
 //!   restarted since. So if the leader is the only in-sync replica, its copy of the records is *read back* first.
 //!   That includes the records that the leader has only in the bucket, because a new replica does not copy them.
-//! - A log with records that an unclean election gave up without truncating them is never deleted, only renamed.
+//! - A log with records that an unclean election discarded without truncating them is never deleted, only renamed.
 //!   Neither is one whose records the read-back finds replaced by empty batches.
 //!
 //! [`RetiredLog::fate`] decides this for every log that a broker no longer uses.
@@ -48,7 +48,7 @@ pub struct RetiredLog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaderCopy {
     Unread,
-    /// A leader was unusable. It may have given up corrupt records since, and its followers have copied the gap.
+    /// A leader was unusable. It may have discarded corrupt records since, and its followers have copied the gap.
     /// Or the bucket has lost an object, whose records the current replicas may never have had.
     Suspect,
     /// The leader of this epoch has sent all the records, and their checksums were right.
@@ -78,9 +78,9 @@ pub enum Fate {
     Keep,
     /// The metadata says that other replicas have the records. The log stays until their leader confirms that.
     AskLeader,
-    /// The log has records that an unclean election or a corrupt leader may have given up. It stays until an operator
+    /// The log has records that an unclean election or a corrupt leader may have discarded. It stays until an operator
     /// deletes it or its topic.
-    SetAside,
+    Quarantine,
     Delete,
 }
 
@@ -158,8 +158,8 @@ impl RetiredLog {
             Fate::Delete
         } else if !is_metadata_newer || state.leader.is_none() {
             Fate::Keep
-        } else if state.may_have_given_up(self.extent) || self.leader_copy == LeaderCopy::Incomplete {
-            Fate::SetAside
+        } else if state.may_have_discarded(self.extent) || self.leader_copy == LeaderCopy::Incomplete {
+            Fate::Quarantine
         } else if self.extent.end == Some(Offset::ZERO)
             || confirmation.is_some_and(confirms)
             || skips(Mutation::MoveEndsBeforeFsync)
@@ -184,7 +184,7 @@ impl PartitionState {
     }
 
     /// Returns whether a log of `broker` may be better than the one that the last unclean election chose, and nobody
-    /// has accepted the loss of its records. It must be set aside, because a follower would truncate it.
+    /// has accepted the loss of its records. It must be quarantined, because a follower would truncate it.
     ///
     /// Either the election timed out, or the replica has been in sync since and the log is from an older disk.
     pub fn outranks_elected_log(&self, broker: BrokerId, created_in: LeaderEpoch, log: LogExtent) -> bool {
@@ -196,16 +196,16 @@ impl PartitionState {
         // The chosen log may have its later epoch from an earlier election that has timed out too.
         let was_awaited = *timed_out && not_heard.contains(&broker);
         let is_better = (log.last_record_epoch, log.end) > (chosen.last_epoch, Some(chosen.log_end_offset))
-            || (was_awaited && self.may_have_given_up(log));
+            || (was_awaited && self.may_have_discarded(log));
         let has_records = log.last_record_epoch != LeaderEpoch::NONE;
         has_records && is_better && created_in.max(log.latest_epoch) < *leader_epoch && !is_copy && !is_loss_accepted
     }
 
-    /// Returns whether an unclean election may have given up records of `log`.
+    /// Returns whether an unclean election may have discarded records of `log`.
     ///
-    /// Only the last election is known. It gave up nothing if it chose a log that continues `log` in the same leader
+    /// Only the last election is known. It discarded nothing if it chose a log that continues `log` in the same leader
     /// epoch. A log of a later epoch proves nothing, because an earlier unclean election may have begun that epoch.
-    fn may_have_given_up(&self, log: LogExtent) -> bool {
+    fn may_have_discarded(&self, log: LogExtent) -> bool {
         let Some(UncleanReport { leader_epoch, chosen, .. }) = &self.unclean else { return false };
         let is_prefix = log.end.is_some_and(|end| {
             log.last_record_epoch == LeaderEpoch::NONE
@@ -243,7 +243,7 @@ mod tests {
                 has_leader,
                 is_newer,
                 is_intact,
-                gave_up,
+                discarded,
                 is_open,
                 has_responded,
                 is_current,
@@ -252,7 +252,7 @@ mod tests {
                 is_alone,
             ] = conditions;
             let is_empty = is_empty && is_open;
-            let gave_up = gave_up && is_newer;
+            let discarded = discarded && is_newer;
             let end = offset(if is_empty { 0 } else { 100 });
             let last_record_epoch = if is_empty || !is_open { LeaderEpoch::NONE } else { epoch(4) };
             let extent = LogExtent { latest_epoch: epoch(4), last_record_epoch, end: is_open.then_some(end) };
@@ -279,7 +279,7 @@ mod tests {
                 not_heard: Vec::new(),
                 timed_out: false,
             };
-            state.unclean = gave_up.then_some(report);
+            state.unclean = discarded.then_some(report);
             let confirmation = has_responded.then_some(LeaderConfirmation {
                 leader_epoch: if is_current { state.leader_epoch } else { epoch(3) },
                 high_watermark: offset(100),
@@ -293,11 +293,11 @@ mod tests {
                     && leader_copy != LeaderCopy::Suspect
                     && (cause, leader_copy) != (Retirement::Refetched, LeaderCopy::Unread));
             let has_copies = has_responded && is_current && has_fsynced && is_intact && is_verified;
-            let is_lost = (gave_up && !is_empty) || leader_copy == LeaderCopy::Incomplete;
+            let is_lost = (discarded && !is_empty) || leader_copy == LeaderCopy::Incomplete;
             let fate = log.fate_in(&state, confirmation);
             let case = (cause, leader_copy, conditions);
             assert_eq!(fate == Fate::Delete, is_succeeded && !is_lost && (is_empty || has_copies), "{case:?}");
-            assert_eq!(fate == Fate::SetAside, is_succeeded && is_lost, "{case:?}");
+            assert_eq!(fate == Fate::Quarantine, is_succeeded && is_lost, "{case:?}");
             assert_eq!(fate == Fate::Keep, !is_succeeded, "{case:?}");
         }
     }
@@ -332,7 +332,7 @@ mod tests {
     fn only_a_log_that_the_chosen_one_continues_has_lost_nothing_in_unclean_elections() {
         let epoch = LeaderEpoch::new;
         let log = LogExtent { latest_epoch: epoch(2), last_record_epoch: epoch(1), end: Some(Offset::new(100)) };
-        let gave_up = |last_epoch, end| {
+        let discarded = |last_epoch, end| {
             let broker = BrokerId::new(1);
             let chosen = ReplicaLogEnd {
                 broker,
@@ -349,11 +349,11 @@ mod tests {
                 timed_out: false,
             };
             PartitionState { unclean: Some(report), ..PartitionState::new(vec![broker], vec![broker]) }
-                .may_have_given_up(log)
+                .may_have_discarded(log)
         };
-        assert!(!gave_up(1, 100));
-        assert!(gave_up(1, 99));
-        assert!(gave_up(0, 500), "the chosen log has another history");
-        assert!(gave_up(5, 500), "an earlier election may have chosen an empty log");
+        assert!(!discarded(1, 100));
+        assert!(discarded(1, 99));
+        assert!(discarded(0, 500), "the chosen log has another history");
+        assert!(discarded(5, 500), "an earlier election may have chosen an empty log");
     }
 }

@@ -70,7 +70,7 @@ pub struct Mirror {
     pub groups: String,
     /// The number of replicas of new topics. In a command, 0 stands for the cluster's default.
     pub replication_factor: u32,
-    /// The most that each broker fetches from the source.
+    /// The maximum rate at which each broker fetches from the source.
     pub bytes_per_second_max: Option<u64>,
     /// The source has taken over from this cluster, so its records may have this cluster's producer ids.
     pub adopts: bool,

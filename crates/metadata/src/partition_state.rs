@@ -30,7 +30,8 @@ pub struct PartitionState {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elr: Vec<BrokerId>,
     /// Unverified replicas. They were in the ISR or ELR since the ISR fell below `min.insync.replicas`, and their disks
-    /// may have lost records since: they have restarted uncleanly, or have reported lost storage or doubt.
+    /// may have lost records since: they have restarted uncleanly, or have reported lost storage or a possible
+    /// truncation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_known_elr: Vec<BrokerId>,
     pub leader: Option<BrokerId>,
@@ -69,7 +70,7 @@ pub struct PartitionState {
     /// The report of the last unclean election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean: Option<UncleanReport>,
-    /// The last leader epoch in which an earlier state had an unusable leader. Only such a leader gives up corrupt
+    /// The last leader epoch in which an earlier state had an unusable leader. Only such a leader discards corrupt
     /// records, so a former replica that was down meanwhile learns from it that its log may be the last copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unusable_leader_epoch: Option<LeaderEpoch>,
@@ -258,7 +259,7 @@ impl PartitionState {
         self.condition(broker).lost
     }
 
-    /// Returns the replicas whose log is lost, but can come back with a data dir that is missing now.
+    /// Returns the replicas whose log is lost, but can come back with a data directory that is missing now.
     pub fn missing_replicas(&self) -> Vec<BrokerId> {
         let may_return = |lost: LostStorage| !lost.is_gone();
         self.replicas.iter().copied().filter(|broker| self.lost_storage(*broker).is_some_and(may_return)).collect()
@@ -302,16 +303,16 @@ pub struct ReplicaLogEnd {
     pub log_end_offset: Offset,
 }
 
-/// The result of an unclean election: the chosen replica, and what was given up (T19).
+/// The result of an unclean election: the chosen replica, and what was discarded (T19).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncleanReport {
     pub leader_epoch: LeaderEpoch,
     pub chosen: ReplicaLogEnd,
-    /// The log ends of the other replicas. Everything that they have beyond the end of the chosen log is given up.
+    /// The log ends of the other replicas. Everything that they have beyond the end of the chosen log is discarded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<ReplicaLogEnd>,
     /// Replicas that may have had more records, and did not report their log end. What they have beyond the chosen end
-    /// is given up.
+    /// is discarded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_heard: Vec<BrokerId>,
     /// A timeout has ended the wait for another log. Neither the topic's policy nor an operator has accepted a loss.
@@ -320,9 +321,9 @@ pub struct UncleanReport {
 }
 
 impl UncleanReport {
-    /// Returns the offsets that are certainly given up: from the end of the chosen log to the furthest end that was
+    /// Returns the offsets that are certainly discarded: from the end of the chosen log to the furthest end that was
     /// reported.
-    pub fn given_up(&self) -> Option<(Offset, Offset)> {
+    pub fn discarded(&self) -> Option<(Offset, Offset)> {
         let furthest = self.others.iter().map(|end| end.log_end_offset).max()?;
         (furthest > self.chosen.log_end_offset).then_some((self.chosen.log_end_offset, furthest))
     }

@@ -27,9 +27,9 @@ pub enum Availability {
 ///
 /// The fields are independent of each other: each has its own cause, and ends by its own rule.
 ///
-/// **Example**: recovery truncates the log of broker 1, so the replica is `doubtful`. Then the broker restarts without
-/// that disk, so the replica is also `lost`. When the disk is back, only the loss ends. The replica is still doubtful,
-/// and is not elected without the other candidates.
+/// **Example**: recovery truncates the log of broker 1, so the replica is `possibly_truncated`. Then the broker
+/// restarts without that disk, so the replica is also `lost`. When the disk is back, only the loss ends. The replica is
+/// still possibly truncated, and is not elected without the other candidates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaCondition {
@@ -43,8 +43,8 @@ pub struct ReplicaCondition {
     /// The replica may lack committed records: recovery had to truncate its log where synced records may have been
     /// (T43), it ends before another replica's high watermark, or the metadata was restored. This ends when it rejoins
     /// the ISR.
-    #[serde(skip_serializing_if = "is_default")]
-    pub doubtful: bool,
+    #[serde(rename = "doubtful", skip_serializing_if = "is_default")]
+    pub possibly_truncated: bool,
     /// An unclean election has chosen another replica's log, so this log may have another history. This ends when the
     /// replica rejoins the ISR. Until then it can't enter the ELR, and the leader does not trust its log start offset.
     #[serde(skip_serializing_if = "is_default")]
@@ -52,9 +52,9 @@ pub struct ReplicaCondition {
     /// The replica's storage is missing or lost. This ends when it rejoins the ISR, or the storage is back.
     #[serde(skip_serializing_if = "is_default")]
     pub lost: Option<LostStorage>,
-    /// The loss that the broker's current process has ended, because the data dir is back. The loss counts again if
-    /// that process is never unfenced: the next one is compared with the last unfenced run, which lacked the data dir.
-    /// This ends when the replica rejoins the ISR, or the next process registers.
+    /// The loss that the broker's current process has ended, because the data directory is back. The loss counts again
+    /// if that process is never unfenced: the next one is compared with the last unfenced run, which lacked the data
+    /// directory. This ends when the replica rejoins the ISR, or the next process registers.
     #[serde(skip_serializing_if = "is_default")]
     pub returned_from: Option<LostStorage>,
     /// The partition's leader epoch in which a move added the replica. This ends when it joins the ISR.
@@ -90,13 +90,13 @@ impl LostStorage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BrokerEpoch", into = "BrokerEpoch")]
 pub enum LossKind {
-    /// The copy may be in a data dir that is missing.
+    /// The copy may be in a data directory that is missing.
     Missing {
-        /// The last broker epoch in which the copy was in use. If a data dir says the same of itself, it still has the
-        /// copy, and brings it back.
+        /// The last broker epoch in which the copy was in use. If a data directory says the same of itself, it still
+        /// has the copy, and brings it back.
         served_epoch: BrokerEpoch,
     },
-    /// The copy was removed from a data dir that is there, or has never been in use.
+    /// The copy was removed from a data directory that is there, or has never been in use.
     Gone,
 }
 
@@ -147,7 +147,8 @@ pub struct ReplicaReport {
     pub availability: Availability,
     pub presence: LogPresence,
     /// Recovery had to truncate the log where synced records may have been (T43).
-    pub doubtful: bool,
+    #[serde(rename = "doubtful")]
+    pub possibly_truncated: bool,
 }
 
 /// The result of a starting broker's search for a log that the controllers expect.
@@ -177,11 +178,11 @@ mod tests {
     #[test]
     fn equal_conditions_compare_as_equal_whatever_their_history() {
         let [one, two, three] = [1, 2, 3].map(BrokerId::new);
-        let doubtful = ReplicaCondition { doubtful: true, ..ReplicaCondition::default() };
+        let possibly_truncated = ReplicaCondition { possibly_truncated: true, ..ReplicaCondition::default() };
         let mut direct = ReplicaConditions::default();
         let mut roundabout = ReplicaConditions::default();
-        [one, two].into_iter().for_each(|broker| direct.set(broker, doubtful));
-        [three, two, one, two].into_iter().for_each(|broker| roundabout.set(broker, doubtful));
+        [one, two].into_iter().for_each(|broker| direct.set(broker, possibly_truncated));
+        [three, two, one, two].into_iter().for_each(|broker| roundabout.set(broker, possibly_truncated));
         roundabout.set(three, ReplicaCondition::default());
         assert_eq!(direct, roundabout);
         assert_eq!(serde_json::to_string(&direct).unwrap(), r#"[[1,{"doubtful":true}],[2,{"doubtful":true}]]"#);

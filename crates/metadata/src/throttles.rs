@@ -15,7 +15,7 @@ pub enum MoveThrottle {
     Leader,
     /// Kafka limits what a broker receives by it. Here it is a second limit on what the broker sends.
     Follower,
-    /// The broker copies no more than this from one of its data dirs to another.
+    /// The broker copies no more than this from one of its data directories to another.
     DataDirs,
 }
 

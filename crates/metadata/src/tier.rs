@@ -151,7 +151,7 @@ pub enum NewestObject {
         previous: Option<String>,
         object: TierObject,
     },
-    /// The leader has listed the bucket. Only this change is accepted for a tier in doubt.
+    /// The leader has listed the bucket. Only this change is accepted for an unverified tier.
     Listed {
         previous: Option<String>,
         object: Option<TierObject>,
@@ -180,7 +180,7 @@ impl TierState {
 
     /// Returns whether the metadata was restored from an older copy since the last commit, so that the bucket may have
     /// newer objects (T53). `leader_epoch` is the partition's current one, and each restore skips leader epochs.
-    pub fn is_in_doubt(&self, leader_epoch: LeaderEpoch) -> bool {
+    pub fn is_unverified(&self, leader_epoch: LeaderEpoch) -> bool {
         leader_epoch.get().saturating_sub(self.leader_epoch.get()) >= LEADER_EPOCHS_SKIPPED
     }
 }

@@ -45,9 +45,9 @@ macro_rules! families {
 families! {
     // The data path of a broker.
     TOPIC_BYTES_IN: Counter "highwater_topic_bytes_in_total" ["topic"]
-        "Bytes of record batches that producers had appended, at the leader.";
+        "Bytes of record batches appended by producers, counted at the leader.";
     TOPIC_RECORDS_IN: Counter "highwater_topic_records_in_total" ["topic"]
-        "Records that producers had appended, at the leader.";
+        "Records appended by producers, counted at the leader.";
     TOPIC_BYTES_OUT: Counter "highwater_topic_bytes_out_total" ["topic"]
         "Bytes of record batches sent to consumers.";
     TOPIC_RECORDS_OUT: Counter "highwater_topic_records_out_total" ["topic"]
@@ -57,9 +57,9 @@ families! {
     TOPIC_LOG_BYTES: Gauge "highwater_topic_log_bytes" ["topic"]
         "Size of the logs of this broker's replicas.";
     PRODUCE_SECONDS: Histogram "highwater_produce_request_seconds" []
-        "From a produce request's arrival to its response.";
+        "Produce request latency, from arrival to response.";
     FETCH_SECONDS: Histogram "highwater_fetch_request_seconds" []
-        "From a consumer's fetch request to its response, with the time it asked to wait for records.";
+        "Consumer fetch latency, including the time that the request waited for records.";
     FETCH_PARTITION_READS: Counter "highwater_fetch_partition_reads_total" []
         "Times that consumers' fetches locked a partition to read it.";
     REQUESTS_REJECTED: Counter "highwater_requests_rejected_total" ["api", "reason"]
@@ -71,16 +71,16 @@ families! {
     TRACES: Counter "highwater_traces_total" ["result"]
         "Traces of slow or sampled requests, if tracing.otlp_endpoint is set.";
     CONNECTIONS: Gauge "highwater_connections" [] "Open connections of clients and other nodes to the broker.";
-    CONNECTIONS_ACCEPTED: Counter "highwater_connections_accepted_total" [] "Connections taken by the broker.";
+    CONNECTIONS_ACCEPTED: Counter "highwater_connections_accepted_total" [] "Connections accepted by the broker.";
     CONNECTIONS_REJECTED: Counter "highwater_connections_rejected_total" []
         "Connections closed immediately because limits.connections_max or connections_per_address_max was reached.";
     CONNECTIONS_TOO_SLOW: Counter "highwater_connections_too_slow_total" ["reason"]
         "Connections that the broker closed because the peer was too slow: handshake, reading or sending.";
     KAFKA_REQUESTS: Counter "highwater_kafka_requests_total" ["api"] "Requests of Kafka clients, by API.";
     KAFKA_ERRORS: Counter "highwater_kafka_errors_total" ["api", "error"]
-        "Errors that Kafka clients were told of, by API: one for each part of a response, as of a partition.";
+        "Errors returned to Kafka clients, by API. Each failed partition of a response is one error.";
     KAFKA_CONNECTIONS: Gauge "highwater_kafka_connections" ["listener"]
-        "Open connections of Kafka clients; highwater_connections has them too.";
+        "Open connections of Kafka clients; highwater_connections includes them.";
     KAFKA_CLOSED: Counter "highwater_kafka_connections_closed_total" ["reason"]
         "Connections of Kafka clients that the broker closed.";
 
@@ -120,38 +120,38 @@ families! {
         "How often a partition led here lost in-sync replicas.";
     ISR_EXPANSIONS: Counter "highwater_isr_expansions_total" []
         "How often a partition led here gained in-sync replicas.";
-    LEADERSHIPS: Counter "highwater_leaderships_begun_total" [] "How often this broker began to lead a partition.";
+    LEADERSHIPS: Counter "highwater_leaderships_acquired_total" [] "How often this broker began to lead a partition.";
     LAG_RECORDS: Gauge "highwater_follower_lag_records_max" []
-        "Offsets that the furthest behind of the followers of partitions led here is behind; all of the log for one \
-         that has not fetched yet.";
+        "Maximum follower lag of the partitions led here, in offsets. A follower that has not fetched yet \
+         lags by the whole log.";
     LAG_SECONDS: Gauge "highwater_follower_lag_seconds_max" []
-        "Longest time that a follower of a partition led here has not had all of the log.";
+        "Maximum time since a follower of a partition led here was last caught up.";
     REPLICA_BYTES_IN: Counter "highwater_replica_bytes_in_total" []
         "Bytes of record batches that this broker appended as follower.";
     REPLICA_BYTES_OUT: Counter "highwater_replica_bytes_out_total" []
         "Bytes of record batches that this broker sent to followers.";
     COPY_RATE: Gauge "highwater_replication_throttle_bytes_per_second" []
-        "Rate at which this broker sends old records, at most, to all replicas that are not in sync.";
+        "Current replication throttle: the maximum rate at which this broker sends records to out-of-sync replicas.";
 
     // Disks.
     FSYNC_SECONDS: Histogram "highwater_fsync_seconds" ["dir"]
-        "How long a sync took: of one group of the journal, or of the files of one log.";
+        "Duration of an fsync, either of a journal group commit or of the files of one log.";
     JOURNAL_GROUPS: Counter "highwater_journal_groups_total" ["dir"]
-        "Groups written to the journal. Each costs one fsync.";
+        "Group commits of the journal. Each costs one fsync.";
     JOURNAL_ENTRIES: Counter "highwater_journal_entries_total" ["dir"]
-        "Entries in these groups. Each has the appends to one log.";
+        "Entries written to the journal. Each holds the appends to one log.";
     JOURNAL_WRITTEN_BYTES: Counter "highwater_journal_written_bytes_total" ["dir"]
-        "Bytes of these groups, with their padding.";
+        "Bytes written to the journal, including padding.";
     JOURNAL_OVERFLOWS: Counter "highwater_journal_overflows_total" ["dir"]
         "Small appends that were fsynced in their segments, because the journal had no room.";
     JOURNAL_PINNED_BYTES: Gauge "highwater_journal_pinned_bytes" ["dir"]
         "The part of the journal that is kept for logs whose segments are not fsynced yet. Absent without a journal.";
     DISK_FREE_BYTES: Gauge "highwater_disk_free_bytes" ["dir"]
-        "Free space of a data dir's disk, looked up every second.";
+        "Free space of a data directory's disk, looked up every second.";
     DISK_FULL: Gauge "highwater_disk_full" ["dir"]
         "1 while less than broker.disk_reserve_bytes is free: appends are rejected.";
     DISK_OFFLINE: Gauge "highwater_disk_offline" ["dir"]
-        "1 once an I/O error took the data dir offline, until the process restarts.";
+        "1 once an I/O error took the data directory offline, until the process restarts.";
     SCRUB_AGE: Gauge "highwater_scrub_age_seconds" ["dir"]
         "Time since the scrubber has completed a full pass, or else since its first pass began.";
     SCRUB_BYTES: Counter "highwater_scrub_read_bytes_total" [] "Log bytes that the scrubber has verified.";
@@ -160,7 +160,7 @@ families! {
     COMPACTIONS: Counter "highwater_compactions_total" ["result"] "Passes of log compaction.";
     COMPACTION_READ_BYTES: Counter "highwater_compaction_read_bytes_total" [] "Log bytes that compaction replaced.";
     COMPACTION_WRITTEN_BYTES: Counter "highwater_compaction_written_bytes_total" []
-        "Log bytes that compaction put in their place.";
+        "Log bytes that compaction wrote.";
 
     // Coordinators.
     COORDINATORS: Gauge "highwater_coordinator_partitions" ["topic"]
@@ -170,7 +170,7 @@ families! {
     GROUP_EPOCHS: Gauge "highwater_group_epochs" []
         "Epochs or generations of the groups coordinated here, added up: each rebalance adds 1.";
     GROUP_LAG: Gauge "highwater_group_lag" ["group", "topic"]
-        "Offsets of a topic that a group coordinated here has yet to read: from where it goes on to the high \
+        "Offsets of a topic that a group coordinated here has yet to read: from its position to the high \
          watermarks.";
     GROUP_LAG_SECONDS: Gauge "highwater_group_lag_seconds" ["group", "topic"]
         "Age of the oldest record of a topic that a group coordinated here has not committed.";
@@ -182,7 +182,7 @@ families! {
         "Committed offsets of a group coordinated here, added up over the partitions of a topic.";
     TRANSACTIONS: Gauge "highwater_transactions" ["state"] "Transactional ids coordinated here.";
     TRANSACTIONS_ENDED: Counter "highwater_transactions_ended_total" ["result"]
-        "Transactions that the coordinators here brought to their end, markers and all.";
+        "Transactions completed by the coordinators here, including their markers.";
 
     // Queues. Coordinators have the gauges, and the leaders of partitions have the sessions and the counters.
     QUEUE_LAG: Gauge "highwater_queue_lag" ["group", "topic"]
@@ -198,7 +198,7 @@ families! {
     QUEUE_DELIVERIES_ENDED: Counter "highwater_queue_deliveries_ended_total" ["group", "topic", "result"]
         "Deliveries that were accepted, released or rejected, or whose lock expired, at the leader.";
     QUEUE_EXHAUSTED: Counter "highwater_queue_exhausted_records_total" ["group", "topic"]
-        "Records that have used up their deliveries, at the leader.";
+        "Records that have reached the delivery limit, at the leader.";
     QUEUE_DEAD_LETTERS: Counter "highwater_queue_dead_letters_total" ["group", "topic"]
         "Dead letters written for records of a topic, at the leader.";
     QUEUE_DELETED: Counter "highwater_queue_deleted_records_total" ["group", "topic"]
@@ -225,9 +225,9 @@ families! {
     // A broker in its cluster.
     BROKER_REGISTERED: Gauge "highwater_broker_registered" [] "1 once this broker is registered with the controllers.";
     BROKER_FENCED: Gauge "highwater_broker_fenced" []
-        "1 while this broker, by its own newest metadata, may not lead: starting, silent or shutting down.";
+        "1 while this broker's metadata says that it is fenced: starting, unresponsive or shutting down.";
     METADATA_VERSION: Gauge "highwater_metadata_version" []
-        "Version of the metadata that the broker's partitions have taken.";
+        "Metadata version that the broker has applied to its partitions.";
 
     // The whole cluster, as one broker sees it.
     FINDINGS: Gauge "highwater_findings" ["code", "severity"]

@@ -124,7 +124,7 @@ impl MirrorService {
 
     pub(crate) fn running_mirror(&self, name: &str) -> Result<Arc<RunningMirror>, RequestError> {
         let found = self.running_mirrors().into_iter().find(|mirror| mirror.name == name);
-        found.ok_or_else(|| RequestError::invalid(format!("there is no mirror {:?}", quoted(name))))
+        found.ok_or_else(|| RequestError::invalid(format!("unknown mirror {:?}", quoted(name))))
     }
 
     fn start_mirror(&self, name: &str, created: &Arc<Mirror>, patterns: Patterns) -> Started {

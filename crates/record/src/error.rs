@@ -30,7 +30,10 @@ pub enum BatchError {
     Decompress { at: usize, codec: Compression, reason: String },
     #[error("record batch at byte {at} decompresses to more than the {limit} bytes allowed")]
     DecompressedTooLarge { at: usize, limit: usize },
-    #[error("record batch at byte {at} has compression codec {id}; known are 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd")]
+    #[error(
+        "record batch at byte {at} has compression codec {id}; expected one of 0 none, 1 gzip, 2 snappy, 3 lz4, 4 \
+        zstd"
+    )]
     UnsupportedCompression { at: usize, id: u8 },
     #[error("record batch at byte {at} is {size} bytes; at most {limit} are allowed")]
     BatchTooLarge { at: usize, size: usize, limit: usize },

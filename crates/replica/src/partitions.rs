@@ -104,7 +104,7 @@ pub struct Partitions {
     pub(crate) read_backs: ReadBacks,
 }
 
-/// A data dir, and the flusher that syncs its logs.
+/// A data directory, and the flusher that syncs its logs.
 struct DirWithFlusher {
     data_dir: Arc<DataDir>,
     /// `None` once it was shut down.
@@ -112,8 +112,9 @@ struct DirWithFlusher {
 }
 
 impl Partitions {
-    /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used or may be a stale
-    /// copy of another one, or if they belong to different clusters. Such a start leaves the clean-shutdown markers.
+    /// Opens the data directories and recovers every log in them. Fails if a data directory can't be used or may be a
+    /// stale copy of another one, or if they belong to different clusters. Such a start leaves the clean-shutdown
+    /// markers.
     pub(crate) async fn open(
         settings: &BrokerSettings,
         disk: &Arc<dyn Disk>,
@@ -236,7 +237,7 @@ impl Partitions {
         self.image.subscribe()
     }
 
-    /// Returns the durations of syncs for each data dir that was not shut down.
+    /// Returns the durations of syncs for each data directory that was not shut down.
     pub fn sync_took(&self) -> Vec<(Arc<DataDir>, Arc<Histogram>)> {
         let by_dir = |dir: &DirWithFlusher| {
             let flusher = dir.flusher.lock();
@@ -245,7 +246,7 @@ impl Partitions {
         self.dirs.iter().filter_map(by_dir).collect()
     }
 
-    /// Returns when the oldest running sync began, for each data dir that was not shut down.
+    /// Returns when the oldest running sync began, for each data directory that was not shut down.
     pub(crate) fn oldest_syncs(&self) -> Vec<(Arc<DataDir>, Option<Instant>)> {
         let by_dir = |dir: &DirWithFlusher| {
             let flusher = dir.flusher.lock();
@@ -406,7 +407,7 @@ impl Partitions {
             let tp = partition.tp();
             partition.retire(true);
             self.directory_work.spawn(async move {
-                // The log may be moving to another data dir, and then its directory is there.
+                // The log may be moving to another data directory, and then its directory is there.
                 let _files = partition.lock_files().await;
                 match partition.dir().delete_partition(tp).await {
                     Ok(()) => tracing::info!(
@@ -441,7 +442,7 @@ impl Partitions {
         }
     }
 
-    /// Writes down which cluster the data dirs belong to. Fails if they belong to another one.
+    /// Writes down which cluster the data directories belong to. Fails if they belong to another one.
     pub fn bind_cluster(&self, cluster_id: &str) -> Result<(), DataDirError> {
         self.dirs.iter().try_for_each(|dir| dir.data_dir.bind_cluster(cluster_id))
     }
@@ -450,7 +451,7 @@ impl Partitions {
         self.dirs.iter().map(|dir| &dir.data_dir)
     }
 
-    /// Returns the ids and paths of all data dirs, for the broker's registration.
+    /// Returns the ids and paths of all data directories, for the broker's registration.
     pub fn data_dir_paths(&self) -> DataDirPaths {
         self.data_dirs().map(|dir| (dir.id(), dir.path().display().to_string())).collect()
     }

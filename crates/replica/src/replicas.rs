@@ -56,7 +56,7 @@ pub struct ReplicaEvents {
 }
 
 impl Replicas {
-    /// Opens the data dirs, and recovers the logs. Needs no network.
+    /// Opens the data directories, and recovers the logs. Needs no network.
     pub async fn open(
         settings: &BrokerSettings,
         tracing: &TracingSettings,
@@ -105,7 +105,7 @@ impl Replicas {
     }
 
     /// Starts the tasks that work on logs. Old records are copied more slowly if `producer_load` shows that producers
-    /// suffer. `on_all_offline` gets the reason once the last data dir has failed.
+    /// suffer. `on_all_offline` gets the reason once the last data directory has failed.
     pub fn start_tasks(
         &self,
         settings: &BrokerSettings,

@@ -55,7 +55,7 @@ pub async fn eventually(mut condition: impl FnMut() -> bool) {
     .await;
 }
 
-/// Returns the settings of broker `id`, with one data dir on a small disk.
+/// Returns the settings of broker `id`, with one data directory on a small disk.
 pub fn settings(id: u32) -> BrokerSettings {
     BrokerSettings {
         id: broker(id),
@@ -81,7 +81,7 @@ pub struct TestReplicas {
     pub disk: SimDisk,
     /// The metadata. The broker has it after [`TestReplicas::apply`].
     pub image: ClusterImage,
-    /// The previous run, as the data dirs have recorded it.
+    /// The previous run, as the data directories have recorded it.
     pub last_run: LastRun,
     pub proposals: mpsc::UnboundedReceiver<IsrProposal>,
     pub following: mpsc::UnboundedReceiver<FollowChange>,

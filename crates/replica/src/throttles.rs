@@ -24,7 +24,7 @@ pub struct Throttles {
     pub(crate) compaction: ReplicationThrottle,
     /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
     pub(crate) replica_moves: ReplicationThrottle,
-    /// A limit for logs that move between the data dirs, in addition to that of `copying`.
+    /// A limit for logs that move between the data directories, in addition to that of `copying`.
     pub(crate) log_moves: LogMoveThrottle,
 }
 

@@ -18,7 +18,7 @@ pub enum AckOutcome {
     /// The high watermark reached the offset, but fewer than `min.insync.replicas` replicas were in sync at that
     /// moment.
     NotEnoughReplicas,
-    /// The request was given up before the high watermark reached the offset. [`AckQueue`] does not know of time, so
+    /// The request was abandoned before the high watermark reached the offset. [`AckQueue`] does not know of time, so
     /// its caller decides this.
     TimedOut,
     /// This broker stopped leading the partition in the epoch of the append.

@@ -15,7 +15,7 @@ pub enum FetchError {
          receive newer metadata, so fetch again"
     )]
     UnknownLeaderEpoch { follower: BrokerId, asked: LeaderEpoch, current: LeaderEpoch },
-    #[error("broker {follower} fetched a partition of which it is no replica, by the metadata that the leader has")]
+    #[error("broker {follower} fetched a partition of which it is not a replica, according to the leader's metadata")]
     NotReplica { follower: BrokerId },
     #[error("broker {follower} fetched in broker epoch {asked}, and has restarted since: its epoch is {current} now")]
     StaleBrokerEpoch { follower: BrokerId, asked: BrokerEpoch, current: BrokerEpoch },

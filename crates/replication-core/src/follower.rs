@@ -165,7 +165,7 @@ impl Follower {
         offset <= self.leader_high_watermark
     }
 
-    /// Returns the number of committed records that a log which ends at `end` is known to lack.
+    /// Returns the number of committed records that a log which ends at `end` is known to be missing.
     pub fn lacks(&self, end: Offset) -> u64 {
         u64::try_from(self.leader_high_watermark.get() - end.get()).unwrap_or(0)
     }
@@ -389,14 +389,14 @@ impl Follower {
             FollowerEffect::TruncateTo(to)
         } else {
             reach::mark(Mark::DivergedBeforeStart);
-            // The leader has deleted the offsets where both logs agree, or an unclean election gave up committed
+            // The leader has deleted the offsets where both logs agree, or an unclean election discarded committed
             // records.
             FollowerEffect::RestartAt(leader_start)
         }
     }
 
     /// Moves the high watermark into the log that `effect` leaves. Returns false, and notes a violation, if the effect
-    /// would remove committed records that no unclean election has given up.
+    /// would remove committed records that no unclean election has discarded.
     fn admit_truncation(&mut self, effect: FollowerEffect, log: LogOffsets, epochs: &EpochHistory) -> bool {
         let committed = self.high_watermark;
         let remaining = match effect {

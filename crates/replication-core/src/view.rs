@@ -17,8 +17,8 @@ pub struct PartitionView {
     pub elr: Vec<BrokerId>,
     /// Replicas that have reported that their disk can't serve the partition. They can't join the ISR.
     pub unusable: Vec<BrokerId>,
-    /// Replicas whose brokers run without the data dir that had their log. They fetch into a new log, but the old one
-    /// returns if the disk is mounted again.
+    /// Replicas whose brokers run without the data directory that had their log. They fetch into a new log, but the old
+    /// one returns if the disk is mounted again.
     pub missing: Vec<BrokerId>,
     /// Replicas that have not been in the ISR since an unclean election chose another log.
     pub possibly_diverged: Vec<BrokerId>,

@@ -1,7 +1,7 @@
 //! Starts and stops a broker.
 //!
 //! Start:
-//! 1. Open the data dirs, and recover the logs.
+//! 1. Open the data directories, and recover the logs.
 //! 2. Listen on all ports.
 //! 3. Register with the controllers. They unfence the broker once its partitions have applied the metadata.
 //!
@@ -166,7 +166,7 @@ impl BrokerHandle {
         &self.api
     }
 
-    /// Returns access to the broker's metrics. The data dirs stay locked while it exists.
+    /// Returns access to the broker's metrics. The data directories stay locked while it exists.
     pub fn scrape(&self) -> BrokerScrape {
         self.scrape.clone()
     }
@@ -190,8 +190,8 @@ impl BrokerHandle {
                     () = self.api.link.request_shutdown() => false,
                     () = self.api.link.wait_until_controller_lost(SHUTDOWN_WITHOUT_CONTROLLER_MAX) => {
                         tracing::warn!(
-                            "no controller is active, so leadership can't move away from this broker; stopping all \
-                             the same"
+                            "no controller is active, so leadership can't move away from this broker; stopping \
+                             anyway"
                         );
                         false
                     }
@@ -200,7 +200,7 @@ impl BrokerHandle {
             match tokio::time::timeout(Duration::from_millis(self.api.config.settings.shutdown_timeout_ms), moved).await
             {
                 Ok(fatal) => is_fatal = fatal,
-                Err(_) => tracing::warn!("leadership has not moved away in time; stopping all the same"),
+                Err(_) => tracing::warn!("leadership has not moved away in time; stopping anyway"),
             }
         }
         if was_registered && !is_fatal {
@@ -287,7 +287,7 @@ fn describe_port(config: &BrokerConfig) -> String {
         Some(port) => format!("Metrics for Prometheus are at port {port}, path /metrics."),
         None => "Metrics for Prometheus are off; the setting node.metrics_listen turns them on.".to_owned(),
     };
-    let console = config.console_port.map(|port| format!("The console for browsers is at port {port}. "));
+    let console = config.console_port.map(|port| format!("The web console is at port {port}. "));
     let id = config.settings.id;
     let console = console.unwrap_or_default();
     format!("This is Highwater, broker {id}. It speaks gRPC and Kafka's protocol here. {console}{metrics}")
@@ -328,7 +328,7 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
     }
 }
 
-/// Returns the gRPC service for thin clients. The service is a client of the broker in whose server it is. It connects
+/// Returns the gRPC service for gRPC clients. The service is a client of the broker in whose server it is. It connects
 /// to the port for nodes, where it can call on behalf of its own clients.
 fn gateway(api: &BrokerApi, internal_port: u16) -> Gateway {
     let quotas = Arc::new(ServiceQuotas { meter: Arc::clone(&api.quotas), clock: api.clock.clone() });

@@ -88,7 +88,8 @@ impl KeyUrl {
         let server = HostPort::new(authority.host().trim_matches(['[', ']']), port);
         if !is_encrypted && !server.is_loopback() {
             return Err(
-                "must begin with https://, because anybody who can change the keys can log in as any user".to_owned()
+                "must begin with https://, because anybody who can change the keys can authenticate as any user"
+                    .to_owned(),
             );
         }
         Ok(Self { url, server, is_encrypted })

@@ -104,7 +104,7 @@ pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>
         let served = serve_connection(io, scrapes.clone(), Arc::clone(&text), token.clone());
         async move {
             if tokio::time::timeout(CONNECTION_TIME_MAX, served).await.is_err() {
-                debug!("closed a scraper's connection: it did not take its response in time");
+                debug!("closed a scraper's connection: it did not read its response in time");
             }
         }
     })
@@ -153,7 +153,7 @@ async fn respond(request: &Request<Incoming>, may_read: bool, scrape: Scrape, te
         (_, "/metrics" | "/healthz" | "/readyz") => {
             (StatusCode::METHOD_NOT_ALLOWED, "text/plain", "GET only\n".to_owned())
         }
-        _ => (StatusCode::NOT_FOUND, "text/plain", "there are /metrics, /healthz and /readyz\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, "text/plain", "the endpoints are /metrics, /healthz and /readyz\n".to_owned()),
     };
     let mut response = Response::new(body);
     *response.status_mut() = status;

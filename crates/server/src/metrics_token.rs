@@ -32,7 +32,7 @@ impl std::fmt::Display for TokenFileError {
             Self::Content(path) => write!(
                 f,
                 "{} must have one token of at least {TOKEN_CHARACTERS_MIN} ASCII characters, without spaces; \
-                 `highwater certificates --metrics-token` makes one",
+                 `highwater certificates --metrics-token` creates one",
                 path.display()
             ),
         }
@@ -81,7 +81,7 @@ async fn reload_changed_token(token: Arc<MetricsToken>) {
         let reloading = Arc::clone(&token);
         let Ok(result) = tokio::task::spawn_blocking(move || reloading.reload()).await else { continue };
         match &result {
-            Ok(true) => info!("scrapers of the metrics need the changed token"),
+            Ok(true) => info!("reloaded the metrics token; scrapers must use the new one"),
             Err(error) if !has_failed => error!("{}; the previous token stays in use", describe(error)),
             Ok(false) | Err(_) => {}
         }

@@ -40,7 +40,7 @@ pub struct NodeSetup {
 
 pub struct ControllerSetup {
     pub config: ControllerConfig,
-    /// `None`: the store is in the controller's data dir.
+    /// `None`: the store is in the controller's data directory.
     pub store: Option<Arc<dyn MetaStore>>,
     /// The runtime of the controller's tasks and connections. `None`: the one that starts the node.
     pub runtime: Option<Handle>,
@@ -48,7 +48,7 @@ pub struct ControllerSetup {
 
 pub struct BrokerSetup {
     pub config: BrokerConfig,
-    /// `None`: the data dirs are on this machine's disks.
+    /// `None`: the data directories are on this machine's disks.
     pub disk: Option<Arc<dyn Disk>>,
     /// `None`: clients can't authenticate with tokens.
     pub tokens: Option<Arc<dyn TokenVerifier>>,
@@ -69,7 +69,7 @@ pub struct Node {
 pub enum NodeFailure {
     /// The process has to end.
     EndProcess(String),
-    /// A new broker in this process can take over, with the same data dirs.
+    /// A new broker in this process can take over, with the same data directories.
     RestartBroker(String),
 }
 
@@ -102,7 +102,7 @@ impl BrokerSetup {
         self.disk.clone().unwrap_or_else(|| Arc::new(RealDisk::default()))
     }
 
-    /// Fails if a data dir has an unsupported format. The start of the broker reports all other errors. Blocks.
+    /// Fails if a data directory has an unsupported format. The start of the broker reports all other errors. Blocks.
     fn check_formats(&self) -> Result<(), ServerError> {
         let disk = self.disk();
         for dir in &self.config.settings.data_dirs {
@@ -223,7 +223,7 @@ impl Node {
         let begun = Instant::now();
         loop {
             match setup.start(&self.env).await {
-                // Connections of the old broker may hold its port and its data dirs for a moment.
+                // Connections of the old broker may hold its port and its data directories for a moment.
                 Err(_) if begun.elapsed() < BROKER_RESTART_MAX => tokio::time::sleep(BROKER_RESTART_PAUSE).await,
                 started => return started.map(|new| self.broker = Some(new)),
             }

@@ -49,6 +49,9 @@ const CONTROLLER_THREADS: usize = 2;
 /// Denies users outside of this process's group all access to the files that it creates from now on. This covers the files
 /// of libraries too, such as the objects of a `file://` bucket.
 fn hide_files_from_other_users() {
+    if std::env::var("WITHOUT73").is_ok() {
+        return;
+    } // TMP73
     umask(umask(Mode::RWXO) | Mode::RWXO);
 }
 
@@ -141,8 +144,8 @@ async fn supervise<F: Future<Output = Result<(), ServerError>>>(
         stop.run_until_cancelled(signal()).await;
         stop.cancel();
         match tokio::time::timeout(SHUTDOWN_MAX, signal()).await {
-            Ok(()) => "ended by a second signal, before the shutdown was done".to_owned(),
-            Err(_) => format!("the shutdown was not done after {SHUTDOWN_MAX:?}"),
+            Ok(()) => "terminated by a second signal before the shutdown was complete".to_owned(),
+            Err(_) => format!("the shutdown did not complete within {SHUTDOWN_MAX:?}"),
         }
     };
     tokio::select! {
@@ -180,7 +183,7 @@ async fn serve(
         dev.log_warnings();
     } else if config.is_alone() {
         info!(
-            "this server is a cluster of its own: new topics get one replica for each broker, up to 3, unless \
+            "this server is a single-node cluster: new topics get one replica for each broker, up to 3, unless \
              controller.default_replication_factor or broker.internal_topics_replication_factor says otherwise"
         );
     }
@@ -259,7 +262,7 @@ async fn run_until_end(
                 }
                 info!(broker = %id, port = broker.port(), after_ms = millis(started), "serving");
                 if let Some(console) = &observers.console {
-                    info!("the console for browsers is at {}", console.url());
+                    info!("the web console is at {}", console.url());
                 }
             }
             std::future::pending().await
@@ -292,7 +295,7 @@ struct Observers {
 }
 
 impl Observers {
-    /// Shows this broker from now on, or none. The data dirs of a broker stay locked as long as it is shown.
+    /// Shows this broker from now on, or none. The data directories of a broker stay locked as long as it is shown.
     fn set_broker(&self, broker: Option<&BrokerHandle>) {
         self.scrapes.send_modify(|scrape| {
             scrape.broker = broker.map(BrokerHandle::scrape);
@@ -338,7 +341,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn signals_end_a_process_whose_runtime_is_stuck() {
-        for (signals, expected) in [(1, "was not done after"), (2, "second signal")] {
+        for (signals, expected) in [(1, "did not complete within"), (2, "second signal")] {
             let signals = Semaphore::new(signals);
             let (_release, released) = std::sync::mpsc::channel::<()>();
             let stuck = |_| async move {

@@ -63,7 +63,7 @@ fn warn_of_readable_key(key: &Path) {
     if mode & 0o004 != 0 {
         warn!(
             file = %key.display(), mode = %format_args!("{mode:04o}"),
-            "every user of this machine can read the private key of this node; chmod o-r takes that away"
+            "every user of this machine can read the private key of this node; restrict it with chmod o-r"
         );
     }
 }
@@ -156,7 +156,7 @@ pub fn hangups() -> Option<Signal> {
 async fn ignore_hangups() {
     let Some(mut hangup) = hangups() else { return };
     while hangup.recv().await.is_some() {
-        info!("SIGHUP has the files of certificates read again, and this server has none");
+        info!("SIGHUP reloads the certificate files, but this server has none");
     }
 }
 

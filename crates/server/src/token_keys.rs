@@ -90,7 +90,7 @@ impl TokenKeys {
     async fn reload(&self, last: &mut KeyReading) {
         let read = self.source.read().await.and_then(|text| self.replace_keys(text));
         match &read {
-            Ok(true) => info!("new logins use the changed keys for tokens"),
+            Ok(true) => info!("reloaded the keys for tokens"),
             Ok(false) if last.failure.is_some() => info!("the keys for tokens can be read again"),
             Ok(false) => {}
             Err(error) if last.failure.as_ref() == Some(error) => {}

@@ -36,7 +36,7 @@ impl BoundConsole {
             // A console that only this machine can reach is a convenience. A port that is in use must not keep the
             // server from starting.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && at.is_loopback() => {
-                warn!("{at} is in use, so the console takes another port");
+                warn!("{at} is in use, so the console uses another port");
                 bind(env, &at, 0).await
             }
             bound => bound,

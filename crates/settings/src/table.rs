@@ -126,8 +126,9 @@ settings! {
         /// also a broker.
         default_replication_factor: u32 = 0;
 
-        /// Maximum number of partitions in the cluster, excluding internal topics. Replicas do not count. Beyond it,
-        /// new topics and partitions are rejected. Set the same value on all controllers.
+        /// Maximum number of partitions in the cluster, excluding internal topics. Each partition is counted once,
+        /// whatever its replication factor. Beyond it, new topics and partitions are rejected. Set the same value on
+        /// all controllers.
         cluster_partitions_max: u32 = 200_000, allowed 1..;
 
         /// Interval of automatic preferred leader elections, which move leadership back to the first replica if it is
@@ -185,7 +186,7 @@ settings! {
         // T46 in docs/internals/traps.md.
         disk_reserve_bytes: u64 = 256 << 20;
 
-        /// Maximum fsync time before a disk counts as stalled. Its partitions fail over to other replicas until it
+        /// Maximum fsync time before a disk is considered stalled. Its partitions fail over to other replicas until it
         /// responds again.
         sync_time_max_ms: u64 = 2_500, allowed 1..;
 
@@ -346,7 +347,7 @@ settings! {
         client_ca: Option<PathBuf> = None;
 
         /// Certificate revocation lists (CRLs), in PEM: for nodes, for clients, or both. A peer with a revoked
-        /// certificate is rejected. Of several lists of one CA, the newest counts.
+        /// certificate is rejected. If one CA has several lists, the newest is used.
         revocation_lists: Option<PathBuf> = None;
 
         /// true: a client without a certificate of client_ca is rejected.
@@ -461,9 +462,10 @@ settings! {
         /// it, workers get no records of further partitions, until others have been without workers for a minute.
         share_partitions_max: usize = 50_000, allowed 1..;
 
-        /// Memory for the unfinished records of a queue, once for the partitions that a broker leads and once for the
-        /// groups that it coordinates. Half of what other queues use counts too, so all together get less than twice as
-        /// much. Beyond it, the queue reads no further ahead than its locks need.
+        /// Memory limit for the unfinished records of one queue. It applies separately to the partitions that a broker
+        /// leads and to the groups that it coordinates. Half of the memory of other queues is charged too, so all
+        /// queues together use less than twice this limit. Beyond it, the queue reads no further ahead than its locks
+        /// need.
         share_state_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum wait time that a request can specify.
@@ -479,7 +481,7 @@ settings! {
         handshake_ms: u64 = 10_000, allowed 1..;
     }
 
-    /// Limits of the gRPC service Records, which each broker offers to thin clients.
+    /// Limits of the gRPC service Records, which each broker offers to gRPC clients.
     [gateway] GatewayLimits {
         /// Maximum concurrent unary calls. One client can use three quarters of what other clients leave free. Further
         /// calls fail with THROTTLED.
@@ -495,12 +497,12 @@ settings! {
         /// Maximum size of a gRPC message from a client.
         message_bytes_max: usize = 16 << 20, allowed 1..;
 
-        /// Maximum number of records per publish request. Each header of a record counts as one more. This also keeps
-        /// the response below 4 MiB, the default limit of gRPC clients.
+        /// Maximum number of records per publish request. Each record header also counts against this limit. This also
+        /// keeps the response below 4 MiB, the default limit of gRPC clients.
         records_max: usize = 100_000, allowed 1..=100_000;
 
-        /// Memory for decompressed records and unsent responses of all Read, Subscribe and Work streams. The streams of a
-        /// user wait while that user has three quarters of what other users leave.
+        /// Memory for decompressed records and unsent responses of all Read, Subscribe and Work streams. A user's
+        /// streams wait while that user holds three quarters of the memory that other users leave free.
         read_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum bytes of buffered records for each acks level, shared among users like read_bytes_max. Beyond it,
@@ -599,7 +601,8 @@ settings! {
         /// The interval at which the catalog is uploaded: topics, configs, ACLs, quotas and the offsets of groups.
         catalog_interval_ms: u64 = 300_000, allowed 100..;
 
-        /// Whether the catalog has the users' SCRAM credentials. Whoever can read them can guess passwords offline.
+        /// Whether the catalog includes the users' SCRAM credentials. Anyone who can read them can guess passwords
+        /// offline.
         catalog_credentials: bool = false;
 
         /// The interval at which a topic with backup.enable=true is uploaded, if it has changed.

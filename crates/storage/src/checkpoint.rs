@@ -1,6 +1,6 @@
 //! The checkpoint of a log stores what the batches don't say: the log start offset, the recovery point, the high
-//! watermark, whether the log was closed cleanly, and whether it is in doubt. Everything below the recovery point is
-//! known to be synced.
+//! watermark, whether the log was closed cleanly, and whether it is possibly truncated. Everything below the recovery
+//! point is known to be synced.
 //!
 //! The file has two slots, each with a sequence number and a CRC. It is written after every flush of the log and every
 //! few seconds, but not synced itself. So after `kill -9` the high watermark is a few seconds old at most. It is synced
@@ -44,8 +44,8 @@ pub struct Checkpoint {
     /// The log's end offset when it was closed cleanly; `None` while it is open, or if it has corrupt ranges.
     pub closed_at: Option<Offset>,
     /// Recovery truncated the log at this offset although intact batches followed, and the controller does not know yet
-    /// ([`crate::Log::doubt`]).
-    pub doubt: Option<Offset>,
+    /// ([`crate::Log::possibly_truncated_at`]).
+    pub possibly_truncated_at: Option<Offset>,
     /// The journal that may have records which the segments lack.
     pub journal: Option<JournalId>,
     /// The origin in the log's entries in that journal. With it, they are found even if `topic-id` is corrupt.
@@ -70,7 +70,7 @@ impl Checkpoint {
             fields.put_i64(offset.get());
         }
         fields.put_i64(self.closed_at.map_or(-1, Offset::get));
-        fields.put_i64(self.doubt.map_or(-1, Offset::get));
+        fields.put_i64(self.possibly_truncated_at.map_or(-1, Offset::get));
         fields.put_u64(self.journal.map_or(0, |id| id.0.get()));
         let origin = self.entry_origin.unwrap_or(LogOrigin::OLDEST);
         fields.put_i64(origin.run.get());
@@ -93,7 +93,7 @@ impl Checkpoint {
             recovery_point: offset(fields.get_i64())?,
             high_watermark: offset(fields.get_i64())?,
             closed_at: offset(fields.get_i64()),
-            doubt: offset(fields.get_i64()),
+            possibly_truncated_at: offset(fields.get_i64()),
             journal: NonZeroU64::new(fields.get_u64()).map(JournalId),
             entry_origin: {
                 let run = BrokerEpoch::new(fields.get_i64());

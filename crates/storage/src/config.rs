@@ -28,9 +28,9 @@ pub struct LogConfig {
     pub cache_bytes: usize,
     /// Limits the memory of all caches together. All logs of a process share it.
     pub cache_budget: Arc<CacheBudget>,
-    /// The health of the data dir. All its logs share it, and [`crate::DataDir::open_log`] sets it.
+    /// The health of the data directory. All its logs share it, and [`crate::DataDir::open_log`] sets it.
     pub status: Arc<DirStatus>,
-    /// The journal of the data dir, which is set in the same way.
+    /// The journal of the data directory, which is set in the same way.
     pub journal: Arc<Journal>,
 }
 

@@ -1,4 +1,4 @@
-//! A data dir: a configured directory on one disk that holds the directories of partitions.
+//! A data directory: a configured directory on one disk that holds the directories of partitions.
 //!
 //! **Invariants**
 //! - One process uses it at a time (a lock file).
@@ -7,7 +7,7 @@
 //! - It has a [`Journal`] only until its logs are closed.
 //! - Its clean-shutdown marker is removed durably before any log changes, but not by a start that is rejected ([`locked`]).
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
-//! - A partition that moves between two data dirs is there once after a crash ([`copies`]).
+//! - A partition that moves between two data directories is there once after a crash ([`copies`]).
 //! - A partition's directory without a log is removed at the start. So a log that replaces lost files always has the
 //!   [`LogOrigin`] of the run that created it.
 //! - Directories that are not known are never touched (T43).
@@ -47,7 +47,7 @@ use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
 use directories::Directories;
 use meta::DataDirMeta;
-use removal::set_directory_aside;
+use removal::quarantine_directory;
 use service::Runs;
 
 pub use conversion::check_format;
@@ -63,24 +63,24 @@ const META_FILE: &str = "meta.json";
 const CLEAN_FILE: &str = "clean-shutdown.json";
 const RUNS_FILE: &str = "runs";
 const DELETED_SUFFIX: &str = ".deleted";
-const ASIDE_SUFFIX: &str = ".aside";
+const QUARANTINE_SUFFIX: &str = ".aside";
 const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
-/// The content of the clean-shutdown marker: the run of the broker that closed the data dir.
+/// The content of the clean-shutdown marker: the run of the broker that closed the data directory.
 struct CleanShutdown {
     broker_epoch: BrokerEpoch,
 }
 
-/// Why a data dir can't be used.
+/// Why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    #[error("can't use the data dir {path}: {source}", path = path.display())]
+    #[error("can't use the data directory {path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("the data dir {path} is in use by another process", path = path.display())]
+    #[error("the data directory {path} is in use by another process", path = path.display())]
     Locked { path: PathBuf },
     #[error(
-        "the data dir {path} belongs to {found}, not to {expected}; point data_dirs elsewhere",
+        "the data directory {path} belongs to {found}, not to {expected}; point data_dirs elsewhere",
         path = path.display()
     )]
     Foreign { path: PathBuf, expected: String, found: String },
@@ -88,28 +88,28 @@ pub enum DataDirError {
     Format { path: PathBuf, format: UnsupportedFormat },
     #[error("{path} can't be read: {what}", path = path.display())]
     Corrupt { path: PathBuf, what: String },
-    #[error("the data dir {path} is offline: {why}", path = path.display())]
+    #[error("the data directory {path} is offline: {why}", path = path.display())]
     Offline { path: PathBuf, why: Arc<str> },
     #[error("the log {partition} in {path} is not closed, and needs the journal", path = path.display())]
     JournalInUse { path: PathBuf, partition: TopicPartition },
 }
 
-/// The state in which a data dir was found when it was opened.
+/// The state in which a data directory was found when it was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenedDataDir {
-    /// The broker epoch of the run that closed the data dir cleanly. `None` after an unclean stop, and for a new data
-    /// dir.
+    /// The broker epoch of the run that closed the data directory cleanly. `None` after an unclean stop, and for a new
+    /// data directory.
     pub was_clean: Option<BrokerEpoch>,
-    /// The partitions that have a log in the data dir.
+    /// The partitions that have a log in the data directory.
     pub partitions: Vec<TopicPartition>,
-    /// Partitions with a complete copy from another data dir, which may still have the original. They become a part of
-    /// `partitions` by [`finish_interrupted_copies`].
+    /// Partitions with a complete copy from another data directory, which may still have the original. They become a
+    /// part of `partitions` by [`finish_interrupted_copies`].
     pub copied: Vec<TopicPartition>,
-    /// The data dir was created just now.
+    /// The data directory was created just now.
     pub created: bool,
 }
 
-/// An open data dir.
+/// An open data directory.
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -119,15 +119,15 @@ pub struct DataDir {
     status: Arc<DirStatus>,
     journal: Arc<Journal>,
     reserve_bytes: u64,
-    /// The data dir was closed cleanly before this run.
+    /// The data directory was closed cleanly before this run.
     was_clean: bool,
     /// The identity of the directory that was opened. It shows whether another one was mounted over it since.
     file_id: Option<FileId>,
     runs: Mutex<(SlotFile, Runs)>,
     /// The broker epoch of the current run, once it is known.
     current_run: OnceLock<BrokerEpoch>,
-    /// The directories that were set aside, in this run or an earlier one.
-    set_aside: Mutex<BTreeSet<PathBuf>>,
+    /// The directories that were quarantined, in this run or an earlier one.
+    quarantined: Mutex<BTreeSet<PathBuf>>,
     origins_at_start: BTreeMap<TopicPartition, LogOrigin>,
     /// The placeholders that were found or created. An open log removes its own from the disk, but not from here.
     placeholders: Mutex<BTreeMap<TopicPartition, Placeholder>>,
@@ -141,7 +141,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks and opens a single data dir: see [`LockedDataDir::lock`] and [`DataDir::open_locked`].
+    /// Locks and opens a single data directory: see [`LockedDataDir::lock`] and [`DataDir::open_locked`].
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -152,8 +152,9 @@ impl DataDir {
         Self::open_locked(LockedDataDir::lock(disk, path, broker)?, new_id, reserve_bytes)
     }
 
-    /// Opens, converts or creates the data dir, and removes its clean-shutdown marker. A new one gets `new_id`, which
-    /// must be random. Appends are rejected while less than `reserve_bytes` are free. Blocks, so call it at start-up.
+    /// Opens, converts or creates the data directory, and removes its clean-shutdown marker. A new one gets `new_id`,
+    /// which must be random. Appends are rejected while less than `reserve_bytes` are free. Blocks, so call it at
+    /// start-up.
     pub fn open_locked(
         locked: LockedDataDir,
         new_id: DataDirId,
@@ -171,7 +172,7 @@ impl DataDir {
             disk.remove_file(&marker_path).map_err(io)?;
             disk.sync_dir_blocking(path).map_err(io)?;
         }
-        let Directories { partitions, copied, set_aside, origins, placeholders } =
+        let Directories { partitions, copied, quarantined, origins, placeholders } =
             Directories::sort_out(&*disk, path).map_err(io)?;
         let status: Arc<DirStatus> = Arc::default();
         let previous_journal = journal::read_previous(&*disk, path).map_err(io)?;
@@ -190,7 +191,7 @@ impl DataDir {
             file_id,
             runs: Mutex::new(runs),
             current_run: OnceLock::new(),
-            set_aside: Mutex::new(set_aside),
+            quarantined: Mutex::new(quarantined),
             origins_at_start: origins,
             placeholders: Mutex::new(placeholders),
             synced: Mutex::default(),
@@ -209,25 +210,25 @@ impl DataDir {
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
-    /// The health of the data dir, which its logs share.
+    /// The health of the data directory, which its logs share.
     pub fn status(&self) -> &Arc<DirStatus> {
         &self.status
     }
 
-    /// Returns the last run in which this data dir was in use. `served` is the last run in which the broker itself
-    /// was unfenced.
+    /// Returns the last run in which this data directory was in use. `served` is the last run in which the broker
+    /// itself was unfenced.
     pub fn last_in_use(&self, served: BrokerEpoch) -> BrokerEpoch {
         self.runs.lock().1.last_in_use(served)
     }
 
-    /// Returns the last run of the broker that was written down in this data dir.
+    /// Returns the last run of the broker that was written down in this data directory.
     fn latest_run(&self) -> BrokerEpoch {
         self.runs.lock().1.latest()
     }
 
-    /// Notes durably that the broker is about to be unfenced with this data dir, in `run`. `served` is the last run in
-    /// which it was unfenced before. Call this once, before the controllers hear that the broker is ready. It needs no
-    /// disk space. Blocks.
+    /// Notes durably that the broker is about to be unfenced with this data directory, in `run`. `served` is the last
+    /// run in which it was unfenced before. Call this once, before the controllers hear that the broker is ready. It
+    /// needs no disk space. Blocks.
     pub fn begin_run(&self, run: BrokerEpoch, served: BrokerEpoch) -> Result<(), DataDirError> {
         let _ = self.current_run.set(run);
         let mut runs = self.runs.lock();
@@ -250,8 +251,8 @@ impl DataDir {
         write_json(&*self.disk, &self.path.join(CLEAN_FILE), &CleanShutdown { broker_epoch })
     }
 
-    /// Releases the lock, so that another owner can open the data dir, even while somebody still refers to this one.
-    /// Nothing may be written through this one any more.
+    /// Releases the lock, so that another owner can open the data directory, even while somebody still refers to this
+    /// one. Nothing may be written through this one any more.
     pub fn release(&self) {
         self.lock.lock().take();
     }
@@ -273,14 +274,14 @@ impl DataDir {
         Ok(())
     }
 
-    /// Takes the data dir offline if its path leads to another directory, or to none. Then the directory was removed,
-    /// its disk was unmounted, or another disk was mounted over it. Whatever was written there would not be found
-    /// again.
+    /// Takes the data directory offline if its path leads to another directory, or to none. Then the directory was
+    /// removed, its disk was unmounted, or another disk was mounted over it. Whatever was written there would not be
+    /// found again.
     pub fn check_place(&self) -> io::Result<()> {
         if self.file_id.is_some() && self.disk.file_id(&self.path)? != self.file_id {
             let path = self.path.display();
             self.status.take_offline(&format!(
-                "{path} is not the directory any more that was opened: it was removed or unmounted"
+                "{path} is no longer the directory that was opened: it was removed or unmounted"
             ));
         }
         Ok(())
@@ -371,7 +372,7 @@ impl DataDir {
         self.placeholder(partition).map(|placeholder| placeholder.origin).or_else(of_directory)
     }
 
-    /// Returns the same for the directory that the partition had when the data dir was opened. This needs no file
+    /// Returns the same for the directory that the partition had when the data directory was opened. This needs no file
     /// descriptor, and the logs may have taken them all.
     pub fn origin_at_start(&self, partition: TopicPartition) -> Option<LogOrigin> {
         self.origins_at_start.get(&partition).copied()

@@ -57,7 +57,7 @@ pub fn directory(disk: &dyn Disk, dir: &Path) -> io::Result<DirectoryDump> {
     })
 }
 
-/// Reads the journal of a data dir.
+/// Reads the journal of a data directory.
 pub fn journal(disk: &dyn Disk, path: &Path) -> io::Result<JournalContent> {
     crate::journal::read_journal(&*disk.open(path, OpenMode::Read)?)
 }

@@ -122,7 +122,7 @@ fn records_of(history: &EpochHistory) -> impl Iterator<Item = EpochRecord> + Clo
 pub(crate) struct EpochFile {
     path: PathBuf,
     len: u64,
-    /// Records that could not be written for want of disk space or of a file descriptor. So a log can be truncated on a
+    /// Records that could not be written without disk space or of a file descriptor. So a log can be truncated on a
     /// full disk (T46). Nothing is appended or becomes durable before they are written.
     waiting: Vec<EpochRecord>,
 }

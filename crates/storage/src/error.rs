@@ -60,11 +60,11 @@ impl OpenError {
 pub enum AppendError {
     #[error("there is nothing to append")]
     Empty,
-    #[error("no space left on the data dir: free some, or add retention; reads continue")]
+    #[error("no space left on the data directory: free some, or shorten the retention; reads continue")]
     DiskFull,
     #[error("the broker has no free file descriptor for the files of this log: raise its limit (ulimit -n)")]
     OutOfDescriptors,
-    #[error("the data dir is offline: {0}")]
+    #[error("the data directory is offline: {0}")]
     Offline(Arc<str>),
     #[error("the log is closed")]
     Closed,
@@ -74,7 +74,7 @@ pub enum AppendError {
     EpochWentBack { latest: LeaderEpoch, found: LeaderEpoch },
     #[error(transparent)]
     Producer(ProducerStateError),
-    #[error("writing to the log failed, so it takes no more writes: {0}")]
+    #[error("writing to the log failed, so it accepts no more writes: {0}")]
     Io(#[source] io::Error),
 }
 
@@ -117,13 +117,13 @@ impl ReadError {
     }
 }
 
-/// Why a corrupt range can't be given up now. The log is unchanged.
+/// Why a corrupt range can't be discarded now. The log is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum GiveUpError {
+pub enum DiscardError {
     #[error("the leader epoch of offset {0} is not known")]
     UnknownEpoch(Offset),
     #[error(
-        "{0} are too few to abort each transaction whose marker they may have had; if that does not pass, delete the \
+        "{0} are too few to abort each transaction whose marker they may have had; if this persists, delete the \
          records up to their end, and then abort the transactions that `highwater explain` reports as \
          transaction_hangs"
     )]
@@ -141,15 +141,15 @@ pub enum GiveUpError {
 pub enum LogError {
     #[error("offset {asked} is outside the log, which has {start} to {end}")]
     OffsetOutOfRange { asked: Offset, start: Offset, end: Offset },
-    #[error("the data dir is offline: {0}")]
+    #[error("the data directory is offline: {0}")]
     Offline(Arc<str>),
     #[error("the log is closed")]
     Closed,
-    #[error("no space left on the data dir")]
+    #[error("no space left on the data directory")]
     DiskFull,
     #[error("changing the log failed: {0}")]
     Io(#[source] io::Error),
-    #[error("can't heal {0}: they are not known to be corrupt")]
+    #[error("can't repair {0}: they are not known to be corrupt")]
     NotCorrupt(CorruptRange),
     #[error("the log can't be truncated until the unreadable segment with {0} is repaired")]
     Unreadable(CorruptRange),
@@ -170,25 +170,25 @@ impl LogError {
     }
 }
 
-/// Why a corrupt range was not healed. It is as corrupt as before.
+/// Why a corrupt range was not repaired. It is as corrupt as before.
 #[derive(Debug, thiserror::Error)]
-pub enum HealError {
-    #[error("can't heal {range}: expected a batch that starts at offset {expected}, got one that starts at {found}")]
+pub enum RepairError {
+    #[error("can't repair {range}: expected a batch that starts at offset {expected}, got one that starts at {found}")]
     OffsetGap { range: CorruptRange, expected: Offset, found: Offset },
-    /// The batches before the range are corrupt too. Note the corruption from `at` on, and heal all of it together.
-    #[error("can't heal {range} alone: the corruption begins at offset {at}")]
+    /// The batches before the range are corrupt too. Note the corruption from `at` on, and repair all of it together.
+    #[error("can't repair {range} alone: the corruption begins at offset {at}")]
     BeginsEarlier { range: CorruptRange, at: Offset },
-    #[error("can't heal {range}: the batches go on to offset {end}, beyond the corruption")]
+    #[error("can't repair {range}: the batches go on to offset {end}, beyond the corruption")]
     TooFar { range: CorruptRange, end: Offset },
-    #[error("can't heal {0}: there are no batches for them")]
+    #[error("can't repair {0}: there are no batches for them")]
     Nothing(CorruptRange),
     #[error(
-        "can't heal with the batch at offset {offset}: its leader epoch is {found}, but this log knows epoch {known}"
+        "can't repair with the batch at offset {offset}: its leader epoch is {found}, but this log knows epoch {known}"
     )]
     OtherEpoch { offset: Offset, found: LeaderEpoch, known: LeaderEpoch },
     /// The whole log has to be fetched again, unless another peer has the lost batches.
-    #[error("can't heal {0}: the log is compacted, and the fetched batches may differ from the lost ones")]
+    #[error("can't repair {0}: the log is compacted, and the fetched batches may differ from the lost ones")]
     NotIdentical(CorruptRange),
-    #[error("can't heal the segment {path}: {source}", path = path.display())]
+    #[error("can't repair the segment {path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
 }

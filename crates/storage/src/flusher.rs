@@ -1,5 +1,5 @@
-//! Group commit: each data dir has one flusher, which syncs the logs that request it. Appends that arrive during a
-//! log's sync are all covered by its next sync.
+//! Group commit: each data directory has one flusher, which syncs the logs that request it. Appends that arrive during
+//! a log's sync are all covered by its next sync.
 //!
 //! Logs with small appends gather while a group of the [journal](crate::Journal) is being synced, and form its next group.
 //! The others sync their own files.
@@ -9,7 +9,7 @@
 //!   journal.
 //! - Syncs that nobody waits for have slots of their own. So they do not hold up the others, and others can't keep them
 //!   from running.
-//! - After the first failure nothing is retried. The log and its data dir take no more writes (T44).
+//! - After the first failure nothing is retried. The log and its data directory take no more writes (T44).
 //! - The flusher consists of tokio tasks only, so that a simulation stays deterministic.
 
 use parking_lot::Mutex;
@@ -79,7 +79,7 @@ impl FlushHandle {
     }
 }
 
-/// The handle of one data dir's flusher task.
+/// The handle of one data directory's flusher task.
 pub struct Flusher {
     requests: mpsc::UnboundedSender<FlushRequest>,
     sync_took: Arc<Histogram>,
@@ -154,7 +154,7 @@ impl Flusher {
     pub async fn shutdown(self) {
         let _ = self.requests.send(FlushRequest::Stop);
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "the task that syncs the logs of a data dir has failed");
+            tracing::error!(%error, "the task that syncs the logs of a data directory has failed");
         }
     }
 }

@@ -12,8 +12,8 @@
 //! A log that was created together with many others has no directory at first, only a placeholder ([`DataDir::create_logs`]).
 //!
 //! The main types:
-//! - [`Log`]: appends, reads, truncates, applies retention, heals corruption. Its owner keeps it in a mutex.
-//! - [`Flusher`]: group commit for the logs of a data dir. No fsync runs under a log's lock (T24).
+//! - [`Log`]: appends, reads, truncates, applies retention, repairs corruption. Its owner keeps it in a mutex.
+//! - [`Flusher`]: group commit for the logs of a data directory. No fsync runs under a log's lock (T24).
 //! - [`Journal`]: makes small appends to many logs durable with one synchronous write.
 //! - [`DataDir`]: a configured directory with its lock, its identity, its clean-shutdown marker and its health
 //!   ([`DirStatus`]).
@@ -65,12 +65,12 @@ pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileCalls, FileId, OpenMode, RealDisk, is_disk_full,
     is_out_of_descriptors, is_shortage, read_small_file, replace_file, run_on, sim,
 };
-pub use error::{AppendError, CorruptRange, GiveUpError, HealError, LogError, OpenError, ReadError};
+pub use error::{AppendError, CorruptRange, DiscardError, LogError, OpenError, ReadError, RepairError};
 pub use flusher::{FlushHandle, Flushable, Flusher};
 pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
-    Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, GiveUpJob, HealJob, Healed,
-    Log, LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, Replacement, RestoredFiles,
+    Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, DiscardJob, FileRead, Log, LogCopy,
+    LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RepairJob, Repaired, Replacement, RestoredFiles,
     SalvageJob, Salvaged, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;

@@ -1,17 +1,18 @@
-//! A placeholder is an empty file in a data dir that stands for a new log, until the log's own files are durable.
+//! A placeholder is an empty file in a data directory that stands for a new log, until the log's own files are durable.
 //!
 //! The directory of a log has four files, and takes six fsyncs. A placeholder has all its content in its name, so one
-//! fsync of the data dir makes thousands of them durable. The log keeps its first records in memory, and the
+//! fsync of the data directory makes thousands of them durable. The log keeps its first records in memory, and the
 //! [journal](crate::Journal) makes them durable. Its files are created later, in the background.
 //!
 //! **Example.** Broker 1 creates partition P in its run 5, in leader epoch 0, while journal 7 runs.
 //! 1. It creates the placeholder `P.new-5_0_7`. P appends offsets 0 to 9 in memory, and to the journal.
 //! 2. Ten seconds later it creates the directory `P` with offsets 0 to 9, and fsyncs it.
-//! 3. It removes the placeholder, and fsyncs the data dir. From now on P is a log like any other.
+//! 3. It removes the placeholder, and fsyncs the data directory. From now on P is a log like any other.
 //!
 //! After a crash before step 3, the next start completes `P` as an empty log that names journal 7. Recovery then puts
-//! back offsets 0 to 9. If journal 7 is gone, the log is in doubt. If the placeholder is gone, the log is missing.
-//! If the disk has no room for the directory, the start reads the offsets into memory instead, and step 2 follows later.
+//! back offsets 0 to 9. If journal 7 is gone, the log is possibly truncated. If the placeholder is gone, the log is
+//! missing. If the disk has no room for the directory, the start reads the offsets into memory instead, and step 2
+//! follows later.
 //!
 //! **Invariants**
 //! - While a log has a placeholder, all its durable records are in the journal, and belong to the segment with base
@@ -115,8 +116,10 @@ impl Placeholder {
         disk.open(&index::path(&dir, Offset::ZERO, segment::EXTENSION), OpenMode::Create)?;
         let (mut file, found) = CheckpointFile::open(disk, &dir)?;
         // A running journal is not read. So the records that the log had in memory in this run are lost.
-        let empty =
-            Checkpoint { doubt: (running == Some(self.journal)).then_some(Offset::ZERO), ..Checkpoint::default() };
+        let empty = Checkpoint {
+            possibly_truncated_at: (running == Some(self.journal)).then_some(Offset::ZERO),
+            ..Checkpoint::default()
+        };
         let checkpoint = Checkpoint { journal: Some(self.journal), ..found.unwrap_or(empty) };
         if found != Some(checkpoint) {
             file.write(disk, checkpoint)?;
@@ -129,7 +132,7 @@ impl Placeholder {
     }
 }
 
-/// Removes the placeholder at `path`, if it exists, and fsyncs its data dir. Blocks.
+/// Removes the placeholder at `path`, if it exists, and fsyncs its data directory. Blocks.
 pub(crate) fn remove_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     remove_files(disk, &[path.to_owned()])?;
     path.parent().map_or(Ok(()), |data_dir| disk.sync_dir_blocking(data_dir))

@@ -7,21 +7,22 @@
 //! Above the recovery point an unclean stop can leave torn writes. There the scan takes from the journal
 //! what the segment lacks ([`replay`]), and the log is truncated at the first fault that remains.
 //!
-//! **A cut can leave the log in doubt.** The recovery point lags behind what was synced, so a fault above it may be
-//! corruption after all. Example: the recovery point is 100, and batches start at offsets 100, 110, 120 and 130. After
-//! a power loss the batch at 110 has a wrong CRC. The log is truncated there in any case.
+//! **A truncation can remove synced records.** The recovery point lags behind what was synced, so a fault above it may
+//! be corruption after all. Example: the recovery point is 100, and batches start at offsets 100, 110, 120 and 130.
+//! After a power loss the batch at 110 has a wrong CRC. The log is truncated there in any case.
 //! - If no intact batch follows, the batch at 110 was the end of the log, where torn writes are expected.
 //! - If the batch at 120 is sound, there are two explanations. Perhaps both were never synced, and the disk wrote the
 //!   later one first. Then nothing is lost. Or the batch at 110 was synced and acknowledged, and is corrupt now.
-//!   Nothing on the disk tells which (T43). So the log is in doubt from offset 110 on ([`crate::Log::doubt`]).
+//!   Nothing on the disk tells which (T43). So the log is possibly truncated from offset 110 on
+//!   ([`crate::Log::possibly_truncated_at`]).
 //!
-//! **Missing files can leave the log in doubt too.** If the segments end before the recovery point, or there is none, the
+//! **Missing files can hide synced records too.** If the segments end before the recovery point, or there is none, the
 //! end of the log is lost, and nothing tells how far it went beyond the recovery point. The same holds if the checkpoint
 //! was removed ([`missing_checkpoint`]). The loss of segments that begin at or after the recovery point can't be noticed,
 //! unless the journal or a later segment has records: they look as if they were never synced.
 //!
-//! **Invariant**: the doubt is on the disk before the log is truncated, because a scan after the truncation finds no
-//! fault any more.
+//! **Invariant**: the mark of a possible truncation is on the disk before the log is truncated, because a scan after
+//! the truncation finds no fault any more.
 
 mod epochs;
 mod missing_checkpoint;
@@ -199,7 +200,7 @@ pub(crate) fn recover(
         has_unsynced_epochs,
         checkpoint: recovery.checkpoint_file,
         corruption: recovery.report.corruption.clone(),
-        doubt: recovery.checkpoint.doubt,
+        possibly_truncated_at: recovery.checkpoint.possibly_truncated_at,
     };
     recovery.report.log(partition);
     Ok((recovered, recovery.unsynced_indexes, recovery.report))
@@ -252,8 +253,8 @@ impl Recovery<'_> {
         Ok(Some((sealed, ActiveSegment::resume(segment, file, closed_at, len, index))))
     }
 
-    /// Scans the log, and puts back what it has in the journal of the previous run. The log is in doubt afterwards if
-    /// that journal may have had records that it lacks.
+    /// Scans the log, and puts back what it has in the journal of the previous run. The log is possibly truncated
+    /// afterwards if that journal may have had records that it lacks.
     fn scan_with_journal(
         &mut self,
         bases: &[Offset],
@@ -276,13 +277,14 @@ impl Recovery<'_> {
         let segments = self.scan(bases)?;
         let end = segments.end().unwrap_or_default();
         if leftover.may_be_incomplete || journaled_to > Some(end) {
-            reach::mark(Mark::JournalLeavesDoubt);
+            reach::mark(Mark::JournalMayHaveLostRecords);
             tracing::error!(
                 %partition, %end,
-                "the journal is corrupt or missing, or is not the one that this log has used. So the log may lack its \
-                 newest records: it does not lead while a complete replica may return, and fetches what it lacks"
+                "the journal is corrupt or missing, or is not the one that this log has used. The log may be missing \
+                 its newest records. This replica fetches them from the leader, and does not lead while a complete \
+                 replica could still return"
             );
-            self.write_doubt(end)?;
+            self.mark_possibly_truncated(end)?;
         }
         Ok(segments)
     }
@@ -395,8 +397,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Puts the log in doubt if it may have gone further than the recovery point and the segments. `last` is the last
-    /// segment.
+    /// Marks the log as possibly truncated if it may have gone further than the recovery point and the segments. `last`
+    /// is the last segment.
     fn check_end(&mut self, last: Option<&ScannedSegment>) -> io::Result<()> {
         let Checkpoint { start_offset, recovery_point, closed_at, .. } = self.checkpoint;
         let known_end = last.map_or(recovery_point, |last| last.end.max(recovery_point));
@@ -411,10 +413,10 @@ impl Recovery<'_> {
         }
         tracing::error!(
             path = %self.dir.display(), end = %known_end,
-            "the last segment of this log is missing or too short. So the log may lack its newest records: it does not \
-             lead while a complete replica may return, and fetches what it lacks"
+            "the last segment of this log is missing or too short. The log may be missing its newest records. This \
+             replica fetches them from the leader, and does not lead while a complete replica could still return"
         );
-        self.write_doubt(known_end)
+        self.mark_possibly_truncated(known_end)
     }
 
     /// Notes that no file has a batch for offsets `from..to`, although they were synced. They become a corrupt range at
@@ -440,22 +442,22 @@ impl Recovery<'_> {
     }
 
     /// Must be called before the log is truncated at `end`. If intact batches follow the truncation point, this writes
-    /// the doubt to the disk, because the next scan finds no fault any more.
+    /// the mark of a possible truncation to the disk, because the next scan finds no fault any more.
     fn prepare_cut(&mut self, end: Offset, good_after: bool) -> io::Result<()> {
         self.report.good_after_cut |= good_after;
         if !good_after {
             return Ok(());
         }
-        reach::mark(Mark::LogInDoubt);
-        self.write_doubt(end)
+        reach::mark(Mark::LogPossiblyTruncated);
+        self.mark_possibly_truncated(end)
     }
 
     /// Notes durably that the log may lack records from `end` on.
-    fn write_doubt(&mut self, end: Offset) -> io::Result<()> {
-        if self.checkpoint.doubt.is_some_and(|known| known <= end) {
+    fn mark_possibly_truncated(&mut self, end: Offset) -> io::Result<()> {
+        if self.checkpoint.possibly_truncated_at.is_some_and(|known| known <= end) {
             return Ok(());
         }
-        self.checkpoint = Checkpoint { doubt: Some(end), closed_at: None, ..self.checkpoint };
+        self.checkpoint = Checkpoint { possibly_truncated_at: Some(end), closed_at: None, ..self.checkpoint };
         self.checkpoint_file.write_durably(self.disk, self.checkpoint)?;
         self.disk.sync_dir_blocking(self.dir)
     }

@@ -1,5 +1,5 @@
 //! Reads the batches of a segment file one by one, and checks them. Recovery, reads from files, searches by timestamp,
-//! truncation, healing, compaction and the dump all use this. It blocks, so use it at start-up or in
+//! truncation, repairing, compaction and the dump all use this. It blocks, so use it at start-up or in
 //! [`crate::Disk::execute`].
 
 use std::io;

@@ -1,11 +1,11 @@
-//! Decides whether the disk of a data dir has stalled: it reports no error, and does not respond either.
+//! Decides whether the disk of a data directory has stalled: it reports no error, and does not respond either.
 //!
 //! There is no I/O here. [`StallWatch::look`] is told several times per limit which sync has been running for longest.
 //!
-//! Example with a limit of 2.5 s: a sync begins at 0 s and ends at 9 s. The data dir is stalled from 2.5 s on. The
-//! stall is over once no sync has run for longer than 1.25 s during 2.5 s, which is at about 11.5 s. If the disk stalls
-//! again soon after, its syncs have to be quick for 5 s, and then for 10 s. So leadership does not go back and forth
-//! with the disk.
+//! Example with a limit of 2.5 s: a sync begins at 0 s and ends at 9 s. The data directory is stalled from 2.5 s on.
+//! The stall is over once no sync has run for longer than 1.25 s during 2.5 s, which is at about 11.5 s. If the disk
+//! stalls again soon after, its syncs have to be quick for 5 s, and then for 10 s. So leadership does not go back and
+//! forth with the disk.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub enum StallChange {
     Ended { lasted: Duration },
 }
 
-/// Watches the syncs of one data dir. The module describes the rules.
+/// Watches the syncs of one data directory. The module describes the rules.
 #[derive(Debug)]
 pub struct StallWatch {
     bound: Duration,

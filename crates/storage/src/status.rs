@@ -1,4 +1,4 @@
-//! The health of a data dir, which everything in it shares:
+//! The health of a data directory, which everything in it shares:
 //! - whether an I/O error took it offline (T44),
 //! - whether its disk has stopped responding (T58),
 //! - how much can still be written before the reserved space is touched (T46).
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
-/// The health of one data dir, which its logs share.
+/// The health of one data directory, which its logs share.
 pub struct DirStatus {
     offline: watch::Sender<Option<Arc<str>>>,
     stalled: AtomicBool,
@@ -35,34 +35,35 @@ impl Default for DirStatus {
 }
 
 impl DirStatus {
-    /// Returns whether the data dir is online, responds in time, and is not short of space.
+    /// Returns whether the data directory is online, responds in time, and is not short of space.
     pub fn is_healthy(&self) -> bool {
         self.offline_reason().is_none() && !self.is_stalled() && !self.is_short_of_space()
     }
 
-    /// Marks the data dir as unusable until the process is restarted. If it is offline already, the first reason stays.
+    /// Marks the data directory as unusable until the process is restarted. If it is offline already, the first reason
+    /// stays.
     pub fn take_offline(&self, why: &str) {
         self.offline.send_if_modified(|reason| {
             let first = reason.is_none();
             if first {
-                tracing::error!(why, "the data dir is offline until the broker is restarted");
+                tracing::error!(why, "the data directory is offline until the broker is restarted");
                 *reason = Some(why.into());
             }
             first
         });
     }
 
-    /// Returns why the data dir is offline, if it is.
+    /// Returns why the data directory is offline, if it is.
     pub fn offline_reason(&self) -> Option<Arc<str>> {
         self.offline.borrow().clone()
     }
 
-    /// Returns a receiver that is notified when the data dir goes offline.
+    /// Returns a receiver that is notified when the data directory goes offline.
     pub fn watch_offline(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.offline.subscribe()
     }
 
-    /// Notes whether the disk has stopped responding to syncs in time ([`crate::StallWatch`]). A stalled data dir
+    /// Notes whether the disk has stopped responding to syncs in time ([`crate::StallWatch`]). A stalled data directory
     /// continues where it stopped, unlike one that is offline.
     pub fn set_stalled(&self, stalled: bool) {
         self.stalled.store(stalled, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Moves a log between two data dirs while it is in use, and crashes at every call to the disk.
+//! Moves a log between two data directories while it is in use, and crashes at every call to the disk.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -27,11 +27,11 @@ fn partition() -> TopicPartition {
     TopicPartition::new(TopicId::from_u128(7), PartitionId::new(0))
 }
 
-/// A broker with two data dirs, of which one has a log.
+/// A broker with two data directories, of which one has a log.
 struct World {
     hardware: SimDisk,
     dirs: Vec<Arc<DataDir>>,
-    /// The data dir that has the log.
+    /// The data directory that has the log.
     place: usize,
     log: Box<Log>,
     /// The value of the record at each offset.
@@ -48,7 +48,7 @@ fn config() -> LogConfig {
     LogConfig { segment_bytes: 600, index_interval_bytes: 100, compaction: Some(compaction), ..LogConfig::default() }
 }
 
-/// Opens the data dirs as a broker does when it starts.
+/// Opens the data directories as a broker does when it starts.
 fn open_dirs(hardware: &SimDisk) -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirError> {
     let open =
         |path: &str| DataDir::open(hardware.mount(), Path::new(path), BrokerId::new(1), DataDirId::from_u128(1), 1000);
@@ -57,7 +57,7 @@ fn open_dirs(hardware: &SimDisk) -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, D
     Ok(opened)
 }
 
-/// Opens the data dirs in run number `run` of the broker. Returns them, and the one that has the partition.
+/// Opens the data directories in run number `run` of the broker. Returns them, and the one that has the partition.
 fn start(hardware: &SimDisk, run: i64) -> (Vec<Arc<DataDir>>, Option<usize>) {
     let opened = open_dirs(hardware).unwrap();
     let with_partition: Vec<usize> =
@@ -139,7 +139,7 @@ impl World {
         Ok(())
     }
 
-    /// Ends the copy, and goes on with the log in the other data dir.
+    /// Ends the copy, and goes on with the log in the other data directory.
     fn finish(&mut self, copy: LogCopy) -> Result<(), Box<dyn Error>> {
         let spare = open_log_elsewhere();
         let log = std::mem::replace(&mut self.log, spare);
@@ -156,7 +156,7 @@ impl World {
         Ok(())
     }
 
-    /// Copies the log to the other data dir while it is written to, synced and truncated.
+    /// Copies the log to the other data directory while it is written to, synced and truncated.
     fn copy_in_use(&mut self) -> Result<LogCopy, Box<dyn Error>> {
         let mut copy = block_on(LogCopy::begin(partition(), Arc::clone(&self.dirs[1 - self.place])))?;
         for round in 0..4 {
@@ -240,7 +240,7 @@ fn after_a_crash_at_any_moment_of_a_move_one_copy_has_all_that_was_promised() {
     }
 }
 
-/// Returns whether a data dir has a directory whose name says that a move was interrupted.
+/// Returns whether a data directory has a directory whose name says that a move was interrupted.
 fn has_interrupted_move(hardware: &SimDisk) -> bool {
     let names = hardware.files().into_iter().filter_map(|path| path.parent().map(|dir| dir.display().to_string()));
     names.into_iter().any(|name| name.ends_with(".copied") || name.ends_with(".deleted"))
@@ -284,7 +284,8 @@ fn after_a_crash_while_the_next_start_finishes_a_move_one_copy_has_all_that_was_
     assert!(moves > 5, "{moves}");
 }
 
-/// While one of the data dirs is missing, the copy in the other one is written to. It must not be replaced later.
+/// While one of the data directories is missing, the copy in the other one is written to. It must not be replaced
+/// later.
 #[test]
 fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
     let mut world = World::new(1);
@@ -315,7 +316,7 @@ fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
 
 /// An older copy that stayed beside the log would replace a newer one as soon as the log has moved elsewhere.
 #[test]
-fn an_older_copy_beside_the_log_is_set_aside() {
+fn an_older_copy_beside_the_log_is_quarantined() {
     let hardware = SimDisk::new(1);
     let directory = |suffix: &str| format!("/b/{}{suffix}", partition());
     for suffix in ["", ".copied"] {
@@ -389,7 +390,7 @@ fn a_log_whose_files_were_removed_keeps_the_open_ones_from_which_they_are_restor
     assert_eq!(world.log.end_offset(), end);
 }
 
-/// With a failed sync of a data dir, nothing tells which names the disk has.
+/// With a failed sync of a data directory, nothing tells which names the disk has.
 #[test]
 fn after_a_failed_sync_of_a_data_dir_the_next_start_finds_one_copy_with_all_records() {
     for (failing, crash) in [("/a", Crash::Process), ("/b", Crash::Process), ("/a", Crash::Power), ("/b", Crash::Power)]
@@ -407,7 +408,7 @@ fn after_a_failed_sync_of_a_data_dir_the_next_start_finds_one_copy_with_all_reco
 }
 
 #[test]
-fn a_segment_that_is_healed_after_it_was_copied_is_copied_again() {
+fn a_segment_that_is_repaired_after_it_was_copied_is_copied_again() {
     let mut world = World::new(1);
     (0..15).for_each(|_| world.append().unwrap());
     world.sync().unwrap();
@@ -417,8 +418,8 @@ fn a_segment_that_is_healed_after_it_was_copied_is_copied_again() {
     let mut copy = world.copy_in_use().unwrap();
     let first = CorruptRange { start: Offset::ZERO, end: good[0].header().next_offset() };
     world.log.note_corruption(first);
-    let healed = block_on(world.log.begin_heal(first).unwrap().run(good[..1].to_vec())).unwrap();
-    assert!(world.log.finish_heal(healed));
+    let repaired = block_on(world.log.begin_repair(first).unwrap().run(good[..1].to_vec())).unwrap();
+    assert!(world.log.finish_repair(repaired));
     world.copy_piece(&mut copy, 5000).unwrap();
     world.finish(copy).unwrap();
     assert!(read_all(&world.log)[0] == good[0]);

@@ -316,18 +316,18 @@ proptest! {
     }
 
     #[test]
-    fn flipped_bits_in_committed_records_are_never_served_and_always_healed(
+    fn flipped_bits_in_committed_records_are_never_served_and_always_repaired(
         batches in prop::collection::vec((1..5usize, 0..200usize), 1..30),
         flips in prop::collection::vec((any::<u16>(), any::<u32>(), 0..8u8), 1..4),
         crash in any::<bool>(),
     ) {
-        flip_and_heal(&batches, &flips, crash);
+        flip_and_repair(&batches, &flips, crash);
     }
 }
 
-/// Commits `batches`, flips bits, reads, heals the log from a good copy, and reads again. Each of `flips` selects a
+/// Commits `batches`, flips bits, reads, repairs the log from a good copy, and reads again. Each of `flips` selects a
 /// file, a byte and a bit.
-fn flip_and_heal(batches: &[(usize, usize)], flips: &[(u16, u32, u8)], crash: bool) {
+fn flip_and_repair(batches: &[(usize, usize)], flips: &[(u16, u32, u8)], crash: bool) {
     let mut world = World::new(0);
     batches.iter().for_each(|(records, bytes)| world.append(*records, *bytes));
     world.job = world.log.begin_sync();
@@ -354,7 +354,7 @@ fn flip_and_heal(batches: &[(usize, usize)], flips: &[(u16, u32, u8)], crash: bo
     }
     world.apply(&Op::ForgetCache);
     assert_eq!(world.end(), good.last().unwrap().header().next_offset().get(), "nothing synced is cut");
-    // Healing one range can uncover another.
+    // Repairing one range can uncover another.
     for round in 0.. {
         let mut at = 0;
         while at < world.end() {
@@ -373,21 +373,21 @@ fn flip_and_heal(batches: &[(usize, usize)], flips: &[(u16, u32, u8)], crash: bo
         if world.log.corruption().is_none() {
             break;
         }
-        assert!(round <= flips.len(), "healed, and still corrupt: {:?}", world.log.corrupt_ranges());
+        assert!(round <= flips.len(), "repaired, and still corrupt: {:?}", world.log.corrupt_ranges());
         while let Some(range) = world.log.corruption() {
-            let job = world.log.begin_heal(range).unwrap();
+            let job = world.log.begin_repair(range).unwrap();
             let wanted = job.range();
             let within =
                 |batch: &&Batch| batch.header().base_offset >= wanted.start && batch.header().base_offset < wanted.end;
-            let healed = world.runtime.block_on(job.run(good.iter().filter(within).cloned().collect()));
-            assert!(world.log.finish_heal(healed.unwrap()));
+            let repaired = world.runtime.block_on(job.run(good.iter().filter(within).cloned().collect()));
+            assert!(world.log.finish_repair(repaired.unwrap()));
         }
     }
     assert_eq!(world.read_all(0), good);
 }
 
 #[test]
-fn a_flipped_bit_in_the_last_batch_of_a_segment_is_healed_beside_another_one() {
+fn a_flipped_bit_in_the_last_batch_of_a_segment_is_repaired_beside_another_one() {
     let sizes = [(1, 0), (2, 110), (1, 169), (1, 101), (4, 22), (3, 50), (4, 16), (4, 175), (2, 7)];
-    flip_and_heal(&sizes, &[(26111, 4127004068, 0), (7328, 177786040, 0)], true);
+    flip_and_repair(&sizes, &[(26111, 4127004068, 0), (7328, 177786040, 0)], true);
 }

@@ -7,7 +7,8 @@
 //! - Everything that counted as durable is there, byte for byte.
 //! - Each batch follows the one that it once followed, so a log is never a mix of two histories.
 //! - A truncation that was synced is not undone, unless the journal was full.
-//! - Nothing counts as corrupt. If a bit has flipped in the journal, a log that lacks durable records is in doubt.
+//! - Nothing counts as corrupt. If a bit has flipped in the journal, a log that lacks durable records is possibly
+//!   truncated.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -308,11 +309,12 @@ impl World {
         (self.dir, self.replicas) = open(&self.hardware, calls % 4 > 1).unwrap();
     }
 
-    /// Compares the logs with their models after a crash. With `may_lack`, a log in doubt may lack durable records.
+    /// Compares the logs with their models after a crash. With `may_lack`, a possibly truncated log may lack durable
+    /// records.
     fn check(&mut self, may_lack: bool) {
         for (Replica { log, .. }, model) in self.replicas.iter().zip(&mut self.models) {
             assert_eq!(log.corruption(), None);
-            let is_excused = may_lack && log.doubt().is_some();
+            let is_excused = may_lack && log.possibly_truncated_at().is_some();
             assert!(is_excused || log.end_offset() >= model.durable, "{} of {}", log.end_offset(), model.durable);
             let found = read_from(log, log.start_offset());
             for (index, batch) in found.iter().enumerate() {

@@ -60,12 +60,12 @@ fn sync(log: &mut Log) {
     log.finish_sync(job);
 }
 
-/// Returns the end offset and the doubt of each log that a start finds after `crash`.
+/// Returns the end offset and the possible truncation of each log that a start finds after `crash`.
 fn recover(disk: &SimDisk, crash: Crash) -> Vec<(i64, Option<Offset>)> {
     disk.crash(crash);
     let (dir, found) = open(disk);
     let logs = found.partitions.into_iter().map(|tp| block_on(dir.open_log(tp, LogConfig::default(), NOW)).unwrap().0);
-    logs.map(|log| (log.end_offset().get(), log.doubt())).collect()
+    logs.map(|log| (log.end_offset().get(), log.possibly_truncated_at())).collect()
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_log_whose_directory_was_removed_is_missing_and_not_new() {
 }
 
 #[test]
-fn a_new_log_without_its_journal_is_in_doubt() {
+fn a_new_log_without_its_journal_is_possibly_truncated() {
     let disk = SimDisk::new(1);
     let _running = one_new_log(&disk);
     disk.remove_files(|file| file.ends_with("journal"));
@@ -102,11 +102,11 @@ fn a_new_log_without_its_journal_is_in_doubt() {
 }
 
 #[test]
-fn a_new_log_that_is_opened_again_without_being_closed_is_in_doubt() {
+fn a_new_log_that_is_opened_again_without_being_closed_is_possibly_truncated() {
     let (dir, log) = one_new_log(&SimDisk::new(1));
     drop(log);
     let (log, _) = block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
-    assert_eq!(log.doubt(), Some(Offset::ZERO));
+    assert_eq!(log.possibly_truncated_at(), Some(Offset::ZERO));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn write_first_record(dir: &Arc<DataDir>, way: FirstRecord) -> Option<()> {
 }
 
 #[test]
-fn after_a_power_loss_at_any_call_a_new_log_has_its_durable_record_and_is_not_in_doubt() {
+fn after_a_power_loss_at_any_call_a_new_log_has_its_durable_record_and_is_not_possibly_truncated() {
     use FirstRecord::*;
     for way in [InBulk, WithFirstSync, InJournal, InSegment, AtClose] {
         for seed in 0..24 {
@@ -242,7 +242,10 @@ fn after_a_power_loss_at_any_call_a_new_log_has_its_durable_record_and_is_not_in
                 let is_durable = write_first_record(&dir, way).is_some();
                 let logs = recover(&disk, Crash::Power);
                 assert!(!is_durable || logs == [(1, None)], "{way:?}, seed {seed}, call {calls}");
-                assert!(logs.iter().all(|(_, doubt)| doubt.is_none()), "{way:?}, seed {seed}, call {calls}");
+                assert!(
+                    logs.iter().all(|(_, possibly_truncated_at)| possibly_truncated_at.is_none()),
+                    "{way:?}, seed {seed}, call {calls}"
+                );
                 is_durable
             };
             assert!((0..1000).any(is_durable_after), "{way:?}, seed {seed}");

@@ -105,7 +105,7 @@ pub struct CatalogRef {
 }
 
 impl CatalogRef {
-    /// Returns the catalog's content. `None`: it does not have its CRC.
+    /// Returns the catalog's content. `None`: its CRC does not match.
     pub async fn read(&self, bucket: &dyn Bucket) -> Result<Option<Bytes>, BucketError> {
         let mut line = Vec::new();
         for from in (0..self.bytes).step_by(PART_BYTES) {

@@ -90,7 +90,10 @@ impl IssuedCertificate {
 /// Returns a random token of 256 bits, as hexadecimal digits.
 pub fn new_token() -> io::Result<String> {
     let mut bytes = [0; 32];
-    provider().secure_random.fill(&mut bytes).map_err(|_| io::Error::other("the system gives no random numbers"))?;
+    provider()
+        .secure_random
+        .fill(&mut bytes)
+        .map_err(|_| io::Error::other("the system's random number generator has failed"))?;
     Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
 }
 

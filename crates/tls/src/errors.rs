@@ -33,7 +33,7 @@ impl OtherSide {
         let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
         let text = match cause {
             Error::InvalidCertificate(problem) => format!("the certificate of {self} {}", describe(problem)),
-            Error::NoCertificatesPresented => format!("{self} shows no certificate, and one is required here"),
+            Error::NoCertificatesPresented => format!("{self} presented no certificate, but one is required"),
             Error::AlertReceived(alert) => self.explain_alert(*alert),
             Error::PeerIncompatible(reason) => {
                 format!("{self} and this side have no TLS version or cipher suite in common: {reason:?}")
@@ -63,7 +63,9 @@ impl OtherSide {
     fn explain_alert(&self, alert: AlertDescription) -> String {
         let own = "the certificate that it was shown";
         match alert {
-            AlertDescription::CertificateRequired => format!("{self} asks for a certificate, and was shown none"),
+            AlertDescription::CertificateRequired => {
+                format!("{self} requires a client certificate, but none was presented")
+            }
             AlertDescription::UnknownCA => format!("{self} does not know the CA of {own}"),
             AlertDescription::CertificateExpired => format!("{self} says that {own} has expired, or is not valid yet"),
             AlertDescription::CertificateRevoked => format!("{self} says that {own} is revoked"),

@@ -92,7 +92,7 @@ impl TokenRules {
             return Err("it can't be used yet".to_owned());
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str).filter(|user| !user.is_empty());
-        let user = user.ok_or_else(|| format!("its claim {:?} has no name of a user", self.user_claim))?;
+        let user = user.ok_or_else(|| format!("its claim {:?} has no user name", self.user_claim))?;
         Ok(ValidToken { user: user.to_owned(), expires_ms })
     }
 }
@@ -210,8 +210,8 @@ fn time_ms(claims: &Claims, claim: &str) -> Result<Option<i64>, String> {
 fn describe(error: &ErrorKind) -> String {
     match error {
         ErrorKind::MissingRequiredClaim(claim) => format!("it has no valid claim {claim:?}"),
-        ErrorKind::InvalidIssuer => "it is from another issuer than security.oauth_issuer".to_owned(),
-        ErrorKind::InvalidAudience => "it is meant for another audience than security.oauth_audience".to_owned(),
+        ErrorKind::InvalidIssuer => "its issuer is not in security.oauth_issuer".to_owned(),
+        ErrorKind::InvalidAudience => "its audience is not in security.oauth_audience".to_owned(),
         _ => "it is malformed".to_owned(),
     }
 }

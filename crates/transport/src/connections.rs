@@ -170,7 +170,7 @@ impl ConnectionLimiter {
     fn acquire_for_node(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Rejection> {
         match Arc::clone(&self.nodes).try_acquire_owned() {
             Ok(permit) => Ok(ConnectionPermit { _permit: permit, address: None }),
-            // Other brokers open more connections the more thin clients they have. These must not keep followers out.
+            // Other brokers open more connections the more gRPC clients they have. These must not keep followers out.
             Err(_) => self.acquire_for_client(address),
         }
     }
@@ -245,7 +245,7 @@ impl ConnectionInfo {
             && *user != Principal::anonymous()
         {
             let taken = slot.users.try_acquire(user.clone()).ok_or_else(|| {
-                let message = format!("{user} has its share of the connections in limits.connections_max");
+                let message = format!("{user} has reached its share of the connections in limits.connections_max");
                 RequestError::new(ErrorCode::Throttled, message)
             })?;
             // If two calls race, one of the slots is given back.

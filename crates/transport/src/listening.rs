@@ -106,14 +106,14 @@ impl ConnectionRouter {
             ClientProtocol::Http2 if connection.is_from_node() => _ = self.nodes.send(connection).await,
             ClientProtocol::Http2 => _ = self.clients.send(connection).await,
             ClientProtocol::Kafka if connection.is_from_node() => {
-                self.warn(&connection, "a Kafka client came to the port for other nodes; it has to use broker.listen");
+                self.warn(&connection, "a Kafka client connected to the internal listener; it must use broker.listen");
             }
             ClientProtocol::Kafka => {
                 connection.expect(KAFKA_HANDSHAKE_BYTES);
                 let _ = kafka.send(connection).await;
             }
             ClientProtocol::Http1 => reject_http1(connection, &self.description).await,
-            ClientProtocol::Tls => self.warn(&connection, "a client speaks TLS to a listener without it"),
+            ClientProtocol::Tls => self.warn(&connection, "a client speaks TLS to a plaintext listener"),
         }
     }
 

@@ -62,7 +62,7 @@ pub struct RestoreOptions {
     pub before: Option<TimestampMs>,
     /// The restored topics take the objects over, and delete them when they expire.
     pub own: bool,
-    /// Allows `own` although the source has written a catalog lately.
+    /// Allows `own` although the source has written a catalog recently.
     pub force: bool,
     /// Restores a partition that has missing or corrupt objects, with a warning. It gets the last intact range of offsets.
     pub accept_loss: bool,
@@ -101,9 +101,9 @@ pub struct RestoredPartition {
 pub struct TakeOverOptions {
     /// Selects the backup, as in [`RestoreOptions`].
     pub from: String,
-    /// Takes the objects over although their cluster has written a catalog lately.
+    /// Takes the objects over although their cluster has written a catalog recently.
     pub force: bool,
-    /// Gives up the records that the bucket has and a topic lacks.
+    /// Discards the records that are in the bucket but not in a topic.
     pub accept_loss: bool,
 }
 

@@ -191,7 +191,7 @@ pub struct ConfigKeyInfo {
 /// The reason why a topic config was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    #[error("there is no topic config {key:?}; known are {known}", known = TopicConfig::known_keys())]
+    #[error("unknown topic config {key:?}; expected one of {known}", known = TopicConfig::known_keys())]
     UnknownKey { key: String },
     #[error("topic config {key}={value:?} is not allowed: {allowed}")]
     BadValue { key: &'static str, value: String, allowed: &'static str },
@@ -244,7 +244,8 @@ topic_config_keys! {
         "whether a replica that was out of sync can lead if no other can: only if all in-sync logs are corrupt \
          (none), once the others had time to return (balanced), immediately (proactive)";
     "errors.deadletterqueue.group.enable", "false", "true or false",
-        "whether this topic takes dead letters of queues, and no records of clients; its name must also begin with \"dlq.\"";
+        "whether this topic accepts dead letters from queues, and rejects records from clients; its name must also \
+         begin with \"dlq.\"";
     "remote.storage.enable", "false", "true or false",
         "whether records are uploaded to the bucket (tiered storage); not for compacted topics";
     "local.retention.ms", "-2", "-2 or -1 (as retention.ms), or a whole number of milliseconds",

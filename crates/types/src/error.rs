@@ -13,13 +13,13 @@ pub enum Outcome {
 }
 
 macro_rules! error_codes {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $retriable:literal, $outcome:ident;)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident = $number:literal, $retriable:literal, $outcome:ident;)*) => {
         /// The reason why a request was rejected or failed. The numbers are those of `highwater.v1.ErrorCode` on
         /// the wire and are never reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
         #[repr(i32)]
         #[non_exhaustive]
-        pub enum ErrorCode { $($(#[$doc])* $name = $number,)* }
+        pub enum ErrorCode { $($(#[doc = $doc])+ $name = $number,)* }
 
         impl ErrorCode {
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
@@ -43,6 +43,10 @@ macro_rules! error_codes {
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
+            /// Returns the code's doc comment in one line, from which `docs/reference/error-codes.md` is generated.
+            pub const fn description(self) -> &'static str {
+                match self { $(Self::$name => concat!($($doc),+).trim_ascii_start(),)* }
+            }
         }
     };
 }
@@ -50,6 +54,7 @@ macro_rules! error_codes {
 error_codes! {
     /// An unexpected failure in the server, such as a bug. The server's log says more.
     Internal = 1, false, Unknown;
+    /// No topic has this name.
     UnknownTopic = 2, false, NotApplied;
     /// The topic has no such partition, as far as the responding broker knows. Its metadata may be behind; a
     /// partition that exists never goes away while its topic exists.
@@ -76,7 +81,9 @@ error_codes! {
     /// The leader appended the records, and then the ISR fell below `min.insync.replicas`. The records may
     /// still be committed.
     NotEnoughReplicasAfterAppend = 12, true, Unknown;
+    /// A single record exceeds the size limit that the message names.
     RecordTooLarge = 13, false, NotApplied;
+    /// A record batch exceeds the topic's `max.message.bytes`, or is too large after decompression.
     BatchTooLarge = 14, false, NotApplied;
     /// A record batch is corrupt: its CRC, length, record count, magic number or structure is wrong.
     CorruptBatch = 15, false, NotApplied;
@@ -85,12 +92,19 @@ error_codes! {
     InvalidRecord = 16, false, NotApplied;
     /// The request was not completed within its timeout. It may still take effect.
     RequestTimedOut = 17, true, Unknown;
+    /// The name is not allowed for a topic. A name consists of a-z, A-Z, 0-9, '.', '_' and '-'.
     InvalidTopicName = 18, false, NotApplied;
+    /// A config is unknown, or its value is not allowed.
     InvalidConfig = 19, false, NotApplied;
+    /// The partition count is not allowed. That of an existing topic can only grow.
     InvalidPartitionCount = 20, false, NotApplied;
+    /// The replication factor is not allowed, for example because the cluster has too few brokers.
     InvalidReplicationFactor = 21, false, NotApplied;
+    /// The brokers that the request names can't be the replicas of a partition.
     InvalidReplicaAssignment = 22, false, NotApplied;
+    /// A topic with this name exists already.
     TopicAlreadyExists = 23, false, NotApplied;
+    /// The request is malformed, or a field has a value that is not allowed. The message says which.
     InvalidRequest = 24, false, NotApplied;
     /// No active controller is known, or the broker can't reach it.
     ControllerNotAvailable = 25, true, NotApplied;
@@ -109,14 +123,17 @@ error_codes! {
     IneligibleReplica = 30, false, NotApplied;
     /// The fetch session is unknown, or the request states the wrong epoch of it (KIP-227).
     FetchSessionStale = 31, true, NotApplied;
-    /// The partition's data dir is offline after an I/O error.
+    /// The partition's data directory is offline after an I/O error.
     StorageOffline = 32, true, Unknown;
-    /// The disk of the partition's data dir is full. The broker rejects writes and goes on to serve reads.
+    /// The disk of the partition's data directory is full. The broker rejects writes and goes on to serve reads.
     DiskFull = 33, true, NotApplied;
     /// The requested records are corrupt on this replica. It fetches them again from another replica.
     CorruptData = 34, true, NotApplied;
+    /// The broker is shutting down. The client should use another one.
     BrokerShuttingDown = 35, true, NotApplied;
+    /// No broker with this id is registered.
     UnknownBroker = 36, false, NotApplied;
+    /// The quorum has no controller with this id.
     UnknownController = 37, false, NotApplied;
     /// The change conflicts with another one that is in progress.
     Conflict = 38, true, NotApplied;
@@ -128,6 +145,7 @@ error_codes! {
     /// The log of the follower or consumer has records that the leader's log does not have. The details state
     /// where the two part.
     LogTruncated = 41, false, NotApplied;
+    /// The batch is compressed with a codec that is not supported.
     UnsupportedCompression = 42, false, NotApplied;
     /// The operation is not supported by this server, or not with the cluster's current metadata.
     Unsupported = 43, false, NotApplied;
@@ -150,6 +168,7 @@ error_codes! {
     TransactionAbortable = 52, false, NotApplied;
     /// A transaction marker was sent by a coordinator that another one has replaced.
     TransactionCoordinatorFenced = 53, false, NotApplied;
+    /// The coordinator does not know this transactional id.
     TransactionalIdNotFound = 54, false, NotApplied;
     /// The transaction timeout is 0 or above `transaction.max.timeout.ms`.
     InvalidTransactionTimeout = 55, false, NotApplied;
@@ -161,12 +180,14 @@ error_codes! {
     NotCoordinator = 57, true, NotApplied;
     /// The coordinator has just moved to this broker and is still reading its state from the log.
     CoordinatorLoadInProgress = 58, true, NotApplied;
+    /// The group id is not allowed, for example because it is empty.
     InvalidGroupId = 59, false, NotApplied;
+    /// No group has this id, or it is a queue where a consumer group is needed, or the other way round.
     GroupIdNotFound = 60, false, NotApplied;
     /// The group has no member of this id, or none any more. The client has to join again.
     UnknownMemberId = 61, false, NotApplied;
-    /// The member epoch is not the one that the coordinator has. The member has to give up all partitions and
-    /// join again.
+    /// The member epoch is not the one that the coordinator has. The member has to release all partitions
+    /// and rejoin.
     FencedMemberEpoch = 62, false, NotApplied;
     /// The member epoch is older than the coordinator's. The member learns the current one from its next
     /// heartbeat and can then try again.
@@ -185,23 +206,30 @@ error_codes! {
     FencedInstanceId = 68, false, NotApplied;
     /// The `group.instance.id` still belongs to another live member.
     UnreleasedInstanceId = 69, true, NotApplied;
+    /// The coordinator has no assignor of this name.
     UnsupportedAssignor = 70, false, NotApplied;
+    /// The group has its maximum number of members.
     GroupMaxSizeReached = 71, false, NotApplied;
     /// The group still has members.
     NonEmptyGroup = 72, false, NotApplied;
     /// The offsets can't be deleted, because the group is subscribed to the topic.
     GroupSubscribedToTopic = 73, false, NotApplied;
+    /// The metadata of a committed offset exceeds `broker.offset_metadata_bytes_max`.
     OffsetMetadataTooLarge = 74, false, NotApplied;
     /// The client has to join again and state the member id from this response (classic protocol, KIP-394).
     MemberIdRequired = 75, true, NotApplied;
+    /// The topic pattern of a subscription is not a valid regular expression.
     InvalidRegularExpression = 76, false, NotApplied;
     /// An open transaction is about to change the offset, and the request asked for stable offsets only
     /// (`require_stable`, KIP-447).
     UnstableOffsetCommit = 77, true, NotApplied;
     /// No ACL allows the caller to do this with the topic. The response is the same whether the topic exists or not.
     TopicNotAuthorized = 78, false, NotApplied;
+    /// No ACL allows the caller to do this with the group.
     GroupNotAuthorized = 79, false, NotApplied;
+    /// No ACL allows the caller to do this with the cluster.
     ClusterNotAuthorized = 80, false, NotApplied;
+    /// No ACL allows the caller to do this with the transactional id.
     TransactionalIdNotAuthorized = 81, false, NotApplied;
     /// The caller's password, token or certificate was not accepted. The response does not tell which part was wrong.
     AuthenticationFailed = 82, false, NotApplied;

@@ -63,7 +63,7 @@ mutations! {
     TombstonesGoAtOnce = "tombstones-go-at-once", "T30", "P1 P2",
         "compaction removes a tombstone that a replica may not have received yet";
     OldDiskIsNewest = "old-disk-is-newest", "T53", "P1 P2",
-        "an older copy of a data dir counts as the one that was last in use";
+        "an older copy of a data directory counts as the one that was last in use";
     CrashedReplicaStaysEligible = "crashed-replica-stays-eligible", "T17", "P1 P2",
         "a replica that has crashed may lead before its log is compared with another one";
     RemovedFilesUnnoticed = "removed-files-unnoticed", "T52", "P1 P2 liveness",
@@ -97,7 +97,7 @@ mutations! {
     RetentionOnStaleMetadata = "retention-on-stale-metadata", "T83", "P1 P2",
         "retention and compaction use topic configs that the controllers have not confirmed";
     IsolatedBrokerKeepsClients = "isolated-broker-keeps-clients", "T84", "liveness",
-        "a broker that is isolated from the other nodes keeps its Kafka clients and thin clients";
+        "a broker that is isolated from the other nodes keeps its Kafka clients and gRPC clients";
     AcknowledgedBeforeSave = "acknowledged-before-save", "T66", "Q2",
         "the acknowledgement of a queue's record is confirmed before the coordinator has stored it";
     ShareLocksNotSaved = "share-locks-not-saved", "T69", "Q3 Q4",

@@ -29,7 +29,10 @@ pub enum NameError {
     Empty,
     #[error("topic name is {length} characters long; at most {max} are allowed", max = TopicName::LENGTH_MAX)]
     TooLong { length: usize },
-    #[error("topic name {name:?} has the character {character:?}; allowed are a-z, A-Z, 0-9, '.', '_' and '-'")]
+    #[error(
+        "topic name {name:?} has the character {character:?}; the valid characters are a-z, A-Z, 0-9, '.', '_' and \
+        '-'"
+    )]
     Character { name: String, character: char },
     #[error("a topic can't be named {0:?}")]
     Reserved(String),

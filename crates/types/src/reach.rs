@@ -39,14 +39,14 @@ macro_rules! marks {
 marks! {
     "recovery" {
         EpochsRebuilt = "the leader epochs are rebuilt from the batches, because their file is corrupt or lost";
-        CleanShutdownContradicted = "a log is scanned although its data dir was shut down cleanly";
+        CleanShutdownContradicted = "a log is scanned although its data directory was shut down cleanly";
         TruncatedAtMissingSegment = "a log is truncated at a gap between two segments";
         SyncedRangeMissing = "synced offsets are missing before a segment";
         SyncedTailMissing = "a log ends below its recovery point";
         InterruptedRestartFinished = "segments are left of a log that was emptied just before a crash";
         TruncatedBatchReturned = "a power loss has brought back a batch that was truncated";
         CorruptionFoundByRecovery = "a batch below the recovery point is corrupt, and intact ones follow";
-        LogInDoubt = "a log is truncated although intact batches follow";
+        LogPossiblyTruncated = "a log is truncated although intact batches follow";
         RecoveryOnFullDisk = "recovery has no space for an index";
         EpochCorrectedByBatch = "a batch has a leader epoch that the file of epochs lacks";
         ProducerSnapshotUnusable = "a snapshot of the producers is corrupt, or belongs to a truncated log";
@@ -61,7 +61,7 @@ marks! {
     "journal" {
         JournalReplayed = "recovery takes records from the journal";
         JournalGroupTorn = "the newest group of the journal is incomplete";
-        JournalLeavesDoubt = "the journal is corrupt, or has records that do not continue their log";
+        JournalMayHaveLostRecords = "the journal is corrupt, or has records that do not continue their log";
         JournalGroupWraps = "a group goes on at the start of the journal's file";
         JournalFull = "a log syncs its own files, because the journal has no room";
         LogRecoveredFromPlaceholder = "a log is opened of which only a placeholder was durable";
@@ -75,7 +75,7 @@ marks! {
         TruncatedDuringSync = "a log is truncated while an fsync runs";
         FillerClipped = "a follower appends the rest of a filler that begins before its log's end";
         StartBatchClipped = "an empty follower begins in the middle of a batch";
-        RollWithoutDescriptors = "a segment grows beyond its size for want of a file descriptor";
+        RollWithoutDescriptors = "a segment grows beyond its size without a file descriptor";
         WriteFailedOnFullDisk = "a write fails half way because the disk is full";
         SyncFailed = "an fsync fails";
         SyncWaitsForEpochs = "no fsync begins, because the leader epochs can't be written";
@@ -84,12 +84,12 @@ marks! {
         SealedSegmentRestored = "a removed sealed segment is copied from its open file";
         SealedSegmentLost = "a sealed segment was removed under a running broker";
         ActiveSegmentRestored = "a removed active segment is copied from its open file";
-        HealRewritesSegment = "the leader's batches do not fit into the corrupt region";
+        RepairRewritesSegment = "the leader's batches do not fit into the corrupt region";
         UnreadableSegmentReplaced = "a segment with unreadable blocks is copied to a new file";
-        HealedInPart = "a heal job repairs only the first part of a range";
+        RepairedInPart = "a repair job repairs only the first part of a range";
         CorruptionBeginsEarlier = "the batches before a corrupt range are corrupt too";
         AbortMarkerRebuilt = "an abort marker that no replica has is rebuilt";
-        HealCancelled = "a heal job is stopped before its end";
+        RepairCancelled = "a repair job is stopped before its end";
         CompactionOutdated = "segments have changed while compaction rewrote them";
         MarkersCompacted = "compaction removes transaction markers";
         CorruptionFoundByCompaction = "compaction reads a corrupt batch";
@@ -100,7 +100,7 @@ marks! {
         CorruptLogRefetched = "a replica has to replace its corrupt compacted log by a copy of the leader's";
         UnusableLeaderStays = "a leader with corrupt or offline data stays, because no other replica can lead";
         OnlyUnusableCopies = "all replicas with every committed record are unusable";
-        UncleanElectionGivesUpRecords = "an unclean election gives up records that another replica has";
+        UncleanElectionDiscardsRecords = "an unclean election discards records that another replica has";
         UncleanElectionWithoutAll = "an unclean election does not wait for a replica";
         UncleanElectionWaits = "an election waits for another log to compare";
         EveryLogGone = "a partition begins empty, because no replica can get its log back";
@@ -111,7 +111,7 @@ marks! {
         ProposedMemberRestarted = "a proposed member of the ISR has restarted since its fetch";
         StaleIsrProposal = "an ISR proposal is based on an older partition epoch";
         ProposalEndsLeaderEpoch = "an accepted ISR proposal begins a new leader epoch";
-        DoubtfulCopyLeavesElr = "a candidate for an election reports that recovery has truncated its log";
+        TruncatedCopyLeavesElr = "a candidate for an election reports that recovery has truncated its log";
         IsolatedBrokerLeft = "leadership leaves a broker that has lost its link to another broker";
         ClientsSentAway = "an isolated broker sends its clients to other brokers";
         DeletionUnconfirmed = "retention or compaction waits, because no controller confirms the metadata";
@@ -128,7 +128,7 @@ marks! {
         FollowerHasUnknownEpoch = "a follower's last leader epoch is not in the leader's log";
         FollowerEpochDeleted = "the leader has deleted all records of a follower's last leader epoch";
         LateTruncationIgnored = "a response asks for a truncation of a log that has changed since the fetch";
-        CommittedRecordsDiverge = "a follower gives up records below its high watermark";
+        CommittedRecordsDiverge = "a follower discards records below its high watermark";
         TruncationRejected = "a safety check stops a follower that would truncate committed records";
         DivergedBeforeStart = "two logs diverge before the start of one of them";
         FollowerOutOfRange = "a follower empties its log, because the leader can't continue it";
@@ -140,7 +140,7 @@ marks! {
         DeletionWaitsForMinIsr = "a delete-records waits, because replicas outside the ISR may lead next";
         FormerLeaderLearnsOutcome = "a former leader learns a high watermark while its producers still wait";
         OutcomeNeverLearned = "a former leader does not learn in time whether records are committed";
-        CorruptRecordsGivenUp = "corrupt records are given up, because no other replica has them";
+        CorruptRecordsDiscarded = "corrupt records are discarded, because no other replica has them";
         ConsumerDiverged = "a consumer has read records that were truncated since";
         ConsumerKnowsLaterEpoch = "a consumer has read records of a later leader epoch than the broker knows";
     }
@@ -160,12 +160,12 @@ marks! {
         LeftoverLogReplaced = "a new replica finds an outdated log of its partition";
         MovedAwayTwice = "a partition leaves a broker again before its first log is gone";
         OutdatedLogReplaced = "an outdated log is renamed until the leader has responded";
-        LogSetAside = "a log is renamed and kept, because it may have records that the leader lacks";
+        LogQuarantined = "a log is renamed and kept, because it may have records that the leader does not have";
         MovedBackBeforeDeletion = "a partition moves back to a broker that has kept its old log";
         KeptLogUsedAgain = "a log that was kept becomes that of a replica again";
         MoveNotConfirmed = "a log that has moved away stays, because the leader's report does not prove enough";
-        LogMoveFailed = "the last step of a move between data dirs fails, and the log stays";
-        LogMoveUndecided = "a disk fails at a moment at which either data dir may have the log";
+        LogMoveFailed = "the last step of a move between data directories fails, and the log stays";
+        LogMoveUndecided = "a disk fails at a moment at which either data directory may have the log";
     }
     "groups" {
         HeartbeatOvertaken = "a heartbeat arrives after a later one of its member";
@@ -206,7 +206,7 @@ marks! {
         FollowerStartsAtTierEnd = "a leader sends a follower to the tier's end";
         LeaderStartsAtTierEnd = "a leader's log does not continue the tier, and restarts at its end";
         TierFoundByListing = "after a restore of the metadata, a leader finds the tier's end by a listing";
-        HealedFromTier = "corrupt local records are repaired from the bucket";
+        RepairedFromTier = "corrupt local records are repaired from the bucket";
         TierCommitRejected = "the controllers reject the commit of an upload or of a new start";
     }
     "client" {

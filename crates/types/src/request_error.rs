@@ -13,7 +13,7 @@ pub struct RequestError {
     pub code: ErrorCode,
     /// A sentence for people: what was asked for, what was found, and what to do next.
     pub message: String,
-    /// States whether the request may have taken effect all the same.
+    /// States whether the request may have taken effect anyway.
     pub outcome: Outcome,
     /// The node that can respond instead, if the one that was asked knows it.
     pub leader: Option<CurrentLeader>,

@@ -44,9 +44,9 @@ pub struct BrokerActivity {
     pub fsync_p99: Option<Duration>,
     /// The number of connections of clients.
     pub connections: u64,
-    /// The free space of all data dirs, in bytes.
+    /// The free space of all data directories, in bytes.
     pub free_bytes: u64,
-    /// The size of the disks of all data dirs, in bytes.
+    /// The size of the disks of all data directories, in bytes.
     pub total_bytes: u64,
 }
 

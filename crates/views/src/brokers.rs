@@ -1,4 +1,4 @@
-//! The state of a broker and of its data dirs.
+//! The state of a broker and of its data directories.
 
 use highwater_types::DataDirId;
 use serde::{Serialize, Serializer};
@@ -37,7 +37,7 @@ impl Serialize for BrokerStatus {
     }
 }
 
-/// A data dir of a broker, and the disk that it is on.
+/// A data directory of a broker, and the disk that it is on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DataDirCheck {
     /// The path on the broker's machine.
@@ -48,16 +48,16 @@ pub struct DataDirCheck {
     pub total_bytes: u64,
     /// True if so little space is left that the broker rejects writes.
     pub is_full: bool,
-    /// True if an operator has cordoned the data dir, so that it gets no new logs.
+    /// True if an operator has cordoned the data directory, so that it gets no new logs.
     pub is_cordoned: bool,
-    /// Why the data dir is offline. `None` if it is in use.
+    /// Why the data directory is offline. `None` if it is in use.
     pub error: Option<String>,
-    /// The id of the data dir (KIP-858), if the broker has stated a valid one.
+    /// The id of the data directory (KIP-858), if the broker has stated a valid one.
     pub id: Option<DataDirId>,
 }
 
 impl DataDirCheck {
-    /// Returns whether new logs can go to the data dir: it is neither offline, full nor cordoned.
+    /// Returns whether new logs can go to the data directory: it is neither offline, full nor cordoned.
     pub fn takes_logs(&self) -> bool {
         self.error.is_none() && !self.is_full && !self.is_cordoned
     }

@@ -38,7 +38,7 @@ pub struct MirrorStatus {
     pub losses: Vec<MirrorLoss>,
 }
 
-/// Something that the source has, and that this cluster lacks or may lack.
+/// Something that the source has, and that is, or may be, missing from this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct MirrorLoss {
     /// Decides which steps stop at the loss.
@@ -55,7 +55,7 @@ pub struct MirrorLoss {
 pub enum MirrorLossKind {
     /// A topic has yet to get some records.
     RecordsNotCopied,
-    /// A topic is stopped, so either cluster may have records that the other one lacks.
+    /// A topic is stopped, so either cluster may have records that the other one does not have.
     TopicStopped,
     /// A promoted topic will never get some records of the source.
     RecordsLeftAtSource,

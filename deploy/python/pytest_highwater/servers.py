@@ -172,7 +172,10 @@ class Cluster(_Nodes):
         self._broker(broker_id).kill()
 
     def start(self, broker_id):
-        """Restarts a killed broker at its old address, and waits until it serves. Its replicas may still be catching up."""
+        """Restarts a killed broker at its old address, and waits until it serves.
+
+        Its replicas may still be catching up.
+        """
         broker = self._broker(broker_id)
         if not broker.is_running():
             broker.start()
@@ -180,7 +183,7 @@ class Cluster(_Nodes):
 
     def _broker(self, broker_id):
         if broker_id not in self._brokers:
-            raise ValueError(f"there is no broker {broker_id!r}; the ids are 1, 2 and 3")
+            raise ValueError(f"unknown broker {broker_id!r}; the ids are 1, 2 and 3")
         return self._brokers[broker_id]
 
     def _wait_until_ready(self):

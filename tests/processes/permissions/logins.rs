@@ -153,5 +153,5 @@ async fn users_acls_and_quotas_survive_kill_9_and_a_login_ends_after_max_reauth_
         }
     };
     let error = timeout(SOON, ended).await.expect("both logins end");
-    assert_eq!((error.error_code(), error.message.contains("login has ended")), (ErrorCode::Unavailable, true));
+    assert_eq!((error.error_code(), error.message.contains("session has expired")), (ErrorCode::Unavailable, true));
 }

@@ -1,4 +1,4 @@
-//! ACLs and quotas also apply to sessions and streams that are already open, and to thin clients.
+//! ACLs and quotas also apply to sessions and streams that are already open, and to gRPC clients.
 
 use std::time::{Duration, Instant};
 
@@ -100,15 +100,15 @@ async fn check_transaction_without_its_id(guarded: &GuardedCluster) {
     );
 }
 
-/// A thin client uses up the quotas of its user, which then hold in both protocols.
-async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
+/// A gRPC client uses up the quotas of its user, which then hold in both protocols.
+async fn check_quotas_of_grpc_clients(guarded: &GuardedCluster) {
     let target = &guarded.target;
     for key in [QuotaKey::ProducerByteRate, QuotaKey::ConsumerByteRate] {
         guarded.set_quota(key, 100.0).await;
     }
-    let mut thin = RecordsClient::new(target.channel.clone());
-    thin.publish(publish(target, 100_000)).await.expect("the quota is not used up yet");
-    let rejected = thin.publish(publish(target, 1)).await.expect_err("the quota is used up");
+    let mut grpc_client = RecordsClient::new(target.channel.clone());
+    grpc_client.publish(publish(target, 100_000)).await.expect("the quota is not used up yet");
+    let rejected = grpc_client.publish(publish(target, 1)).await.expect_err("the quota is used up");
     assert_eq!(error_from_status(&rejected).error_code(), ErrorCode::Throttled);
     let mut kafka = target.kafka().await;
     let request = produce(-1, batch(0..1));
@@ -116,14 +116,14 @@ async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
     assert!(held.is_err(), "a new connection waits for the debt of its user: {held:?}");
 
     let start = Some(v1::ReadStart { at: Some(v1::read_start::At::Offset(1)) });
-    let read = thin.read(v1::ReadRequest { topic: TOPIC.to_owned(), start, ..Default::default() }).await;
+    let read = grpc_client.read(v1::ReadRequest { topic: TOPIC.to_owned(), start, ..Default::default() }).await;
     next(&mut read.expect("a stream").into_inner()).await.expect("the quota is not used up yet");
     let fetched = target.kafka().await.call(13, &fetch(13, target.uuid(), 0, 0)).await;
     assert!(fetched.throttle_time_ms > 0 && fetched.responses.is_empty(), "{fetched:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_streams_lose_a_permission_at_once_and_thin_clients_have_the_quotas_of_their_user() {
+async fn open_streams_lose_a_permission_at_once_and_grpc_clients_have_the_quotas_of_their_user() {
     let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
     check_open_fetches(&guarded).await;
     check_open_metadata_streams(&guarded).await;
@@ -131,7 +131,7 @@ async fn open_streams_lose_a_permission_at_once_and_thin_clients_have_the_quotas
         guarded.add_acl(Permission::Allow, Requirement::topic(operation)).await;
     }
     check_transaction_without_its_id(&guarded).await;
-    check_quotas_of_thin_clients(&guarded).await;
+    check_quotas_of_grpc_clients(&guarded).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -72,7 +72,7 @@ impl WatchedBroker {
     pub fn logs(&self, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<LogImage> {
         let disk = &self.disk;
         let parse = |directory: &Path, origin: Option<Origin>| {
-            let data_dir = directory.parent().expect("a partition's directory is in a data dir");
+            let data_dir = directory.parent().expect("a partition's directory is in a data directory");
             let journal = disk.files_in(data_dir, view).remove(JOURNAL_FILE).unwrap_or_default();
             LogImage::parse_with_journal(disk.files_in(directory, view), partition, origin, &journal)
         };

@@ -17,7 +17,7 @@ const KEPT: [&str; 3] = ["", "copied", "aside"];
 /// A broker deletes a log within this time after the proof that it may, also if it hangs or lacks file descriptors.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(25);
 
-/// Selects the calls by which a broker gives up records. A directory counts as deleted once it is renamed for that.
+/// Selects the calls by which a broker discards records. A directory counts as deleted once it is renamed for that.
 pub(super) fn may_discard_records(call: Discard<'_>) -> bool {
     let is = |path: &Path, extension: &str| path.extension().is_some_and(|found| found == extension);
     let is_kept = |directory: &Path| !is(directory, "deleted") && !is(directory, "copying");
@@ -56,8 +56,9 @@ impl DiskWatch {
                 .partition(partition)
                 .is_some_and(|state| state.replicas.contains(&broker) && state.unclean.is_none());
             let ledger = &self.partitions[&partition].ledger;
-            let given_up = if sees_unreported_loss { Offset::MAX } else { ledger.given_up_from(deleted.last_epoch()) };
-            match self.why_still_needed(broker, partition, &deleted, given_up) {
+            let discarded =
+                if sees_unreported_loss { Offset::MAX } else { ledger.discarded_from(deleted.last_epoch()) };
+            match self.why_still_needed(broker, partition, &deleted, discarded) {
                 Some(why) => {
                     self.report(
                         DiskFinding::DeletedWithoutCopy,
@@ -70,7 +71,8 @@ impl DiskWatch {
         }
     }
 
-    /// Returns why `broker` must not have given up the committed records of `deleted` below `before` that it no longer has.
+    /// Returns why `broker` must not have discarded the committed records of `deleted` below `before` that it no longer
+    /// has.
     ///
     /// The records must be on the disk of a broker that has run since the deleting process started, because no other can
     /// have confirmed that. If the partition has moved away, its in-sync replicas must have fsynced what `broker` had.
@@ -114,8 +116,9 @@ impl DiskWatch {
         })
     }
 
-    /// Checks that a replica which was elected from outside the ISR has the committed records. Before this election gave up
-    /// any, they ended at `was_committed`. Beyond the fault model, checks only that a visible loss is reported.
+    /// Checks that a replica which was elected from outside the ISR has the committed records. Before this election
+    /// discarded any, they ended at `was_committed`. Beyond the fault model, checks only that a visible loss is
+    /// reported.
     pub(super) fn check_leader(&mut self, partition: TopicPartition, leader: BrokerId, was_committed: Offset) {
         let watched = &self.partitions[&partition];
         // The controllers may elect a process that has just died. It then serves nothing.

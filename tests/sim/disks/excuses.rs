@@ -27,7 +27,7 @@ impl DiskWatch {
         let loss = watched.ledger.excused_loss(waits_for_disks);
         let Some(loss) = loss.filter(|loss| loss.by_power_loss || self.is_beyond_model()) else { return };
         watched.committed = watched.committed.min(loss.from);
-        watched.ledger.on_given_up(loss.from, leader_epoch);
+        watched.ledger.on_discarded(loss.from, leader_epoch);
         let partition = PartitionName::new(topic.name.as_str(), partition.partition.get());
         // No fault excuses the loss of a record that was uploaded.
         let from = loss.from.max(watched.tier.offsets.end);

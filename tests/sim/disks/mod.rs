@@ -49,7 +49,7 @@ struct WatchedPartition {
     unnoticed: UnnoticedFaults,
     tier: tiers::WatchedTier,
     /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them,
-    /// unless an election gives them up.
+    /// unless an election discards them.
     committed: Offset,
     /// Set from a restore of the metadata until the partition has a leader in a later epoch than this one. Meanwhile the
     /// metadata does not tell which replicas have the records.
@@ -62,9 +62,9 @@ struct WatchedPartition {
 }
 
 impl WatchedPartition {
-    /// An offset below which the records of `log` are committed, and were not given up.
+    /// An offset below which the records of `log` are committed, and were not discarded.
     fn committed_end_of(&self, log: &LogImage) -> Offset {
-        log.committed_end().min(self.ledger.given_up_from(log.last_epoch()))
+        log.committed_end().min(self.ledger.discarded_from(log.last_epoch()))
     }
 }
 
@@ -179,7 +179,7 @@ impl DiskWatch {
         self.brokers.entry(broker).and_modify(|watched| watched.has_lost_files |= harm == Harm::FilesRemoved);
     }
 
-    /// Lets `unmount` hide data dirs of `broker`, which have the partitions that `is_hit` selects.
+    /// Lets `unmount` hide data directories of `broker`, which have the partitions that `is_hit` selects.
     pub fn unmount(&mut self, broker: BrokerId, is_hit: impl Fn(TopicPartition) -> bool, unmount: impl FnOnce()) {
         self.harm(broker, Harm::Withheld, is_hit, unmount);
         self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = true);
@@ -236,14 +236,14 @@ impl DiskWatch {
         ledgers().any(|ledger| ledger.holders().iter().any(|holder| ledger.is_impaired(*holder)))
     }
 
-    /// Returns whether an election has given up records of this partition.
-    pub fn has_given_up(&self, partition: TopicPartition) -> bool {
-        self.partitions.get(&partition).is_some_and(|watched| watched.ledger.has_given_up())
+    /// Returns whether an election has discarded records of this partition.
+    pub fn has_discarded(&self, partition: TopicPartition) -> bool {
+        self.partitions.get(&partition).is_some_and(|watched| watched.ledger.has_discarded())
     }
 
-    /// Returns whether an election has given up records.
-    pub fn has_given_up_records(&self) -> bool {
-        self.partitions.values().any(|watched| watched.ledger.has_given_up())
+    /// Returns whether an election has discarded records.
+    pub fn has_discarded_records(&self) -> bool {
+        self.partitions.values().any(|watched| watched.ledger.has_discarded())
     }
 
     /// Notes the brokers whose registration `next` shows. They compare their disks with the metadata from then.

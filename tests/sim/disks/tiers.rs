@@ -99,7 +99,7 @@ impl DiskWatch {
         for (partition, before, after) in change.partitions().filter(|(tp, ..)| change.after.tier(*tp).is_some()) {
             let has_served =
                 before.is_some_and(|old| old.leader_epoch == after.leader_epoch && old.isr.len() < after.isr.len());
-            if let Some(watched) = self.partitions.get(&partition).filter(|watched| watched.ledger.has_given_up())
+            if let Some(watched) = self.partitions.get(&partition).filter(|watched| watched.ledger.has_discarded())
                 && let Some(leader) = after.leader.filter(|id| has_served && !watched.ledger.is_impaired(*id))
             {
                 self.check_continues_tier(leader, partition, &self.brokers[&leader].segments(partition));

@@ -25,7 +25,7 @@ pub type Injected = Result<(), &'static str>;
 
 /// The disk that a broker has instead of its own.
 enum Displaced {
-    /// These data dirs are hidden under other names.
+    /// These data directories are hidden under other names.
     Unmounted(Vec<(&'static str, String)>),
     SwappedWith(BrokerId),
 }
@@ -336,7 +336,7 @@ fn require(condition: bool, otherwise: &'static str) -> Injected {
     if condition { Ok(()) } else { Err(otherwise) }
 }
 
-/// Exchanges data dirs and their hidden names, after writing the page cache as `umount` does.
+/// Exchanges data directories and their hidden names, after writing the page cache as `umount` does.
 fn exchange(disk: &SimDisk, pairs: &[(&str, String)]) {
     disk.sync_all();
     pairs.iter().for_each(|(one, other)| disk.exchange_mounts(one.trim_matches('/'), other.trim_matches('/')));

@@ -36,7 +36,7 @@ pub enum Kind {
     Scaling,
     /// Replicas move to other brokers and back, and moves are cancelled.
     Moves,
-    /// Replicas move between the two data dirs of their brokers.
+    /// Replicas move between the two data directories of their brokers.
     LogMoves,
     /// Brokers go down in a random order, and come back in another one.
     Outage,

@@ -130,7 +130,7 @@ pub enum Fault {
     RemoveFiles {
         host: String,
     },
-    /// Empty directories take the place of these data dirs. The host must be down.
+    /// Empty directories take the place of these data directories. The host must be down.
     #[serde(skip)]
     Unmount {
         host: String,
@@ -277,7 +277,7 @@ pub enum Fault {
         change: TopicChange,
         lasts: Duration,
     },
-    /// The administrator chooses a data dir for each replica, by the number `draw`.
+    /// The administrator chooses a data directory for each replica, by the number `draw`.
     MoveLogs {
         draw: u64,
     },
@@ -384,7 +384,7 @@ impl fmt::Display for Fault {
             Self::Move { targets } => write!(f, "{} partitions are to move", targets.len()),
             Self::ChangeTopic { topic, change, .. } => write!(f, "topic {topic} is to change: {change:?}"),
             Self::CancelMoves => write!(f, "moves of replicas are to be cancelled"),
-            Self::MoveLogs { draw } => write!(f, "replicas are to change their data dirs, as {draw:x} says"),
+            Self::MoveLogs { draw } => write!(f, "replicas are to change their data directories, as {draw:x} says"),
             Self::MoveAmong { brokers, draw } => write!(f, "replicas are to move to {brokers:?}, as {draw:x} says"),
             Self::Broker { id, change } => write!(f, "broker {id} {change}"),
             Self::Bucket(fault) => write!(f, "the bucket {fault}"),

@@ -7,17 +7,17 @@ use highwater_client::{Acks, Client, IsolationLevel};
 use highwater_env::SeededEntropy;
 use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use highwater_testkit::workloads::front::FrontReader;
+use highwater_testkit::workloads::grpc_publisher::Publisher;
 use highwater_testkit::workloads::readers::{Reader, Tail, read_and_seek_back, read_from_now};
 use highwater_testkit::workloads::replays::Replayer;
 use highwater_testkit::workloads::subscribers::Subscriber;
-use highwater_testkit::workloads::thin::Publisher;
 use highwater_testkit::workloads::transactors::{self, Transactor};
 use highwater_testkit::workloads::{BackgroundTask, leavers, retention, shape, table, trims, zombies};
 
 use super::mix::Workload;
 use super::{
-    ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, HASTY, HASTY_DELIVERY, HELD, LAGGARDS, LEDGER, PARTITIONS, RETAINED,
-    TABLE, THIN, TOPIC, TRIMS, Workloads, numbers, patient_producer, pipelines,
+    ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, GRPC, HASTY, HASTY_DELIVERY, HELD, LAGGARDS, LEDGER, PARTITIONS,
+    RETAINED, TABLE, TOPIC, TRIMS, Workloads, numbers, patient_producer, pipelines,
 };
 use crate::cluster::{self, PORT};
 
@@ -114,15 +114,15 @@ impl Workloads {
                 front(RETAINED, numbers::RETAINED_LOOKER).read_deleted(stopping)
             }));
         }
-        if self.has(Workload::Thin) {
-            load.followers.push(follow(Reader::of_committed(numbers::THIN_FOLLOWER), THIN));
-            for (writer, has_ids) in numbers::THIN.into_iter().zip([false, true]) {
+        if self.has(Workload::Grpc) {
+            load.followers.push(follow(Reader::of_committed(numbers::GRPC_FOLLOWER), GRPC));
+            for (writer, has_ids) in numbers::GRPC.into_iter().zip([false, true]) {
                 let publisher = Publisher {
                     net: self.world.env(CLIENT).net,
                     brokers: broker_addresses(),
                     history: history(),
                     writer,
-                    topic: THIN.into(),
+                    topic: GRPC.into(),
                     has_ids,
                     rng: self.rng(&format!("publisher {writer}")),
                     patience: DELIVERY,
@@ -246,7 +246,7 @@ impl Load {
     }
 }
 
-/// Addresses for thin clients: those of all brokers.
+/// Addresses for gRPC clients: those of all brokers.
 pub(super) fn broker_addresses() -> Vec<(String, u16)> {
     cluster::brokers().into_iter().map(|host| (host, PORT)).collect()
 }

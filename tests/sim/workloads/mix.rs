@@ -22,15 +22,15 @@ pub enum Workload {
     Table,
     /// Records that are deleted on request.
     Trims,
-    /// Thin clients that publish through any broker.
-    Thin,
+    /// gRPC clients that publish through any broker.
+    Grpc,
     /// A reader that goes back by offset and by time.
     Seeks,
     /// Writers with other `acks`, on a topic whose replicas do not fsync.
     Acks,
     /// A topic with retention by age or by size.
     Retention,
-    /// Thin clients that subscribe as members of a group.
+    /// gRPC clients that subscribe as members of a group.
     Subscribers,
     /// A user whose permission to write changes, on brokers with access control; and a program that speaks for nodes.
     Permissions,

@@ -53,11 +53,11 @@ const ACCOUNTS: &str = "accounts";
 const TRIMS: &str = "trims";
 /// A topic with retention.
 const RETAINED: &str = "retained";
-/// A topic that thin clients write to.
-const THIN: &str = "thin";
-/// A group of thin clients.
+/// A topic that gRPC clients write to.
+const GRPC: &str = "grpc";
+/// A group of gRPC clients.
 const AUDIENCE: &str = "audience";
-/// The group of the thin subscribers that are slower than the writers.
+/// The group of the gRPC subscribers that are slower than the writers.
 const LAGGARDS: &str = "laggards";
 /// A topic to which a user may write at times.
 const VAULT: &str = "vault";
@@ -88,7 +88,7 @@ mod numbers {
     pub const KEYED: u32 = 32;
     pub const TRIMS: u32 = 41;
     /// The second publisher uses its number and as many after it as it needs.
-    pub const THIN: [u32; 2] = [51, 100_000];
+    pub const GRPC: [u32; 2] = [51, 100_000];
     /// Two writers: this one and the next number.
     pub const RETAINED: u32 = 81;
     pub const RETAINED_TRANSACTOR: u32 = 83;
@@ -103,7 +103,7 @@ mod numbers {
     pub const LEAVERS: u32 = 3_000;
     pub const STEADY: u32 = 101;
     pub const STEADY_TRANSACTOR: u32 = 102;
-    /// The first numbers of the steady thin publishers, and of the steady stock clients.
+    /// The first numbers of the steady gRPC publishers, and of the steady stock clients.
     pub const STEADY_PUBLISHERS: u32 = 200_000;
     pub const STEADY_STOCK: u32 = 900_000_000;
 
@@ -113,7 +113,7 @@ mod numbers {
     pub const OUT_FOLLOWER: u32 = 4;
     pub const TRIMS_FOLLOWER: u32 = 5;
     pub const FAST_FOLLOWER: u32 = 6;
-    pub const THIN_FOLLOWER: u32 = 7;
+    pub const GRPC_FOLLOWER: u32 = 7;
     pub const TRIMMER: u32 = 8;
     pub const SEEKER: u32 = 9;
     /// The readers that read everything back at the end: all records, and committed records.
@@ -133,8 +133,8 @@ mod numbers {
     pub const RUST_SUBSCRIBER: u32 = 8_000;
     pub const REREADER: u32 = 101;
     pub const EXPIRING_LOOKER: u32 = 102;
-    /// The first number of the steady thin readers and subscribers.
-    pub const STEADY_THIN_READERS: u32 = 500;
+    /// The first number of the steady gRPC readers and subscribers.
+    pub const STEADY_GRPC_READERS: u32 = 500;
 }
 
 /// All clients of a run. Clones share them.
@@ -291,8 +291,8 @@ impl Workloads {
             self.create_topic(client, topic, RETAINED, true, Removal::Retention, false).await?;
             self.history.record(retention::keeps_event(RETAINED, bound));
         }
-        if self.has(Workload::Thin) {
-            self.create_topic(client, self.topic(THIN), THIN, true, Removal::OnRequest, false).await?;
+        if self.has(Workload::Grpc) {
+            self.create_topic(client, self.topic(GRPC), GRPC, true, Removal::OnRequest, false).await?;
         }
         if self.has(Workload::Permissions) {
             self.create_topic(client, self.topic(VAULT), VAULT, true, Removal::OnRequest, true).await?;
@@ -362,7 +362,7 @@ impl Workloads {
             (self.has(Workload::Table), TABLE),
             (self.has(Workload::Trims), TRIMS),
             (self.has(Workload::Retention), RETAINED),
-            (self.has(Workload::Thin), THIN),
+            (self.has(Workload::Grpc), GRPC),
             (self.has(Workload::Permissions), VAULT),
             (self.has(Workload::Acks), FAST),
             (self.has(Workload::Hasty), HASTY),
@@ -406,15 +406,15 @@ impl Workloads {
     async fn read_everything(&self, client: &Client, targets: &ProbeTargets) -> Fallible<()> {
         let of_all = Reader::of_all(numbers::WHOLE);
         let of_committed = Reader::of_committed(numbers::WHOLE_COMMITTED);
-        // The topic of thin clients is left out here. For a publisher with an id, aborted attempts stay in the log,
+        // The topic of gRPC clients is left out here. For a publisher with an id, aborted attempts stay in the log,
         // and readers of everything would take them for duplicates.
-        for topic in targets.topics.iter().filter(|topic| ***topic != *THIN) {
+        for topic in targets.topics.iter().filter(|topic| ***topic != *GRPC) {
             read_whole_as(client, &self.history, of_all, topic, PATIENCE).await?;
         }
         let transactional = [
             (self.writes_ledger(), LEDGER),
             (self.has(Workload::Pipeline), pipelines::OUT),
-            (self.has(Workload::Thin), THIN),
+            (self.has(Workload::Grpc), GRPC),
             (self.has(Workload::Keyed), ACCOUNTS),
             (self.has(Workload::Retention), RETAINED),
         ];

@@ -12,10 +12,10 @@ use highwater_testkit::kafka::steady::SteadyClients;
 use highwater_testkit::workloads::BackgroundTask;
 use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use highwater_testkit::workloads::front::FrontReader;
+use highwater_testkit::workloads::grpc_publisher::Publisher;
+use highwater_testkit::workloads::grpc_reader::GrpcReader;
 use highwater_testkit::workloads::readers::{Reader, read_whole_as, reread};
 use highwater_testkit::workloads::subscribers::Subscriber;
-use highwater_testkit::workloads::thin::Publisher;
-use highwater_testkit::workloads::thin_reader::ThinReader;
 use highwater_testkit::workloads::transactors::{TransactionLoad, Transactor};
 use tokio::sync::watch;
 
@@ -25,17 +25,17 @@ use crate::cluster::BROKERS;
 
 /// The topic of the readers. The names of the other topics of these clients begin with it.
 pub const STEADY: &str = "steady";
-/// The topic of transactions and of thin publishers.
+/// The topic of transactions and of gRPC publishers.
 const LEDGER: &str = "steady-ledger";
 pub const EXPIRING: &str = "steady-expiring";
 /// Longer than a failover, so that an administrator can extend it after a leader was cut off.
 const RETENTION: Duration = Duration::from_secs(5);
 const PACE: Duration = Duration::from_millis(500);
-/// The time in which HTTP/2 keepalive tells a thin client that its broker is silent.
+/// The time in which HTTP/2 keepalive tells a gRPC client that its broker is silent.
 const KEEPALIVE: Duration = Duration::from_secs(6);
 /// No client has a longer timeout in a run with a silent broker.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// The numbers that a thin client has for its streams or its publisher ids.
+/// The numbers that a gRPC client has for its streams or its publisher ids.
 const NUMBERS_EACH: u32 = 500;
 
 impl Workloads {
@@ -67,9 +67,9 @@ impl Workloads {
         self.watch_rust_clients();
         let mut tasks = self.start_stock_clients();
         tasks.extend(self.start_readers_of_old_records(client));
-        // Under a lasting fault, thin clients begin at the faulty broker and at the others.
+        // Under a lasting fault, gRPC clients begin at the faulty broker and at the others.
         let homes = if self.world.swarm.lasting.is_some() { BROKERS } else { 1 };
-        tasks.extend((0..homes).flat_map(|home| self.start_thin_clients(client, home)));
+        tasks.extend((0..homes).flat_map(|home| self.start_grpc_clients(client, home)));
 
         // This can't fail, because `self` has the sender.
         let _ = self.stop.subscribe().wait_for(|stop| *stop).await;
@@ -144,19 +144,19 @@ impl Workloads {
     }
 
     /// Starts a publisher, a subscriber and a reader, which begin at the broker with the index `home`.
-    fn start_thin_clients(&self, client: &Client, home: u32) -> [BackgroundTask; 3] {
+    fn start_grpc_clients(&self, client: &Client, home: u32) -> [BackgroundTask; 3] {
         let mut brokers = broker_addresses();
         brokers.rotate_left(home as usize);
         let net = self.world.env(CLIENT).net;
         let history = self.history.clone();
-        let reader = numbers::STEADY_THIN_READERS + home * NUMBERS_EACH;
+        let reader = numbers::STEADY_GRPC_READERS + home * NUMBERS_EACH;
         let writer = numbers::STEADY_PUBLISHERS + home * NUMBERS_EACH;
         for (call, activity) in [
             ("Publish", Activity::Writes(writer..writer + NUMBERS_EACH)),
             ("Subscribe", Activity::Reads(reader + 1..reader + NUMBERS_EACH)),
             ("Read", Activity::Reads(reader..reader + 1)),
         ] {
-            self.watch(&format!("thin {call} that began at {}", brokers[0].0), activity, KEEPALIVE);
+            self.watch(&format!("gRPC {call} that began at {}", brokers[0].0), activity, KEEPALIVE);
         }
         let rng = self.rng(&format!("publisher {writer}"));
         let publisher = Publisher {
@@ -184,7 +184,7 @@ impl Workloads {
             is_load_over: watch::channel(true).1,
             first_reader: reader + 1,
         };
-        let reader = ThinReader { net, brokers, history, reader, topic: STEADY.into() };
+        let reader = GrpcReader { net, brokers, history, reader, topic: STEADY.into() };
         [
             BackgroundTask::start(|stopping| publisher.publish(PACE, stopping)),
             BackgroundTask::start(|stopping| subscriber.subscribe(stopping)),

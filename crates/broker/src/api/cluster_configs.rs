@@ -22,7 +22,7 @@ impl BrokerApi {
         self.link.image().cluster_configs.auto_creates_topics(self.config.kafka.auto_create_topics)
     }
 
-    /// Returns the creation of a topic that a thin client uses first. `None`: there is nothing to create.
+    /// Returns the creation of a topic that a gRPC client uses first. `None`: there is nothing to create.
     pub fn auto_create_topic(&self, client: &ClientIdentity, name: &str) -> Option<BoxFuture<'static, ()>> {
         if !self.auto_creates_topics() || self.link.image().topic_by_name(name).is_some() {
             return None;

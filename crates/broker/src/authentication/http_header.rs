@@ -28,14 +28,14 @@ impl Authentication {
             }
             let Some((user, password)) = decode_basic(authorization) else {
                 return rejected(
-                    "the header authorization must be: Basic, and user:password in base64; or Bearer, and a token",
+                    "the authorization header must be `Basic` with user:password in base64, or `Bearer` with a token",
                 );
             };
             return self.by_password(&user, &password, peer.address).await;
         }
         if self.protocol(listener).needs_login() && peer.certificate().is_none() {
             return rejected(
-                "this listener needs a login: send a user and a password (authorization: Basic), or a token \
+                "this listener requires authentication: send a user and a password (authorization: Basic), or a token \
                  (authorization: Bearer)",
             );
         }

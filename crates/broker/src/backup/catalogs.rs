@@ -67,7 +67,7 @@ impl BackupContext {
         let problem = match object.read(self.bucket()).await.map_err(bucket_error)?.as_deref().map(Catalog::from_json) {
             Some(Ok(catalog)) => return Ok(catalog),
             Some(Err(error)) => error.to_string(),
-            None => "it does not have its CRC".to_owned(),
+            None => "its CRC does not match".to_owned(),
         };
         let key = &object.key;
         let time = utc::format(object.key.written_at.get());

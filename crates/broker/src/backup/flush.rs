@@ -65,7 +65,7 @@ fn select_partitions(
     names: &[String],
 ) -> Result<(Vec<PendingUpload>, Vec<String>), RequestError> {
     if let Some(unknown) = names.iter().find(|name| image.topic_by_name(name).is_none()) {
-        return Err(RequestError::new(ErrorCode::UnknownTopic, format!("there is no topic {unknown:?}")));
+        return Err(RequestError::new(ErrorCode::UnknownTopic, format!("unknown topic {unknown:?}")));
     }
     let is_wanted = |topic: &TopicState| match names {
         [] => !is_internal_topic(topic.name.as_str()),

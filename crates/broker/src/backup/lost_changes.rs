@@ -45,7 +45,7 @@ fn log_differences(image: &ClusterImage, key: &CatalogKey, catalog: &Catalog) {
         if found < partitions {
             tracing::warn!(
                 topic = %topic.name, partitions, found, catalog = %key,
-                "the restored metadata lacks partitions of a topic; see docs/guides/tiered-storage.md"
+                "the restored metadata is missing partitions of a topic; see docs/guides/tiered-storage.md"
             );
         }
         if image.topic(topic.id).is_some_and(|old| old.configs != topic.configs) {

@@ -80,7 +80,7 @@ fn backup_name(image: &ClusterImage) -> Option<BackupName> {
 }
 
 fn late_metadata() -> RequestError {
-    RequestError::new(ErrorCode::RequestTimedOut, "the change has not reached this broker's metadata yet; ask again")
+    RequestError::new(ErrorCode::RequestTimedOut, "the change has not reached this broker's metadata yet; try again")
 }
 
 fn bucket_error(error: BucketError) -> RequestError {

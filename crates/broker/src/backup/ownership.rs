@@ -128,7 +128,7 @@ impl BackupContext {
             };
             return Err(RequestError::invalid(format!(
                 "{what}. To keep them, first run `highwater restore topic {} --as {name}-copy -c \
-                 retention.ms=-1 --accept-loss`. Then, or to give them up, add --accept-loss",
+                 retention.ms=-1 --accept-loss`. Afterwards, or to discard them, add --accept-loss",
                 source.topic.id
             )));
         }
@@ -145,7 +145,8 @@ impl BackupContext {
             && let Some(reader) = catalog.unrestored_reader(&source.topic, &self.link.image())
         {
             return Err(RequestError::invalid(format!(
-                "topic {} of the backup reads objects of {}; restore it first, or give its records up with --accept-loss",
+                "topic {} of the backup reads objects of {}; restore it first, or discard its records with \
+                 --accept-loss",
                 reader.name, source.topic.name
             )));
         }

@@ -154,21 +154,19 @@ impl<'a> RecordSearch<'a> {
         let found = chosen.as_ref().map_or(end..end, |range| range.start..range.newest.end());
         if start < found.start {
             self.warnings.push(format!(
-                "{name} lacks the offsets {start}..{}, which were deleted after that time. To get them, undelete their \
-                 objects from the bucket's versions, and restore again",
+                "{name} is missing the offsets {start}..{}, which were deleted after that time. To get them, undelete \
+                 their objects from the bucket's versions, and restore again",
                 found.start
             ));
         }
         if found.end < end {
             let lacks = format!(
-                "{name} lacks the later offsets {}..{end}. Those that were uploaded need another restore, with a later \
-                 --before or with none",
+                "{name} is missing the later offsets {}..{end}. Those that were uploaded need another restore, with a \
+                 later --before or with none",
                 found.end
             );
             if self.options.own && !self.options.accept_loss {
-                return Err(RequestError::invalid(format!(
-                    "{lacks}. Leave out --own, or give them up with --accept-loss"
-                )));
+                return Err(RequestError::invalid(format!("{lacks}. Omit --own, or discard them with --accept-loss")));
             }
             self.warnings.push(lacks);
         }
@@ -240,7 +238,7 @@ impl<'a> RecordSearch<'a> {
         let Some((message, is_overdue)) = expiry else { return Ok(()) };
         self.history.was_overdue = is_overdue;
         if is_overdue && self.options.own && !self.options.configs.contains_key("retention.ms") {
-            let advice = "state the retention to confirm or avoid that, as in -c retention.ms=-1, or leave out --own";
+            let advice = "state the retention to confirm or avoid that, as in -c retention.ms=-1, or omit --own";
             return Err(RequestError::invalid(format!("{message}, and would be deleted from the bucket; {advice}")));
         }
         self.warnings.push(message);
@@ -304,8 +302,8 @@ impl<'a> RecordSearch<'a> {
                 let end = older.key.end;
                 let time = utc::format(successor.key.number as i64);
                 self.warnings.push(format!(
-                    "{name} lacks records that its source has lost, as in an unclean election. An older snapshot has \
-                     them, up to offset {end}; --before {time} selects it{limit}"
+                    "{name} is missing records that its source has lost, as in an unclean election. An older snapshot \
+                     has them, up to offset {end}; --before {time} selects it{limit}"
                 ));
             }
         }

@@ -197,7 +197,7 @@ impl BackupContext {
         let origin = image.backups.origins.get(&topic.id).filter(|origin| origin.source == source.topic.id);
         origin.cloned().map(Some).ok_or_else(|| {
             let advice = "delete it, or choose another name with `highwater restore topic --as`";
-            RequestError::new(ErrorCode::TopicAlreadyExists, format!("there is a topic {name:?} already; {advice}"))
+            RequestError::new(ErrorCode::TopicAlreadyExists, format!("topic {name:?} already exists; {advice}"))
         })
     }
 
@@ -223,7 +223,9 @@ impl BackupContext {
         if options.replication_factor.is_none() && brokers < topic.replication_factor {
             restore.replication_factor = brokers;
             let old = topic.replication_factor;
-            warnings.push(format!("{name} has replication factor {brokers} instead of {old}, for lack of brokers"));
+            warnings.push(format!(
+                "{name} has replication factor {brokers} instead of {old}, because there are too few brokers"
+            ));
         }
         if records == BackedUpRecords::Tiered {
             if !options.own && !source.is_own && topic.deleted_at.is_some() {
@@ -234,7 +236,8 @@ impl BackupContext {
             }
             if config.tier.is_paused {
                 warnings.push(format!(
-                    "{name} has remote.log.copy.disable=true: it lacks the records since the pause, and uploads nothing"
+                    "{name} has remote.log.copy.disable=true: it is missing the records since the pause, and uploads \
+                     nothing"
                 ));
             }
         }

@@ -91,7 +91,10 @@ impl BackupContext {
         let mut result = Ok(());
         for (partition, exported) in join_all(exports).await.into_iter().enumerate() {
             if let Err(RequestError { code, message, .. }) = &exported {
-                let message = format!("the catalog lacks the newest offsets in {GROUPS_TOPIC}-{partition}: {message}");
+                let message = format!(
+                    "the catalog is missing the newest offsets in {GROUPS_TOPIC}-{partition}: \
+                    {message}"
+                );
                 result = Err(RequestError::new(*code, message));
             }
             catalog.coordinators.push(exported.ok().map(|groups| CoordinatorGroups { read_at: now, groups }));

@@ -106,7 +106,7 @@ impl LinkContext {
 }
 
 fn shutting_down() -> RequestError {
-    RequestError::new(ErrorCode::BrokerShuttingDown, "this broker is shutting down; ask another one")
+    RequestError::new(ErrorCode::BrokerShuttingDown, "this broker is shutting down; try another one")
 }
 
 impl ClusterLink {
@@ -127,7 +127,7 @@ impl ClusterLink {
         let version = MetadataVersion::new(response.version);
         let response = CommandResponse::from_json(&response.response).map_err(|error| {
             // The command took effect, although its response can't be read.
-            RequestError::new(ErrorCode::Internal, format!("the controller's response is not understood: {error}"))
+            RequestError::new(ErrorCode::Internal, format!("the controller's response is malformed: {error}"))
         })?;
         // The command has succeeded, even if this broker's metadata is late.
         let _ = tokio::time::timeout_at(deadline, self.reached(version)).await;
@@ -174,7 +174,7 @@ impl ClusterLink {
         Some(self.image()).filter(|image| image.version >= FIRST).ok_or_else(|| {
             RequestError::new(
                 ErrorCode::ControllerNotAvailable,
-                "this broker has not heard from a controller yet; ask again",
+                "this broker has not heard from a controller yet; try again",
             )
         })
     }
@@ -201,7 +201,7 @@ impl ClusterLink {
             },
             () = self.shared.cancel.cancelled() => None,
         };
-        found.ok_or_else(|| RequestError::new(ErrorCode::ControllerNotAvailable, "no broker is online yet; ask again"))
+        found.ok_or_else(|| RequestError::new(ErrorCode::ControllerNotAvailable, "no broker is online yet; try again"))
     }
 
     pub async fn describe_quorum(&self) -> Result<DescribeQuorumResponse, RequestError> {

@@ -24,7 +24,7 @@ use super::{ClusterLink, LinkContext, Slowness};
 pub const ISOLATION_GRACE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Why a broker can't do its job. It fails its health checks, and sends thin clients away.
+/// Why a broker can't do its job. It fails its health checks, and sends gRPC clients away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolation {
     /// The broker reaches no controller and no other broker.

@@ -75,18 +75,18 @@ pub struct LinkConfig {
     /// Number of partitions for which this process has file descriptors, if known.
     pub partitions_max: Option<u32>,
     pub rack: Option<String>,
-    /// The cluster that the data dirs belong to. `None`: the data dirs are new.
+    /// The cluster that the data directories belong to. `None`: the data directories are new.
     pub cluster_id: Option<String>,
     /// The broker epoch in the clean-shutdown marker, if there was one.
     pub clean_shutdown: Option<BrokerEpoch>,
     /// The cluster's time. The response to each heartbeat updates it.
     pub cluster_time: Arc<ClusterTime>,
-    /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
-    /// has ended.
+    /// Identifies the lock on the first data directory. `None` if holding the lock does not prove that the previous
+    /// process has ended.
     pub data_dir_lock: Option<String>,
-    /// The ids and paths of all data dirs.
+    /// The ids and paths of all data directories.
     pub data_dirs: DataDirPaths,
-    /// The metadata that earlier runs have applied, as the data dirs remember it.
+    /// The metadata that earlier runs have applied, as the data directories remember it.
     pub known_metadata: Vec<MetadataHistory>,
     /// No heartbeats are sent while this is set.
     pub is_worker_blocked: Arc<AtomicBool>,

@@ -106,7 +106,7 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
     }
 }
 
-/// Turns a rejection into "unknown" if an earlier attempt of the same proposal may still be carried out. The leader
+/// Turns a rejection into "unknown" if an earlier attempt of the same proposal may still take effect. The leader
 /// must then go on counting the proposed members as in sync (T11).
 ///
 /// Example: the ISR is 1 and 2. At partition epoch 5, the leader proposes to add broker 3, and the call gets no
@@ -121,7 +121,7 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
 fn unknown_if_in_flight(may_be_in_flight: bool, error: RequestError) -> RequestError {
     if may_be_in_flight && isr_error_outcome(error.code) == ProposalOutcome::Rejected {
         let message = format!(
-            "an earlier attempt got no response and may still be carried out; a later one was rejected: {}",
+            "an earlier attempt got no response and may still take effect; a later one was rejected: {}",
             error.message
         );
         return RequestError::new(ErrorCode::RequestTimedOut, message);

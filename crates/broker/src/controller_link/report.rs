@@ -75,6 +75,6 @@ fn replica_report((tp, report): (&TopicPartition, &ReplicaReport)) -> internal::
         partition: Some((*tp).into()),
         availability: availability.into(),
         presence: presence.into(),
-        doubtful: report.doubtful,
+        possibly_truncated: report.possibly_truncated,
     }
 }

@@ -19,13 +19,13 @@ pub enum CallError<E> {
          take effect{}", leader_text(*.leader)
     )]
     Lost { partition: PartitionId, leader: Option<(BrokerId, LeaderEpoch)> },
-    #[error("the coordinator of partition {partition} is still reading its state from the log; ask again")]
+    #[error("the coordinator of partition {partition} is still reading its state from the log; try again")]
     Loading { partition: PartitionId },
     #[error("the coordinator can't serve now: topic {topic} does not exist yet; FindCoordinator creates it")]
     NoTopic { topic: &'static str },
     #[error(
-        "{id:?} can't be created: this user has its share of {setting}; use existing ids again, delete those that are \
-         not used, or raise that setting"
+        "{id:?} can't be created: this user has reached its share of {setting}; reuse existing ids, delete those that \
+         are not used, or raise that setting"
     )]
     ShareUsed { id: String, setting: &'static str },
     /// The coordinator can't append to its partition now, or could not load its state from there.

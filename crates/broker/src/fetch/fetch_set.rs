@@ -193,7 +193,7 @@ impl FetchSet {
                 }
                 Progress::Unread | Progress::Counted { .. } => None,
             });
-            invariant!(result.is_some(), "the response lacks {partition}");
+            invariant!(result.is_some(), "the response omits {partition}");
             result
         })
     }

@@ -88,7 +88,7 @@ struct BrokerSamples {
     traffic: TrafficHistory,
     produce_took: Latencies,
     cpu_wait: Latencies,
-    /// The durations of fsyncs, by the path of the data dir.
+    /// The durations of fsyncs, by the path of the data directory.
     sync_took: BTreeMap<PathBuf, Latencies>,
     /// The records that followers of this broker lack.
     followers: Gaps<(TopicPartition, BrokerId)>,

@@ -28,7 +28,7 @@ const LAGGING_MAX: usize = 1_000;
 const TRANSACTIONS_MAX: usize = 100;
 /// A report has at most this many replicas with corrupt records.
 const CORRUPT_MAX: usize = 1_000;
-/// A report names at most this many directories of halted replicas, and as many that were set aside.
+/// A report names at most this many directories of halted replicas, and as many that were quarantined.
 const DIRECTORIES_MAX: usize = 1_000;
 /// A client that needs an internal topic asks for it again and again. If nobody has asked for this time, the last failure
 /// says nothing about the current state.
@@ -146,7 +146,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let clients = observer.clients.report(cluster_time);
     let tier = tier::report(observer, &replicas.tiers, replicas.tier_scrub_age);
     let mirrors = observer.mirrors.reports();
-    let set_aside = observer.partitions.set_aside_after_elections().into_iter().take(DIRECTORIES_MAX);
+    let quarantined = observer.partitions.quarantined_after_elections().into_iter().take(DIRECTORIES_MAX);
     let samples = observer.measurements.0.lock();
     BrokerReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -155,7 +155,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
         kept_logs: observer.partitions.possible_last_copies(),
-        set_aside_logs: set_aside.map(|(tp, path)| (tp, path.display().to_string())).collect(),
+        quarantined_logs: quarantined.map(|(tp, path)| (tp, path.display().to_string())).collect(),
         halted: replicas.halted.clone(),
         corrupt: replicas.corrupt.clone(),
         logs_being_created: observer.partitions.logs_being_created() as u64,

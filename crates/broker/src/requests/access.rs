@@ -29,8 +29,8 @@ impl AdminRequests {
         if self.access.is_enabled() {
             return Ok(());
         }
-        let message = "there is no access control, because security.super_users names nobody: every client may do \
-                       everything";
+        let message = "there is no access control, because security.super_users names nobody: every client has full \
+                       access";
         Err(RequestError::new(ErrorCode::SecurityDisabled, message))
     }
 

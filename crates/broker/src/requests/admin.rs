@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, join_all};
 use highwater_diagnostics::{BrokerReport, CoordinatedGroups};
 use highwater_metadata::{
-    AdminCommand, ClusterImage, CommandResponse, ListChange, PARTITIONS_PER_TOPIC_MAX, TopicState,
+    AdminCommand, ClusterImage, Command, CommandResponse, ListChange, PARTITIONS_PER_TOPIC_MAX, TopicState,
 };
-use highwater_security::Operation;
+use highwater_security::{Operation, Principal};
 use highwater_types::{
     BrokerId, ConfigKeyInfo, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TierStatus,
     TopicConfig, TopicId, TopicPartition, is_internal_topic, listed_topic_configs,
@@ -26,13 +26,13 @@ pub trait LocalPartitions: Send + Sync + 'static {
     /// Describes a partition. Fails if this broker does not lead it.
     fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError>;
 
-    /// Describes the data dirs of this broker.
+    /// Describes the data directories of this broker.
     fn log_dirs(&self) -> Vec<LogDir>;
 
     /// Returns whether this broker has the setting `tier.bucket`.
     fn has_bucket(&self) -> bool;
 
-    /// Begins to move the log of a partition to the data dir with this path.
+    /// Begins to move the log of a partition to the data directory with this path.
     fn move_log(&self, tp: TopicPartition, path: &str) -> Result<(), RequestError>;
 
     /// Moves the log start offset up to `before`, or to the high watermark if it is `None`. Returns the new log start
@@ -61,7 +61,7 @@ pub trait OtherBrokers: Send + Sync + 'static {
         before: Option<Offset>,
     ) -> BoxFuture<'_, Result<Offset, RequestError>>;
 
-    /// With `without_replicas`, the broker leaves out which partitions are in which data dir.
+    /// With `without_replicas`, the broker leaves out which partitions are in which data directory.
     fn log_dirs(
         &self,
         broker: &HostPort,
@@ -172,14 +172,14 @@ pub struct AdminRequests {
 fn check_not_internal(caller: &Caller, action: &'static str, name: &str) -> Result<(), RequestError> {
     if is_internal_topic(name) {
         let message = format!("topic {name:?} is internal: clients can read it, but can't create, change or delete it");
-        return AdminChange::new(caller, action, name)
+        return AdminChange::begin(caller, action, name)?
             .end(Err(RequestError::new(ErrorCode::InvalidTopicName, message)));
     }
     Ok(())
 }
 
 fn unknown_id(topic: TopicId) -> RequestError {
-    RequestError::new(ErrorCode::UnknownTopicId, format!("there is no topic with id {topic}; it may have been deleted"))
+    RequestError::new(ErrorCode::UnknownTopicId, format!("unknown topic id {topic}; it may have been deleted"))
 }
 
 impl AdminRequests {
@@ -204,8 +204,30 @@ impl AdminRequests {
 
     /// Has the active controller carry out a command of `caller`, which is authorized for it.
     pub async fn execute(&self, caller: &Caller, command: AdminCommand) -> Result<CommandResponse, RequestError> {
-        let change = AdminChange::by_command(caller, &command, &self.link.image());
-        let response = self.link.execute(command.clone()).await.map(|(response, _)| response);
+        self.execute_for(caller, command, None).await
+    }
+
+    /// Like [`Self::execute`], but what the command creates counts toward the caller's share.
+    pub(super) async fn execute_within_share(
+        &self,
+        caller: &Caller,
+        command: AdminCommand,
+    ) -> Result<CommandResponse, RequestError> {
+        self.execute_for(caller, command, self.access.creator(caller)).await
+    }
+
+    async fn execute_for(
+        &self,
+        caller: &Caller,
+        command: AdminCommand,
+        creator: Option<Principal>,
+    ) -> Result<CommandResponse, RequestError> {
+        let change = AdminChange::by_command(caller, &command, &self.link.image())?;
+        let command = match creator {
+            Some(user) => Command::OfUser { user, command },
+            None => Command::Admin(command),
+        };
+        let response = self.link.execute(command).await.map(|(response, _)| response);
         match change {
             Some(change) => change.end(response),
             None => response,
@@ -225,7 +247,7 @@ impl AdminRequests {
             );
             return Err(RequestError::new(ErrorCode::InvalidConfig, message));
         }
-        match self.execute(caller, command).await? {
+        match self.execute_within_share(caller, command).await? {
             CommandResponse::Topic { topic } => Ok(topic),
             other => Err(unexpected_response(&other)),
         }
@@ -296,7 +318,7 @@ impl AdminRequests {
     pub async fn topic(&self, caller: &Caller, name: &str) -> Result<Arc<TopicState>, RequestError> {
         self.access.check_topic(caller, Operation::DescribeConfigs, name)?;
         let image = self.link.known_image().await?;
-        let unknown = || RequestError::new(ErrorCode::UnknownTopic, format!("there is no topic {name:?}"));
+        let unknown = || RequestError::new(ErrorCode::UnknownTopic, format!("unknown topic {name:?}"));
         image.topic_by_name(name).cloned().ok_or_else(unknown)
     }
 
@@ -317,7 +339,7 @@ impl AdminRequests {
         let checked = self.access.check_topic(caller, Operation::Delete, topic.name.as_str());
         self.access.hide_name(caller, topic, checked)?;
         check_not_internal(caller, "delete records", topic.name.as_str())?;
-        let change = AdminChange::new(caller, "delete records", format!("{}-{}", topic.name, tp.partition));
+        let change = AdminChange::begin(caller, "delete records", format!("{}-{}", topic.name, tp.partition))?;
         let change =
             change.with_details(before.map_or("all records".to_owned(), |offset| format!("those before {offset}")));
         change.end(self.delete_at_leader(caller, tp, before).await)

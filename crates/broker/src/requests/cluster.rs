@@ -1,4 +1,4 @@
-//! Administration of the cluster: elections, data dirs and controllers.
+//! Administration of the cluster: elections, data directories and controllers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::controller_link::Quorum;
 
 /// The longest time that a request can wait for an unclean election.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The most brokers that a request for data dirs can name. Each gets a result, also if it does not exist.
+/// The most brokers that a request for data directories can name. Each gets a result, also if it does not exist.
 const NAMED_BROKERS_MAX: usize = 10_000;
 
-/// The data dirs of one broker.
+/// The data directories of one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerLogDirs {
     pub broker: BrokerId,
@@ -26,19 +26,19 @@ pub struct BrokerLogDirs {
     pub dirs: Result<Vec<LogDir>, RequestError>,
 }
 
-/// A data dir of a broker.
+/// A data directory of a broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogDir {
     pub path: String,
-    /// The id of the data dir (KIP-858), if the broker has stated a valid one.
+    /// The id of the data directory (KIP-858), if the broker has stated a valid one.
     pub id: Option<DataDirId>,
-    /// The reason why the data dir is offline.
+    /// The reason why the data directory is offline.
     pub error: Option<RequestError>,
     pub total_bytes: u64,
     pub usable_bytes: u64,
-    /// The data dir takes no writes for want of space.
+    /// The data directory takes no writes without space.
     pub is_full: bool,
-    /// The data dir gets no new logs.
+    /// The data directory gets no new logs.
     pub is_cordoned: bool,
     /// The number of logs that are here or on their way here. Unlike `replicas`, it includes logs that are not open.
     pub log_count: u64,
@@ -98,7 +98,7 @@ impl AdminRequests {
         self.execute(caller, AdminCommand::AlterMoveThrottles { changes }).await.map(drop)
     }
 
-    /// Describes the data dirs of `brokers`; empty: of all. To another broker, this one only describes its own.
+    /// Describes the data directories of `brokers`; empty: of all. To another broker, this one only describes its own.
     pub async fn log_dirs(
         &self,
         caller: &Caller,
@@ -139,8 +139,8 @@ impl AdminRequests {
         BrokerLogDirs { broker: id, dirs }
     }
 
-    /// Has the broker `id` move its replica of a partition to the data dir with this path. Returns once the broker has
-    /// taken the request.
+    /// Has the broker `id` move its replica of a partition to the data directory with this path. Returns once the
+    /// broker has taken the request.
     pub async fn move_log(
         &self,
         caller: &Caller,
@@ -151,7 +151,7 @@ impl AdminRequests {
         self.access.check_cluster(caller, Operation::Alter)?;
         let image = self.link.known_image().await?;
         let resource = format!("{} on broker {id}", partition_name(&image, tp));
-        let change = AdminChange::new(caller, "move log", resource).with_details(format!("to {path}"));
+        let change = AdminChange::begin(caller, "move log", resource)?.with_details(format!("to {path}"));
         if id == self.link.broker() {
             return change.end(self.local.move_log(tp, path));
         }
@@ -169,13 +169,13 @@ impl AdminRequests {
         endpoint: HostPort,
     ) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
-        let change = AdminChange::new(caller, "add controller", format!("{id} at {endpoint}"));
+        let change = AdminChange::begin(caller, "add controller", format!("{id} at {endpoint}"))?;
         change.end(self.link.add_controller(id, endpoint).await)
     }
 
     pub async fn remove_controller(&self, caller: &Caller, id: ControllerId) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
-        let change = AdminChange::new(caller, "remove controller", id.to_string());
+        let change = AdminChange::begin(caller, "remove controller", id.to_string())?;
         change.end(self.link.remove_controller(id).await)
     }
 }

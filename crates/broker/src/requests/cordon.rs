@@ -51,7 +51,7 @@ fn check_data_dir<'a>(
     let takes_logs = |other: &LogDir| other.path != dir.path && !other.is_cordoned && other.error.is_none();
     if cordoned && !dirs.iter().any(takes_logs) {
         return Err(RequestError::invalid(format!(
-            "broker {broker} has no other data directory that takes logs; add one, or use `highwater cluster drain \
+            "broker {broker} has no other data directory that accepts logs; add one, or use `highwater cluster drain \
              {broker}` or `highwater cluster remove-broker {broker}`"
         )));
     }

@@ -20,7 +20,7 @@ use highwater_types::{
 use tokio::time::Instant;
 
 use super::{Caller, ConnectionNumber, CoordinatorRequests, names, unexpected_response};
-use crate::audit::{AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
+use crate::audit::{AUDIT_BACKLOG, AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
 use crate::coordinator::{CallError, GroupLag};
 
 /// The broker that coordinates a group or a transactional id.
@@ -247,7 +247,7 @@ impl CoordinatorRequests {
     ) -> Result<(), RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         let name = member.instance.as_ref().map(InstanceId::as_str).or(member.member.as_ref().map(MemberId::as_str));
-        let change = AdminChange::new(caller, "remove group member", group.as_str())
+        let change = AdminChange::begin(caller, "remove group member", group.as_str())?
             .with_details(name.unwrap_or_default().to_owned());
         change.end(self.leave_group(caller, group, vec![member]).await.and_then(|left| {
             let result = left.into_iter().try_for_each(|member| member.result);
@@ -263,7 +263,7 @@ impl CoordinatorRequests {
     ) -> Result<CommitResults, RequestError> {
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
         let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
-        let reset = self.possible_reset(caller, &commit);
+        let reset = self.possible_reset(caller, &commit)?;
         let group = commit.group.clone();
         let response = self.ask_as_member(caller, &group, commit.into_request(None)).await;
         let committed = response.and_then(|response| match response {
@@ -283,18 +283,23 @@ impl CoordinatorRequests {
     /// Returns the change for the audit log if the commit may be an offset reset, because the client is not a member of
     /// the group. A consumer with manually assigned partitions commits in the same way, so these lines are
     /// rate-limited.
-    fn possible_reset<'a>(&self, caller: &'a Caller, commit: &CommitOffsets) -> Option<AdminChange<'a>> {
+    fn possible_reset<'a>(
+        &self,
+        caller: &'a Caller,
+        commit: &CommitOffsets,
+    ) -> Result<Option<AdminChange<'a>>, RequestError> {
         let group = commit.group.as_str();
         if commit.member.is_some() || group.starts_with(PUBLISHER_PREFIX) {
-            return None;
+            return Ok(None);
         }
-        let held_back = self.access().audit().admit_outside_commit(caller, group)?;
+        AUDIT_BACKLOG.check(caller)?;
+        let Some(held_back) = self.access().audit().admit_outside_commit(caller, group) else { return Ok(None) };
         let offsets = commit.offsets.iter().map(|offset| (offset.partition, offset.offset));
         let mut details = partition_offsets(&self.partitions.image(), offsets);
         if held_back > 0 {
-            details.push_str(&format!("; {held_back} commits before this one were left out"));
+            details.push_str(&format!("; {held_back} earlier commits were not logged"));
         }
-        Some(AdminChange::new(caller, OUTSIDE_COMMIT, group).with_details(details))
+        Ok(Some(AdminChange::begin(caller, OUTSIDE_COMMIT, group)?.with_details(details)))
     }
 
     /// Removes the offsets of topics that the caller may not read, and returns their errors.
@@ -405,7 +410,7 @@ impl CoordinatorRequests {
         self.check_partition_count(partitions.len())?;
         let image = self.partitions.image();
         let partition_names: Vec<String> = partitions.iter().map(|tp| partition_name(&image, *tp)).collect();
-        let change = AdminChange::new(caller, "delete offsets", group.as_str());
+        let change = AdminChange::begin(caller, "delete offsets", group.as_str())?;
         let change = change.with_details(partition_names.join(", "));
         change.end(self.delete_in_group(&group, Request::DeleteOffsets { group: group.clone(), partitions }).await)
     }
@@ -478,7 +483,7 @@ impl CoordinatorRequests {
     /// Deletes a group without members, and its offsets.
     pub async fn delete_group(&self, caller: &Caller, group: &GroupId) -> Result<(), RequestError> {
         self.access().check_group(caller, Operation::Delete, group.as_str())?;
-        let change = AdminChange::new(caller, "delete group", group.as_str());
+        let change = AdminChange::begin(caller, "delete group", group.as_str())?;
         change.end(self.delete_in_group(group, Request::DeleteGroup(group.clone())).await)
     }
 }
@@ -510,7 +515,7 @@ pub fn coordinator_of(
 ) -> Result<FoundCoordinator, RequestError> {
     let not_available = |why: &str| RequestError::new(ErrorCode::CoordinatorNotAvailable, why);
     let topic =
-        image.topic_by_name(topic).ok_or_else(|| not_available("the internal topic is being created; ask again"))?;
+        image.topic_by_name(topic).ok_or_else(|| not_available("the internal topic is being created; try again"))?;
     let partition = partition_for_id(key, u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));
     let leader = topic.partition(partition).and_then(|state| state.leader).and_then(|leader| image.broker(leader));
     let leader = leader.ok_or_else(|| {

@@ -47,7 +47,7 @@ fn describe_move(
 }
 
 impl AdminRequests {
-    /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or rejected by itself.
+    /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or rejected individually.
     /// `planned` has the basis of each move that a plan has proposed. With `allow_replication_factor_change`, partitions
     /// may get more or fewer replicas (KIP-860).
     pub async fn reassign_partitions(
@@ -150,7 +150,7 @@ impl AdminRequests {
 }
 
 fn disks_of(dirs: &[LogDir]) -> BrokerDisks {
-    // The space of a cordoned data dir does not count, as in the broker's own report to the controllers.
+    // The space of a cordoned data directory does not count, as in the broker's own report to the controllers.
     let online = dirs.iter().filter(|dir| dir.error.is_none() && (!dir.is_cordoned || dir.is_full));
     let space = |dir: &LogDir| DataDirSpace {
         total_bytes: dir.total_bytes,

@@ -146,7 +146,7 @@ impl CoordinatorRequests {
         match partitions.iter().find(|tp| image.partition(**tp).is_none()) {
             None => Ok(()),
             Some(tp) => {
-                let message = format!("the transaction's coordinator does not know partition {tp} yet; ask again");
+                let message = format!("the transaction's coordinator does not know partition {tp} yet; try again");
                 Err(RequestError::new(ErrorCode::UnknownTopicId, message))
             }
         }
@@ -240,7 +240,7 @@ impl CoordinatorRequests {
         self.access().check_cluster(caller, Operation::Alter)?;
         let marker = EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch };
         let partition = partition_name(&self.partitions.image(), tp);
-        let change = AdminChange::new(caller, "abort hanging transaction", partition);
+        let change = AdminChange::begin(caller, "abort hanging transaction", partition)?;
         let change = change.with_details(format!("producer {} in epoch {}", producer.id, producer.epoch));
         let end = TransactionEnd { producer, marker, by: EndedBy::Administrator };
         change.end(self.coordinators.write_marker(tp, end).await)

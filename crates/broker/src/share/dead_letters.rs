@@ -77,7 +77,7 @@ impl LedSharePartition {
         let target_config = target.config();
         if !target_config.accepts_dead_letters {
             return Err(failed(format!(
-                "the topic {name} takes no dead letters: set {ACCEPTS_DEAD_LETTERS_KEY}=true on it"
+                "the topic {name} does not accept dead letters: set {ACCEPTS_DEAD_LETTERS_KEY}=true on it"
             )));
         }
         if target_config.cleanup_policy.compacts() {

@@ -167,7 +167,10 @@ impl ShareRequests {
     /// Returns an error after which clients try again. Kafka's protocol has no code for this limit.
     fn too_many_share_partitions(&self, group: &GroupId, tp: TopicPartition) -> RequestError {
         let max = self.limits.share_partitions_max;
-        let why = format!("this user has its share of the {max} partitions of queues in limits.share_partitions_max");
+        let why = format!(
+            "this user has reached its share of the {max} partitions of queues in \
+            limits.share_partitions_max"
+        );
         if let Some(held_back) = self.warnings.admit() {
             tracing::warn!(%group, partition = %tp, held_back, "a queue gets no records of a partition, because {why}");
         }
@@ -209,7 +212,7 @@ impl ShareRequests {
         }
         let led = self.find(caller, &group, partition)?;
         let details = format!("{} records of {}", offsets.len(), partition_name(&self.partitions().image(), partition));
-        let change = AdminChange::new(caller, "redrive", group.as_str()).with_details(details);
+        let change = AdminChange::begin(caller, "redrive", group.as_str())?.with_details(details);
         change.end(led.redrive(&offsets, stops_at_missing).await)
     }
 
@@ -230,7 +233,7 @@ impl ShareRequests {
             Intervention::Reject => "reject record",
         };
         let details = format!("offset {offset} of {}", partition_name(&self.partitions().image(), partition));
-        let change = AdminChange::new(caller, action, group.as_str()).with_details(details);
+        let change = AdminChange::begin(caller, action, group.as_str())?.with_details(details);
         change.end(led.intervene(offset, intervention).await)
     }
 

@@ -88,7 +88,10 @@ impl ShareRequests {
         let slot = sessions.remove(&key).map(|open| open.slot);
         let slot = slot.or_else(|| self.session_slots.try_acquire(caller.share_owner())).ok_or_else(|| {
             let max = self.limits.share_sessions_max;
-            let why = format!("this user has its share of the {max} share sessions in limits.share_sessions_max");
+            let why = format!(
+                "this user has reached its share of the {max} share sessions in \
+                limits.share_sessions_max"
+            );
             RequestError::new(ErrorCode::ShareSessionLimitReached, why)
         })?;
         for led in partitions.iter().filter_map(|tp| self.loaded(&group, *tp)) {

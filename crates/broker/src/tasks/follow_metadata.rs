@@ -5,8 +5,8 @@
 //! - Images from before this process's registration are skipped. In those, an earlier process of this broker may lead.
 //! - A metadata version is reported as applied only after all partitions have applied it, and after the unusable ones
 //!   were reported. The controller may let this broker lead from then on.
-//! - The broker is never unfenced unless each of its data dirs says that it is in use in this run. At the next start,
-//!   a data dir that does not say so would count as an older backup, and its logs as lost.
+//! - The broker is never unfenced unless each of its data directories says that it is in use in this run. At the next
+//!   start, a data directory that does not say so would count as an older backup, and its logs as lost.
 //! - A stop does not interrupt an image. So the shutdown closes every log that was opened, and the next start misses none
 //!   of the logs that this run had begun to create.
 
@@ -103,8 +103,8 @@ fn report_partitions(partitions: &Partitions, faults: &ReplicaFaults, link: &Clu
     link.report_log_ends(partitions.awaited_log_ends());
 }
 
-/// Writes the cluster id into the data dirs, before any record of this cluster is stored there. Returns false if they
-/// belong to another cluster, which ends the broker.
+/// Writes the cluster id into the data directories, before any record of this cluster is stored there. Returns false if
+/// they belong to another cluster, which ends the broker.
 async fn bind_data_dirs(partitions: &Arc<Partitions>, fatal: &FatalSignal, cluster_id: String) -> bool {
     let Some(disk) = partitions.data_dirs().next().map(|dir| Arc::clone(dir.disk())) else { return false };
     let partitions = Arc::clone(partitions);

@@ -36,7 +36,7 @@ pub(crate) async fn run(
                 ?cpu_wait, ?fsync, round_trips = ?link.slowness().round_trips(),
                 "this broker is much slower than the others; they take over where enough replicas are in sync"
             ),
-            (true, false) => tracing::info!("this broker is as quick as the others, and can lead again"),
+            (true, false) => tracing::info!("this broker is as fast as the others, and can lead again"),
         }
     }
 }

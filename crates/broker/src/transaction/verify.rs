@@ -111,7 +111,7 @@ async fn until_response(
 fn no_response(why: &str) -> RequestError {
     let message = format!(
         "the transaction's coordinator could not be asked within {VERIFY_TIMEOUT:?}, so nothing was written; \
-         ask again: {why}"
+         try again: {why}"
     );
     RequestError::new(ErrorCode::CoordinatorNotAvailable, message)
 }

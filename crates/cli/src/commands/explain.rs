@@ -230,7 +230,7 @@ Broker 1 leads it.";
         }
         assert!(is_healthy(&explanation("", Vec::new())));
         let stuck = Finding { subjects: vec!["group billing".to_owned()], ..finding("c", Severity::Risk, "") };
-        assert!(is_healthy(&explanation("", vec![stuck])), "the application has to be repaired, and not the cluster");
+        assert!(is_healthy(&explanation("", vec![stuck])), "the application has to be fixed, and not the cluster");
         assert!(is_healthy(&explanation("", vec![finding("mirror_source_unusable", Severity::Risk, "")])));
     }
 

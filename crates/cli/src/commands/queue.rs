@@ -67,8 +67,8 @@ enum QueueCommand {
 
 /// Reset a queue's start offsets for a topic. The queue must have no workers.
 ///
-/// All records from the new offsets on are delivered, including those that were finished. All records before them count
-/// as finished. Delivery counts and back-offs are discarded.
+/// All records from the new offsets on are delivered, including those that were finished. All records before them are
+/// treated as finished. Delivery counts and back-offs are discarded.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater queue reset-offsets billing orders --to beginning

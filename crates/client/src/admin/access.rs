@@ -132,7 +132,7 @@ impl Admin {
     pub async fn delete_user(&self, user: &str) -> Result<(), AdminError> {
         let what = format!("delete user {user:?}");
         let known = self.describe_users().await?.into_iter().find(|known| known.name == user);
-        let unknown = || AdminError::new(&what, ErrorCode::UnknownUser, format!("there is no user {user:?}"));
+        let unknown = || AdminError::new(&what, ErrorCode::UnknownUser, format!("unknown user {user:?}"));
         let mechanisms = known.ok_or_else(unknown)?.mechanisms;
         let changes = mechanisms.into_iter().map(|mechanism| credential_change(user, mechanism, None)).collect();
         let request = v1::AlterUsersRequest { changes };

@@ -46,7 +46,7 @@ pub struct BrokerCheck {
     pub status_for: Option<Duration>,
     /// True if an operator has drained the broker: see [`Admin::set_broker_drained`].
     pub is_drained: bool,
-    /// The broker's data dirs. Empty if the broker did not respond.
+    /// The broker's data directories. Empty if the broker did not respond.
     pub data_dirs: Vec<DataDirCheck>,
 }
 

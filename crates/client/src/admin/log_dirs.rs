@@ -1,4 +1,4 @@
-//! The data dirs in which brokers keep their replicas.
+//! The data directories in which brokers keep their replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,25 +10,25 @@ use highwater_views::DataDirCheck;
 use super::{Admin, admin_client};
 use crate::AdminError;
 
-/// The data dir in which a broker keeps a replica.
+/// The data directory in which a broker keeps a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaLocation {
     /// The broker.
     pub broker: BrokerId,
     /// The partition.
     pub partition: PartitionId,
-    /// The path of the data dir on the broker's machine.
+    /// The path of the data directory on the broker's machine.
     pub data_dir: PathBuf,
-    /// The size of the partition's log in this data dir, in bytes.
+    /// The size of the partition's log in this data directory, in bytes.
     pub size_bytes: u64,
-    /// The log is being copied to this data dir, and is still used in another one of the same broker.
+    /// The log is being copied to this data directory, and is still used in another one of the same broker.
     pub is_future: bool,
 }
 
-/// A data dir of a broker, with its logs.
+/// A data directory of a broker, with its logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDirContents {
-    /// The path, the free space and the state of the data dir.
+    /// The path, the free space and the state of the data directory.
     pub state: DataDirCheck,
     /// The number of logs that are here or on their way here. It includes logs that are not open, which the maps lack.
     pub log_count: u64,
@@ -36,7 +36,7 @@ pub struct DataDirContents {
     pub offsets_to_read_back: u64,
     /// The logs that are in use here, with their sizes in bytes.
     pub logs: BTreeMap<TopicPartition, u64>,
-    /// The logs that are being copied here from another data dir, with the bytes that have been copied.
+    /// The logs that are being copied here from another data directory, with the bytes that have been copied.
     pub future_logs: BTreeMap<TopicPartition, u64>,
 }
 
@@ -61,8 +61,9 @@ fn partition_of(replica: &v1::LogDirReplica) -> Option<TopicPartition> {
 }
 
 impl Admin {
-    /// Cordons a data dir of a broker, or uncordons it (KIP-1066). A cordoned data dir keeps its logs, and gets no new
-    /// ones, also after a restart. Cordoning fails if the broker is down, or has no other data dir that takes logs.
+    /// Cordons a data directory of a broker, or uncordons it (KIP-1066). A cordoned data directory keeps its logs, and
+    /// gets no new ones, also after a restart. Cordoning fails if the broker is down, or has no other data directory
+    /// that accepts logs.
     pub async fn set_data_dir_cordoned(
         &self,
         broker: BrokerId,
@@ -79,7 +80,7 @@ impl Admin {
         self.call_repeatable(&format!("{what} {data_dir} of broker {broker}"), send).await.map(drop)
     }
 
-    /// Returns the data dirs of one broker. Fails if that broker does not respond.
+    /// Returns the data directories of one broker. Fails if that broker does not respond.
     pub async fn data_dirs(&self, broker: BrokerId) -> Result<Vec<DataDirContents>, AdminError> {
         let what = format!("describe the data directories of broker {broker}");
         let send = |channel| async move {
@@ -93,8 +94,8 @@ impl Admin {
         }
     }
 
-    /// Has a broker move its replica of a partition to another one of its data dirs. Returns before the replica has moved:
-    /// [`replica_locations`](Self::replica_locations) shows how far it is.
+    /// Moves a broker's replica of a partition to another of its data directories. Returns before the replica has
+    /// moved: [`replica_locations`](Self::replica_locations) shows how far it is.
     pub async fn move_log(
         &self,
         broker: BrokerId,
@@ -114,7 +115,8 @@ impl Admin {
         self.call_repeatable(&format!("move a log of broker {broker} to {data_dir}"), send).await.map(drop)
     }
 
-    /// Returns the data dir of each replica of a topic, sorted by partition. Brokers that do not respond are left out.
+    /// Returns the data directory of each replica of a topic, sorted by partition. Brokers that do not respond are left
+    /// out.
     pub async fn replica_locations(&self, topic: TopicId) -> Result<Vec<ReplicaLocation>, AdminError> {
         let send = |channel| async move {
             admin_client(channel).describe_log_dirs(v1::DescribeLogDirsRequest::default()).await

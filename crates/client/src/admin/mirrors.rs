@@ -34,13 +34,13 @@ pub struct NewMirror {
     pub name: String,
     /// A regular expression (RE2) for the whole names of topics. Empty: all topics.
     pub topics: String,
-    /// Topics that match this expression are left out on purpose, and do not count as a loss. Empty: none.
+    /// Topics that match this expression are left out on purpose, and are not reported as a loss. Empty: none.
     pub exclude: String,
     /// The same as `topics`, for groups and queues.
     pub groups: String,
     /// The replication factor of the topics here. 0: the cluster's default.
     pub replication_factor: u32,
-    /// The most that each broker fetches from the source. `None`: no limit.
+    /// The maximum rate at which each broker fetches from the source. `None`: no limit.
     pub bytes_per_second_max: Option<u64>,
     /// The source has taken over from this cluster. Topics that exist here continue with its records.
     pub adopt: bool,
@@ -87,7 +87,7 @@ pub struct CutOverOptions {
     pub topics: Vec<String>,
     /// Creates no ACL that denies writes at the source. Records are then lost unless all producers have left the source.
     pub skip_fence: bool,
-    /// Cuts over although the source has got records in the last 10 s.
+    /// Cuts over even if the source has received records in the last 10 s.
     pub force: bool,
     /// Cuts over although that loses something. See [`MirrorStatus::losses_of`].
     pub accept_loss: bool,
@@ -132,7 +132,7 @@ impl Admin {
     pub async fn describe_mirror(&self, name: &str) -> Result<MirrorStatus, AdminError> {
         let what = format!("describe mirror {name:?}");
         let found = self.describe_mirrors(&what, Some(name.to_owned())).await?.pop();
-        found.ok_or_else(|| AdminError::new(what, ErrorCode::InvalidRequest, format!("there is no mirror {name:?}")))
+        found.ok_or_else(|| AdminError::new(what, ErrorCode::InvalidRequest, format!("unknown mirror {name:?}")))
     }
 
     async fn describe_mirrors(&self, what: &str, name: Option<String>) -> Result<Vec<MirrorStatus>, AdminError> {

@@ -291,7 +291,7 @@ impl Admin {
     /// Elects a leader for each partition of these topics that has none: of the replicas that are up, the one with the
     /// longest log. Records that only other replicas have are lost. Returns how many partitions got a leader.
     pub async fn elect_unclean_leaders(&self, topics: &[&str]) -> Result<u32, AdminError> {
-        self.elect_leaders("elect leaders that may lack records", topics, true).await
+        self.elect_leaders("run an unclean leader election", topics, true).await
     }
 
     async fn elect_leaders(&self, what: &str, topics: &[&str], unclean: bool) -> Result<u32, AdminError> {

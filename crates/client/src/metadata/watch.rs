@@ -79,7 +79,7 @@ pub(crate) async fn follow_metadata(
                 tokio::select! {
                     biased;
                     result = stream.follow(&image) => if let Err(status) = result {
-                        tracing::debug!(%address, %status, "the metadata stream failed; another broker is asked");
+                        tracing::debug!(%address, %status, "the metadata stream failed; trying another broker");
                     },
                     () = is_stale => suspected = Some(stream),
                 }

@@ -128,7 +128,7 @@ impl http_body::Body for OutboxBody {
         match state.end {
             Some(StreamEnd::Orderly) => Poll::Ready(None),
             Some(StreamEnd::Broken) => {
-                Poll::Ready(Some(Err(Status::cancelled("the producer has given up the stream"))))
+                Poll::Ready(Some(Err(Status::cancelled("the producer has abandoned the stream"))))
             }
             None => {
                 state.waker = Some(cx.waker().clone());

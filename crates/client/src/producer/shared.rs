@@ -43,8 +43,8 @@ pub(crate) struct ProducerShared {
     runtime_ended: AtomicBool,
 }
 
-const RUNTIME_ENDED: &str = "the tokio runtime in which the producer was made has ended, and with it the tasks that \
-                             send: make a new producer";
+const RUNTIME_ENDED: &str = "the tokio runtime in which the producer was created has shut down, and its background \
+                             tasks with it: create a new producer";
 
 impl ProducerShared {
     /// `transactional_id` is empty for a producer without transactions.

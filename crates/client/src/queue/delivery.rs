@@ -81,7 +81,8 @@ impl QueueDelivery {
         self.finish(AcknowledgeType::Accept)
     }
 
-    /// Gives the record back. It is delivered again after the group's back-off, unless it has used up its deliveries.
+    /// Gives the record back. It is delivered again after the group's back-off, unless it has reached the delivery
+    /// limit.
     pub fn release(self) -> Confirmation {
         self.finish(AcknowledgeType::Release)
     }

@@ -224,7 +224,7 @@ impl Exchange {
 }
 
 fn worker_ended() -> AcknowledgeError {
-    AcknowledgeError::new(ErrorCode::InvalidRecordState, "the worker was closed or dropped, and has given up its locks")
+    AcknowledgeError::new(ErrorCode::InvalidRecordState, "the worker was closed or dropped, and has released its locks")
 }
 
 #[cfg(test)]

@@ -88,13 +88,13 @@ impl ActiveTerm {
             tracing::info!(
                 controller = %controller.me,
                 term = self.term,
-                "this controller is not the active one any more"
+                "this controller is no longer active"
             );
         }
         controller.balancer_pause.send_replace(None);
         controller.isolated_broker.send_replace(None);
         for proposal in self.own_commands {
-            proposal.reject(v1::Error::new(ErrorCode::NotController, "this controller is not the active one any more"));
+            proposal.reject(v1::Error::new(ErrorCode::NotController, "this controller is no longer active"));
         }
     }
 
@@ -246,8 +246,9 @@ impl ActiveTerm {
                     unusable = count(|report| report.availability != Availability::Online),
                     lost = count(|report| report.presence.is_lost()),
                     returned = count(|report| report.presence == LogPresence::Returned),
-                    doubtful = count(|report| report.doubtful),
-                    "a broker reports replicas that it can't serve, whose data is gone or back, or that may lack records"
+                    possibly_truncated = count(|report| report.possibly_truncated),
+                    "a broker reports replicas that it can't serve, whose logs were lost or have returned, or that may \
+                     be missing records"
                 );
             }
             self.propose(NodeCommand::ReportReplicas { broker, broker_epoch, replicas });

@@ -116,7 +116,7 @@ impl Proposals {
         self.commands.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => v1::Error::new(
                 ErrorCode::Throttled,
-                format!("{QUEUE_LENGTH} commands wait at the active controller already; try again"),
+                format!("{QUEUE_LENGTH} commands are already queued at the active controller; try again"),
             ),
             mpsc::error::TrySendError::Closed(_) => stopping(),
         })?;
@@ -136,7 +136,7 @@ impl Proposals {
 }
 
 fn stopping() -> v1::Error {
-    v1::Error::new(ErrorCode::ControllerNotAvailable, "this controller is stopping; ask another one")
+    v1::Error::new(ErrorCode::ControllerNotAvailable, "this controller is stopping; try another one")
 }
 
 pub(crate) fn outcome_unknown(why: &str) -> v1::Error {

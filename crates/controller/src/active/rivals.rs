@@ -3,11 +3,11 @@
 //!
 //! A process that asks for an id in use is either the successor of a broker that has just died, or a *rival*. It is a
 //! rival if the broker goes on sending heartbeats. Both run at the same time then, and one lock guards the broker's data
-//! dirs, so the rival has other ones.
+//! directories, so the rival has other ones.
 //!
-//! **Example**: broker 3 runs. At 0 s a process with an empty data dir asks for id 3, and is rejected. Broker 3 sends
-//! further heartbeats. At 10 s broker 3 stops, and is fenced. The other process is still rejected, and at 15 s broker 3
-//! registers again.
+//! **Example**: broker 3 runs. At 0 s a process with an empty data directory asks for id 3, and is rejected. Broker 3
+//! sends further heartbeats. At 10 s broker 3 stops, and is fenced. The other process is still rejected, and at 15 s
+//! broker 3 registers again.
 //!
 //! Only the active controller knows the rivals. Its successor finds them again in the same way.
 
@@ -25,7 +25,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(60);
 /// Identifies a process that asks for a broker id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Applicant {
-    /// The lock of its data dir. It stays the same when a supervisor restarts the process.
+    /// The lock of its data directory. It stays the same when a supervisor restarts the process.
     DataDir(String),
     /// A process whose file system does not identify locks.
     Process(IncarnationId),
@@ -105,7 +105,7 @@ mod tests {
 
     const BROKER: BrokerId = BrokerId::new(3);
 
-    /// A controller with the running broker [`BROKER`], whose data dir has the lock "real".
+    /// A controller with the running broker [`BROKER`], whose data directory has the lock "real".
     struct Controller {
         image: ClusterImage,
         rivals: Rivals,
@@ -150,7 +150,8 @@ mod tests {
             }))
         }
 
-        /// A process with another data dir is rejected. The broker's heartbeats arrive for `heard_for`, and it stops.
+        /// A process with another data directory is rejected. The broker's heartbeats arrive for `heard_for`, and it
+        /// stops.
         fn stop_broker_beside(has_data: bool, heard_for: Duration) -> Self {
             let mut this = Self::new();
             assert!(matches!(this.start_process("other", has_data), Err(CommandError::DuplicateRegistration { .. })));

@@ -419,7 +419,7 @@ mod tests {
     async fn a_storage_report_counts_as_new_once_and_again_after_reports_were_forgotten() {
         let mut sessions = opened(Instant::now());
         let tp = TopicPartition::new(highwater_types::TopicId::from_u128(7), highwater_types::PartitionId::new(0));
-        let report = [(tp, ReplicaReport { doubtful: true, ..ReplicaReport::default() })];
+        let report = [(tp, ReplicaReport { possibly_truncated: true, ..ReplicaReport::default() })];
         assert!(sessions.update_storage_report(BROKER, &report));
         assert!(!sessions.update_storage_report(BROKER, &report));
         sessions.forget_storage_reports();

@@ -76,8 +76,14 @@ impl Reachability {
                 "{left} of {all} controllers are left and {needed} are needed: no topic can be changed and no \
                  partition gets another leader until more are back"
             ),
-            Some(0) => format!("{left} of {all} controllers are left, which is just enough: one more may not fail"),
-            Some(spare) => format!("{left} of {all} controllers are left, and {spare} more may fail"),
+            Some(0) => format!(
+                "{left} of {all} controllers are left, which is just a quorum: another failure would \
+                lose it"
+            ),
+            Some(spare) => format!(
+                "{left} of {all} controllers are left, and the quorum tolerates {spare} more \
+                failure(s)"
+            ),
         }
     }
 }
@@ -97,7 +103,7 @@ mod tests {
         assert_eq!(reach.on_failure(2, after(1700)), Some(Duration::from_millis(1100)));
         assert_eq!(reach.on_failure(2, after(1800)), None, "once");
         let voters = BTreeSet::from([1, 2, 3]);
-        assert!(reach.describe_consequence(&voters, after(1800)).contains("just enough"));
+        assert!(reach.describe_consequence(&voters, after(1800)).contains("just a quorum"));
         reach.on_failure(3, after(1800));
         assert!(reach.on_failure(3, after(2900)).is_some());
         assert_eq!(reach.silent(after(2900)), [(2, Duration::from_millis(2300)), (3, Duration::from_millis(1100))]);

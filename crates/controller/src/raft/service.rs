@@ -107,7 +107,7 @@ impl RaftCalls {
             return Ok(());
         }
         let message = format!(
-            "controller {} lacks metadata, and follows controller {leader} once a majority of the others does so in \
+            "controller {} has no metadata, and follows controller {leader} once a majority of the others does so in \
              term {term}",
             self.me
         );
@@ -173,7 +173,7 @@ impl RaftService for RaftCalls {
         }
         if !self.eligibility.may_vote_for(request.last_log_id) {
             let message =
-                format!("controller {} lacks metadata, and votes once a leader has sent it everything", self.me);
+                format!("controller {} has no metadata, and votes once a leader has sent it everything", self.me);
             return Err(reject(ErrorCode::Conflict, message));
         }
         let result = self.raft.vote(request).await.map_err(|error| stopped(&error))?;

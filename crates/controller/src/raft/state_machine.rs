@@ -142,7 +142,7 @@ impl StateMachine {
             return Ok(());
         }
         Err(AnyError::error(format!(
-            "this controller's metadata (version {}) has another history than that of the quorum (version {}): the \
+            "this controller's metadata (version {}) has diverged from that of the quorum (version {}): the \
              directory of one of them was replaced by an older copy. To continue with the quorum's metadata, empty \
              this controller's directory and start it. Keep a copy of the directory in case topics are missing",
             self.image.version, change.expected

@@ -87,7 +87,7 @@ async fn a_controller_with_another_history_of_the_metadata_stops_instead_of_appl
     assert!(outcomes[1].accepted && !outcomes[2].accepted, "an older version of the same history is rejected as ever");
     for other in [goes_on(4, 2, 8), goes_on(4, 3, 7)] {
         let error = machine.apply([other]).await.unwrap_err();
-        assert!(error.to_string().contains("another history"), "{error}");
+        assert!(error.to_string().contains("has diverged"), "{error}");
     }
     assert_eq!(machine.applied().image().version, MetadataVersion::new(2));
 }

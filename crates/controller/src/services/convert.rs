@@ -20,7 +20,7 @@ type Result<T> = std::result::Result<T, ProtocolError>;
 const PARTITIONS_MAX: usize = 200_000;
 /// The most listeners of a broker.
 const LISTENERS_MAX: usize = 32;
-/// The most data dirs of a broker. It states at most one history of the metadata for each of them.
+/// The most data directories of a broker. It states at most one history of the metadata for each of them.
 const DATA_DIRS_MAX: usize = 1_000;
 /// The most terms of active controllers in one history.
 const TERMS_MAX: usize = 1_000;
@@ -49,7 +49,7 @@ pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
     })
 }
 
-/// Fails rather than leave a data dir out, because nobody would notice later that this one is missing.
+/// Fails rather than leave a data directory out, because nobody would notice later that this one is missing.
 fn data_dirs(named: Vec<internal::RegisteredDataDir>) -> Result<DataDirPaths> {
     let count = named.len();
     if count > DATA_DIRS_MAX {
@@ -58,7 +58,7 @@ fn data_dirs(named: Vec<internal::RegisteredDataDir>) -> Result<DataDirPaths> {
     let dirs: DataDirPaths =
         named.into_iter().filter_map(|dir| Some((DataDirId::from_slice(&dir.id)?, dir.path))).collect();
     if dirs.len() < count {
-        return Err(ProtocolError::Missing("data_dirs.id (16 bytes, different ones for each data dir)"));
+        return Err(ProtocolError::Missing("data_dirs.id (16 bytes, different ones for each data directory)"));
     }
     Ok(dirs)
 }
@@ -136,7 +136,10 @@ fn replica_report(message: internal::ReplicaReport) -> Result<(TopicPartition, R
         Ok(wire::Presence::Returned) => LogPresence::Returned,
         Err(_) => return Err(unknown("replicas.presence", message.presence)),
     };
-    Ok((partition_of(message.partition)?, ReplicaReport { availability, presence, doubtful: message.doubtful }))
+    Ok((
+        partition_of(message.partition)?,
+        ReplicaReport { availability, presence, possibly_truncated: message.possibly_truncated },
+    ))
 }
 
 pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {

@@ -90,7 +90,7 @@ impl Stored {
 /// The reason why a store can't be opened, read or written.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    #[error("the metadata directory {path} is in use by another process; stop it, or choose another data dir")]
+    #[error("the metadata directory {path} is in use by another process; stop it, or choose another data directory")]
     Locked { path: String },
     #[error("the metadata directory {path} can't be opened: {reason}")]
     Open { path: String, reason: String },
@@ -101,7 +101,7 @@ pub enum StoreError {
     Corrupt(String),
     /// The content is that of some moment, which may be before the last acknowledged write.
     #[error(
-        "the metadata store is corrupt, and may have gone back in time: {0}. If most controllers are intact, move \
+        "the metadata store is corrupt, and may have been rolled back: {0}. If most controllers are intact, move \
          controller.data_dir away and restart. Otherwise restore a backup, or start once with \
          controller.rebuild_from_survivors=true to continue without the lost changes; see \"A controller's store is \
          corrupt\" in docs/guides/operations.md"

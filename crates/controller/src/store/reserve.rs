@@ -55,7 +55,7 @@ impl Reserve {
         tracing::error!(
             path = %self.path.display(),
             reserve_left = left.saturating_sub(PART_BYTES),
-            "the disk of the metadata is full: the controller goes on with space that it kept for this; free some \
+            "the disk of the metadata is full: the controller continues on its reserved space; free some \
              space now"
         );
         shortened.is_ok()

@@ -15,7 +15,7 @@ pub enum Error {
     UnknownMember { group: GroupId, member: MemberId },
     #[error(
         "member {member:?} of group {group:?} is fenced: it has sent epoch {found} and is in epoch {current}, or \
-         names a partition of another member; give up all partitions and join again"
+         names a partition of another member; release all partitions and rejoin"
     )]
     FencedEpoch { group: GroupId, member: MemberId, current: MemberEpoch, found: MemberEpoch },
     #[error(
@@ -30,7 +30,7 @@ pub enum Error {
          or {session:?} after its last heartbeat"
     )]
     UnreleasedInstance { group: GroupId, instance: InstanceId, session: Duration },
-    #[error("there is no assignor {0:?}: use uniform or range")]
+    #[error("unknown assignor {0:?}: use uniform or range")]
     UnsupportedAssignor(String),
     #[error("group {group:?} already has the maximum of {max} members")]
     GroupFull { group: GroupId, max: usize },

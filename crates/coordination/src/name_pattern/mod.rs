@@ -36,8 +36,8 @@ pub enum PatternError {
     )]
     TooLarge,
     #[error(
-        "the pattern is large, and the coordinator has as many large patterns as it allows: use fewer repetitions \
-         and at most {SMALL_LENGTH_MAX} bytes, or subscribe to topics by name"
+        "the pattern is large, and the coordinator has reached its limit of large patterns, in total or for this user: \
+         use fewer repetitions and at most {SMALL_LENGTH_MAX} bytes, or subscribe to topics by name"
     )]
     TooManyLarge,
 }

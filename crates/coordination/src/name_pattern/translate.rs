@@ -277,7 +277,7 @@ impl Translator {
         if is_name && regex::Regex::new(&class).is_ok() {
             Ok(class)
         } else {
-            Err(syntax_error(start, format!("there is no character class named {name:?}")))
+            Err(syntax_error(start, format!("unknown character class {name:?}")))
         }
     }
 
@@ -370,7 +370,7 @@ impl Translator {
         if POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(&name)) {
             Ok(Some(format!("[:{name}:]")))
         } else {
-            Err(syntax_error(position, format!("there is no class [:{name}:]")))
+            Err(syntax_error(position, format!("unknown class [:{name}:]")))
         }
     }
 

@@ -21,7 +21,7 @@ pub enum RedriveError {
 /// The reason why a record can't be released or rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InterventionError {
-    #[error("the queue has finished offset {0} already, or has given up on it")]
+    #[error("the queue has finished offset {0} already, or has stopped delivering it")]
     Finished(Offset),
     #[error("the queue has not read offset {0} yet; it reads while a worker fetches")]
     Unread(Offset),

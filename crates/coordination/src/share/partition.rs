@@ -453,7 +453,7 @@ impl SharePartition {
         self.unsaved.touch(offset);
     }
 
-    /// Ends the lock on a record, which is delivered again from `due` on unless it has used up its deliveries.
+    /// Ends the lock on a record, which is delivered again from `due` on unless it has reached the delivery limit.
     pub(super) fn release(&mut self, offset: Offset, due: Option<TimestampMs>) {
         let entry = self.entry(offset);
         let Status::Locked(id) = entry.status else { return };

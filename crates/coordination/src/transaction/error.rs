@@ -15,7 +15,7 @@ pub enum Error {
     UnknownId { id: TransactionalId },
     #[error(
         "the transactional id {id:?} can't be created: its coordinator has {found} ids, and \
-         limits.transactional_ids_per_coordinator_max allows {max}; use existing ids again, raise that setting, or \
+         limits.transactional_ids_per_coordinator_max allows {max}; reuse existing ids, raise that setting, or \
          lower broker.transactional_id_expiration_ms"
     )]
     TooManyIds { id: TransactionalId, found: usize, max: usize },

@@ -43,7 +43,7 @@ fn of_topic(topic: &MirrorTopicStatus) -> Option<MirrorLoss> {
     let (kind, description) = match topic.state {
         MirrorTopicState::Stopped => {
             let why = topic.problem.as_deref().unwrap_or("no reason is known");
-            let unknown = "each cluster may have any number of records that the other one lacks";
+            let unknown = "each cluster may have any number of records that the other one does not have";
             (MirrorLossKind::TopicStopped, format!("topic {name} is stopped ({why}), so {unknown}"))
         }
         MirrorTopicState::Promoted if known == 0 => return None,
@@ -58,9 +58,12 @@ fn of_topic(topic: &MirrorTopicStatus) -> Option<MirrorLoss> {
                 && topic.partitions.iter().all(|one| one.behind.is_some_and(|lag| lag.is_zero()));
             let description = match (known, is_current) {
                 (0, true) => return None,
-                (_, true) => format!("topic {name} lacks {offsets} of the source"),
-                (0, false) => format!("topic {name} lacks all that the source has got since it was last in sync"),
-                (_, false) => format!("topic {name} lacks at least {offsets} of the source"),
+                (_, true) => format!("topic {name} is missing {offsets} of the source"),
+                (0, false) => format!(
+                    "topic {name} is missing everything that the source has received since it was \
+                    last in sync"
+                ),
+                (_, false) => format!("topic {name} is missing at least {offsets} of the source"),
             };
             (MirrorLossKind::RecordsNotCopied, description)
         }
@@ -77,7 +80,7 @@ fn of_group(group: &MirrorGroupStatus) -> Option<MirrorLoss> {
             format!("group {name} may skip or repeat records: {why}")
         }
         _ if group.has_source_members => format!("group {name} still has members at the source, so move or stop them"),
-        (_, reason) => format!("group {name} may lack its last offsets: {}", reason.as_ref()?),
+        (_, reason) => format!("group {name} may be missing its last offsets: {}", reason.as_ref()?),
     };
     Some(MirrorLoss { kind: MirrorLossKind::GroupOffsets, topics: group.topics.clone(), description })
 }

@@ -120,8 +120,8 @@ pub struct BrokerReport {
     pub lagging: Vec<LaggingReplica>,
     /// Partitions without a usable leader, of which this broker still has a log that it no longer uses.
     pub kept_logs: Vec<TopicPartition>,
-    /// The directories of the logs that the broker has set aside, in partitions that have had an unclean election.
-    pub set_aside_logs: Vec<(TopicPartition, String)>,
+    /// The directories of the logs that the broker has quarantined, in partitions that have had an unclean election.
+    pub quarantined_logs: Vec<(TopicPartition, String)>,
     /// The broker's replicas that have failed a safety check.
     pub halted: Vec<HaltedReplica>,
     /// The broker's replicas that have corrupt records.
@@ -229,7 +229,7 @@ pub struct DataDirReport {
     pub reserve_bytes: u64,
     /// The broker rejects writes, because too little space is left, or was left until some seconds ago.
     pub is_full: bool,
-    /// Why the data dir is offline. `None`: it is in use.
+    /// Why the data directory is offline. `None`: it is in use.
     pub error: Option<String>,
     /// 99 % of the fsyncs of the last minute took at most this time. `None`: there were none.
     pub fsync_p99: Option<Duration>,

@@ -87,7 +87,7 @@ pub(super) fn missing_members(report: &ClusterReport, group: &GroupReport) -> Op
             format_duration(interval)
         ),
         None => {
-            "Start its consumers, unless they run only now and then. If they are running, they are blocked, can't join \
+            "Start its consumers, unless they run only periodically. If they are running, they are blocked, can't join \
                  or do not commit: check their logs."
                 .to_owned()
         }

@@ -51,9 +51,10 @@ fn group_by_value<'a>(report: &'a ClusterReport, setting: &str) -> BTreeMap<BTre
 
 fn describe_missing(without: &BTreeSet<BrokerId>, has_acls: bool) -> Finding {
     let why = if has_acls {
-        "The ACLs apply there, also to the super users of other brokers. Without ACLs, every client could do everything."
+        "The ACLs apply there, also to the super users of other brokers. Without ACLs, every client would have full \
+         access."
     } else {
-        "Other brokers have access control, but every client may do everything there, also set passwords."
+        "Other brokers have access control, but every client has full access there, and can set passwords."
     };
     Finding {
         subjects: without.iter().copied().map(Subject::Broker).collect(),
@@ -68,8 +69,8 @@ fn describe_off() -> Finding {
     Finding {
         subjects: vec![Subject::Cluster],
         what: "The cluster has users, but access control is off.".to_owned(),
-        why: "There is no ACL, and no broker has super users. Every client that can connect may do everything, also \
-              change the passwords of others."
+        why: "There is no ACL, and no broker has super users. Every client that can connect has full access, and \
+              can change other users' passwords."
             .to_owned(),
         advice: ACCESS_CONTROL_OFF.advice.to_owned(),
         ..ACCESS_CONTROL_OFF.finding()

@@ -168,7 +168,7 @@ fn describe(report: &ClusterReport, fault: BrokerFault, broker: &BrokerState, mi
         let advice = "If it will not return, move its replicas to other brokers.";
         (format!("{first_step} {advice}"), commands::plan_removal(id))
     } else {
-        let advice = "If its machine is lost, start another one with the same `broker.id` and an empty data dir.";
+        let advice = "If its machine is lost, start another one with the same `broker.id` and an empty data directory.";
         (format!("{first_step} {advice}"), commands::explain_broker(id))
     };
     Finding {

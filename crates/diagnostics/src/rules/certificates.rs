@@ -62,8 +62,8 @@ fn describe(now: TimestampMs, at: TimestampMs, expiring: &Expiring<'_>) -> Findi
             list(&expiring.node_names),
             utc::format(at.get())
         ),
-        advice: "Renew it, or remove it from the file if it is a CA that is no longer used. Nodes reload the file by \
-                 themselves, and log an error if they reject it."
+        advice: "Renew it, or remove it from the file if it is a CA that is no longer used. Nodes reload the file \
+                 automatically, and log an error if they reject it."
             .to_owned(),
         ..CERTIFICATE_EXPIRING.finding()
     }

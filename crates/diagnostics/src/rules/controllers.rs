@@ -90,7 +90,7 @@ fn no_active_controller() -> Finding {
         subjects: vec![Subject::Cluster],
         what: "No controller is active at the moment.".to_owned(),
         why: why.to_owned(),
-        advice: "If this does not pass within some seconds, check the logs of the controllers.".to_owned(),
+        advice: "If this lasts for more than a few seconds, check the logs of the controllers.".to_owned(),
         commands: vec![commands::DESCRIBE_CLUSTER.to_owned()],
         ..NO_ACTIVE_CONTROLLER.finding()
     }

@@ -24,7 +24,7 @@ const FULL_SOON: Duration = Duration::from_secs(3600);
 /// The scrubber is not overdue before this time, however short its interval is.
 const SCRUB_AGE_MIN: Duration = Duration::from_secs(3600);
 
-/// A data dir of a broker.
+/// A data directory of a broker.
 struct BrokerDisk<'a> {
     broker: BrokerId,
     dir: &'a DataDirReport,

@@ -56,8 +56,8 @@ fn uncreated_topics(report: &ClusterReport) -> Vec<Finding> {
             subjects: vec![Subject::Topic(topic.clone())],
             what: what.to_owned(),
             why: format!("The internal topic `{topic}` can't be created. {}", sentence(reason)),
-            advice: "Start more brokers, or lower `broker.internal_topics_replication_factor`. Clients try again by \
-                     themselves."
+            advice: "Start more brokers, or lower `broker.internal_topics_replication_factor`. Clients retry \
+                     automatically."
                 .to_owned(),
             commands: vec![commands::DESCRIBE_CLUSTER.to_owned()],
             ..kind.finding()

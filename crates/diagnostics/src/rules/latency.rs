@@ -140,7 +140,7 @@ fn slow_produce(report: &ClusterReport, slow: &[(BrokerId, Median)], symptom: &s
     } else {
         (
             format!("This may be because {}.", list(suspects)),
-            "Check what is named there, and whether the brokers lack CPU time.",
+            "Check that cause, and whether the brokers are short of CPU.",
         )
     };
     subjects.extend(slow.iter().map(|(id, _)| Subject::Broker(*id)));

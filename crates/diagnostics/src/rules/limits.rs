@@ -9,7 +9,7 @@ use highwater_types::units::{format_duration, format_thousands};
 use super::{MINUTE_MS, keep_first};
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{CLOCK_WRONG, GROUPS_NOT_CHECKED, LIMIT_NEAR};
+use crate::kinds::{CLOCK_SKEW, GROUPS_NOT_CHECKED, LIMIT_NEAR};
 use crate::report::{BrokerReport, ClusterReport};
 use crate::words::count;
 
@@ -81,12 +81,12 @@ fn replicas(report: &ClusterReport) -> Vec<Finding> {
         Some(Finding {
             subjects: vec![Subject::Broker(id)],
             what: format!(
-                "Broker {id} has {} of the {} that it may have.",
+                "Broker {id} has {} of the {} that its limit allows.",
                 format_thousands(used),
                 count(max, "replica")
             ),
             why: "New partitions that need this broker will be rejected.".to_owned(),
-            advice: "Delete unused topics, add a broker, or raise the broker's limit of open files.".to_owned(),
+            advice: "Delete unused topics, add a broker, or raise the broker's open-file limit.".to_owned(),
             commands: vec![commands::explain_broker(id)],
             ..LIMIT_NEAR.finding()
         })
@@ -105,7 +105,7 @@ fn clock(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
         ),
         why: "The broker checks tokens, certificates and the timestamps of records by its own clock.".to_owned(),
         advice: "Synchronize the clock of its machine, for example with NTP.".to_owned(),
-        ..CLOCK_WRONG.finding()
+        ..CLOCK_SKEW.finding()
     })
 }
 
@@ -113,8 +113,8 @@ fn unchecked_groups(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
     broker.lacks_groups.then(|| Finding {
         subjects: vec![Subject::Broker(id)],
         what: format!("Broker {id} has not described its consumer groups in time."),
-        why: "So nothing is known of the problems that these groups may have.".to_owned(),
-        advice: "Ask again. If it persists, check the load of the broker.".to_owned(),
+        why: "Problems of these groups are therefore not reported.".to_owned(),
+        advice: "Try again. If it persists, check the load of the broker.".to_owned(),
         commands: vec![commands::TOP.to_owned()],
         ..GROUPS_NOT_CHECKED.finding()
     })

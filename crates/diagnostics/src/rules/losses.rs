@@ -1,4 +1,4 @@
-//! Records that may be lost: unclean elections, logs that were set aside after them, and failed safety checks.
+//! Records that may be lost: unclean elections, logs that were quarantined after them, and failed safety checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,8 +46,8 @@ fn describe_halted(report: &ClusterReport, broker: BrokerId, replica: &HaltedRep
 struct ElectionTraces {
     /// The time of the last one, if that was in the last 24 hours.
     at: Option<TimestampMs>,
-    /// Each directory that was set aside, with its broker.
-    set_aside: Vec<String>,
+    /// Each directory that was quarantined, with its broker.
+    quarantined: Vec<String>,
 }
 
 fn find_unclean_elections(report: &ClusterReport) -> Vec<Finding> {
@@ -61,9 +61,9 @@ fn find_unclean_elections(report: &ClusterReport) -> Vec<Finding> {
         }
     }
     for (id, broker) in &report.brokers {
-        for (partition, directory) in &broker.set_aside_logs {
+        for (partition, directory) in &broker.quarantined_logs {
             let Some(topic) = report.image.topic(partition.topic) else { continue };
-            by_name.entry(&topic.name).or_default().set_aside.push(format!("{directory} on broker {id}"));
+            by_name.entry(&topic.name).or_default().quarantined.push(format!("{directory} on broker {id}"));
         }
     }
     let existing =
@@ -71,7 +71,7 @@ fn find_unclean_elections(report: &ClusterReport) -> Vec<Finding> {
     // A topic may have been deleted since, and another one may have its name now.
     let mut topics: Vec<(&TopicState, ElectionTraces)> =
         existing.filter(|(topic, _)| elections(topic).next().is_some()).collect();
-    topics.sort_by_key(|(_, traces)| traces.set_aside.is_empty());
+    topics.sort_by_key(|(_, traces)| traces.quarantined.is_empty());
     describe_first(
         &topics,
         "topic",
@@ -86,26 +86,26 @@ fn elections(topic: &TopicState) -> impl Iterator<Item = (PartitionId, &UncleanR
 }
 
 fn describe_elections(topic: &TopicState, traces: &ElectionTraces) -> Finding {
-    let given_up = list(elections(topic).filter_map(|(id, election)| {
-        let (first, end) = election.given_up()?;
+    let discarded = list(elections(topic).filter_map(|(id, election)| {
+        let (first, end) = election.discarded()?;
         Some(format!("the offsets {first} to {} of partition {id}", end.get() - 1))
     }));
     let ends = list(
         elections(topic).map(|(id, election)| format!("offset {} in partition {id}", election.chosen.log_end_offset)),
     );
     let mut why = why_unclean(topic);
-    if !given_up.is_empty() {
-        why += &format!(" Lost: {given_up}.");
+    if !discarded.is_empty() {
+        why += &format!(" Lost: {discarded}.");
     }
-    let advice = if !traces.set_aside.is_empty() {
-        let logs = list(&traces.set_aside);
-        why += &format!(" The elected log ended at {ends}. Logs that may have more records were set aside: {logs}.");
+    let advice = if !traces.quarantined.is_empty() {
+        let logs = list(&traces.quarantined);
+        why += &format!(" The elected log ended at {ends}. Logs that may have more records were quarantined: {logs}.");
         "Print them with `highwater log dump DIRECTORY --records`, and write the missing records again. Then remove \
          the directories, which their brokers notice at the next start."
-    } else if given_up.is_empty() {
+    } else if discarded.is_empty() {
         why += &format!(" No longer log is known. The elected one ended at {ends}.{}", harmless_cause(topic));
-        "Compare that with what the producers wrote, because nothing may be missing. Write only the missing records \
-         again."
+        "Compare that with what the producers wrote, because it is possible that nothing was lost. Write only the \
+         missing records again."
     } else {
         "Write these records again, if their producers still have them."
     };

@@ -173,7 +173,7 @@ fn awaits_comparison(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>, timed: &
     let mut advice = causes.advice(false);
     if affected.partitions.iter().any(|partition| timed.contains(&partition.id_with_topic())) {
         why += " After `controller.replica_wait_ms`, the best available log is elected uncleanly. If a better one \
-                returns later, it is set aside, and the topic lacks its additional records.";
+                returns later, it is quarantined, and its additional records are missing from the topic.";
         advice += &format!(" To discard them now, run `{}`.", commands::elect_unclean_leaders(&affected.topic.name));
     }
     let problem = format!("{} {} offline", affected.number(), affected.pick("is", "are"));
@@ -187,8 +187,8 @@ fn replicas_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
         let why = |broker: BrokerId| {
             if state.lost_storage(broker).is_some() {
                 Absence::Lost
-            } else if state.condition(broker).doubtful {
-                Absence::InDoubt
+            } else if state.condition(broker).possibly_truncated {
+                Absence::PossiblyTruncated
             } else {
                 scan.absence(partition, broker)
             }
@@ -200,7 +200,7 @@ fn replicas_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     let start = if down.is_empty() { String::new() } else { format!("Start {} again. ", brokers(&down)) };
     let problem = format!("{} {} offline", affected.number(), affected.pick("is", "are"));
     let mut finding = affected.finding(REPLICAS_LOST, &problem, &causes);
-    finding.why = format!("No replica is left that has all records for certain: {}.", causes.text());
+    finding.why = format!("No remaining replica is known to have all records: {}.", causes.text());
     finding.advice = format!(
         "{start}If a disk is missing, mount it, and start its broker again. Otherwise run an unclean election of the \
          longest remaining replica: records that only other replicas had are permanently lost."

@@ -73,7 +73,7 @@ fn records_wait(records: u64) -> String {
 /// Says in how many more partitions the problem exists. Empty if `partitions` is 1.
 fn and_others(partitions: usize) -> String {
     if partitions > 1 {
-        format!(" The same holds for {}.", count(partitions - 1, "more partition"))
+        format!(" The same applies to {}.", count(partitions - 1, "more partition"))
     } else {
         String::new()
     }
@@ -102,8 +102,8 @@ fn growing_backlog(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
         return None;
     }
     let growth = match (-catch_up_rate).ceil() as u64 {
-        0 => "Their number does not shrink.".to_owned(),
-        growth => format!("Their number grows by {} in each second.", format_thousands(growth)),
+        0 => "The lag does not shrink.".to_owned(),
+        growth => format!("The backlog grows by {} per second.", format_thousands(growth)),
     };
     Some(Finding {
         what: format!("Queue `{}` finishes fewer records than producers write, and will not catch up.", queue.group),
@@ -130,7 +130,7 @@ fn advice_for_backlog(report: &ClusterReport, queue: &QueueReport) -> &'static s
         "More workers do not help, because each waiting record is behind another one of its key. Make the workers faster, \
          or use more keys."
     } else {
-        "Start more workers. Their number is not limited by that of the partitions."
+        "Start more workers. The number of workers is not limited by the number of partitions."
     }
 }
 
@@ -171,7 +171,7 @@ fn window_cause(report: &ClusterReport, status: &QueueStatus) -> (String, &'stat
             "Raise `share.partition.max.pending.records`, or `limits.share_state_bytes_max` if the window is below it.";
         (String::new(), advice, None)
     } else if most == status.dead_letters_pending {
-        let cause = format!("Dead letters that are not written yet take {} places.", format_thousands(most));
+        let cause = format!("Dead letters that are not written yet occupy {} slots.", format_thousands(most));
         (cause, "Repair the dead-letter topic.", None)
     } else if let Some((first, waiting)) = status.longest_key_queue.filter(|_| most == status.blocked) {
         let record = status.oldest.iter().find(|record| record.offset == first);

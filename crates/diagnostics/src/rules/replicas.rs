@@ -175,11 +175,11 @@ fn describe_unexplained(broker: BrokerId, missing: &Missing<'_>) -> Finding {
     let why = match missing.unexplained {
         0 if missing.corrupt == number => "The broker has found corrupt records, and fetches them again.",
         0 => "The broker reports that it is too slow, or that its logs are unusable.",
-        _ => "The cause is not known: the broker is online, and no leader says that it lacks records.",
+        _ => "The cause is not known: the broker is online, and no leader reports that it is behind.",
     };
     Finding {
         subjects: vec![Subject::Broker(broker)],
-        what: format!("Broker {broker} lacks a usable replica of {}.", count(number, "partition")),
+        what: format!("Broker {broker} has no usable replica of {}.", count(number, "partition")),
         why: format!("{why} Clients are not affected, but redundancy is reduced."),
         advice: "Check the log of the broker.".to_owned(),
         commands: vec![commands::EVENTS.to_owned()],

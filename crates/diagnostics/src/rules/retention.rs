@@ -20,7 +20,7 @@ use crate::words::{count, list};
 const WAITED_MIN: Duration = Duration::from_secs(10);
 /// September 2001. A time in seconds is below this, if it is read as milliseconds.
 const PLAUSIBLE_TIMESTAMP_MIN: i64 = 1_000_000_000_000;
-const OLD_TIMESTAMPS_ADVICE: &str = "Retention goes by the timestamps that producers set. Correct the producer. If it \
+const OLD_TIMESTAMPS_ADVICE: &str = "Retention uses the timestamps that producers set. Correct the producer. If it \
                                      must write old records, let the brokers set the timestamps of new ones.";
 
 pub(super) fn find_paused_deletion(report: &ClusterReport) -> Option<Finding> {
@@ -90,7 +90,7 @@ fn if_unused(group: &GroupReport) -> &'static str {
 fn and_others(number: usize) -> String {
     match number {
         0 | 1 => String::new(),
-        number => format!(" The same holds for {}.", count(number - 1, "other partition")),
+        number => format!(" The same applies to {}.", count(number - 1, "other partition")),
     }
 }
 

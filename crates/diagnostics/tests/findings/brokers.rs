@@ -9,7 +9,7 @@ use super::fixture::{Fixture, NOW, ago, b, leave_isr};
 #[test]
 fn a_broker_that_is_fenced_is_reported_with_the_reason() {
     let rest = "Until it is back, 12 partitions are under-replicated.";
-    let otherwise = "If its machine is lost, start another one with the same `broker.id` and an empty data dir.";
+    let otherwise = "If its machine is lost, start another one with the same `broker.id` and an empty data directory.";
     for (cause, expected) in [
         (
             FenceCause::ConnectionClosed,
@@ -78,7 +78,7 @@ fn a_broker_that_shuts_down_is_reported_before_it_has_stopped() {
     fixture.assert_finds(
         "broker_stopped: Broker 2 is shutting down (since 07:00:00 UTC, 3 h ago). It transfers leadership to other \
          brokers. Once it has stopped, its partitions are under-replicated. Start it again. If its machine is lost, \
-         start another one with the same `broker.id` and an empty data dir.\n  highwater explain broker 2",
+         start another one with the same `broker.id` and an empty data directory.\n  highwater explain broker 2",
     );
 }
 
@@ -143,8 +143,8 @@ fn a_copy_that_is_not_in_sync_is_reported_also_if_it_lacks_no_records() {
     assert!(fixture.texts()[0].starts_with("replicas_behind"), "the broker has just returned after an hour");
     fixture.image().brokers.get_mut(&b(3)).unwrap().changed_at = Some(ago(60));
     fixture.assert_finds(
-        "replicas_missing: Broker 3 lacks a usable replica of 1 partition. The cause is not known: the broker is \
-         online, and no leader says that it lacks records. Clients are not affected, but redundancy is reduced. \
+        "replicas_missing: Broker 3 has no usable replica of 1 partition. The cause is not known: the broker is \
+         online, and no leader reports that it is behind. Clients are not affected, but redundancy is reduced. \
          Check the log of the broker.\n  highwater events",
     );
 }
@@ -231,7 +231,7 @@ fn the_facts_of_a_broker_say_why_it_is_down() {
     let expected = [
         "Broker 2 is down: its connection to the controllers was closed (since 09:56:00 UTC, 4 min ago).",
         "It leads 0 partitions, and has 12 replicas.",
-        "It does not respond, so nothing is known of its disks and its traffic.",
+        "It does not respond, so its disk usage and traffic are unknown.",
     ];
     assert_eq!(facts(&fixture.report, &subject), expected);
     let finding = &find(&fixture.report)[0];

@@ -22,7 +22,7 @@ fn a_ca_that_expires_soon_is_one_finding_for_all_nodes() {
     fixture.assert_finds(&format!(
         "certificate_expiring: A certificate in `cluster_ca.pem` expires in 3 days. It is used for `cluster_ca` on \
          broker 1, broker 2 and controller 3. New connections that depend on it can fail after {at}. Renew it, or \
-         remove it from the file if it is a CA that is no longer used. Nodes reload the file by themselves, and log an \
+         remove it from the file if it is a CA that is no longer used. Nodes reload the file automatically, and log an \
          error if they reject it."
     ));
 }

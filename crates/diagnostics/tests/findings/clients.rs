@@ -71,8 +71,8 @@ fn brokers_that_disagree_about_access_control_are_reported() {
     set(&mut fixture, 1, "super_users", "User:admin,User:ops");
     set(&mut fixture, 2, "super_users", "User:ops,User:admin");
     fixture.assert_finds(
-        "access_control_missing: Broker 3 has no super users. Other brokers have access control, but every client may \
-         do everything there, also set passwords. Set `security.super_users` there, and restart. An empty environment \
+        "access_control_missing: Broker 3 has no super users. Other brokers have access control, but every client has \
+         full access there, and can set passwords. Set `security.super_users` there, and restart. An empty environment \
          variable overrides the file.",
     );
     let differs = |setting: &str| {
@@ -97,7 +97,7 @@ fn a_cluster_with_users_and_without_access_control_is_reported() {
     std::sync::Arc::make_mut(&mut fixture.image().access).credentials.entry("alice".to_owned()).or_default();
     fixture.assert_finds(
         "access_control_off: The cluster has users, but access control is off. There is no ACL, and no broker has \
-         super users. Every client that can connect may do everything, also change the passwords of others. Set \
+         super users. Every client that can connect has full access, and can change other users' passwords. Set \
          `security.super_users` on all brokers, and create ACLs for the other users.",
     );
     for broker in 1..=3 {

@@ -35,7 +35,7 @@ fn an_election_among_the_controllers_is_a_risk_only() {
     fixture.assert_finds(
         "no_active_controller: No controller is active at the moment. Enough controllers respond to elect one, which \
          usually takes less than a second. Until then, no topic can be changed, and no leader can be elected. If this \
-         does not pass within some seconds, check the logs of the controllers.\n  highwater cluster describe",
+         lasts for more than a few seconds, check the logs of the controllers.\n  highwater cluster describe",
     );
 }
 

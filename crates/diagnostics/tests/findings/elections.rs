@@ -58,14 +58,14 @@ fn an_election_after_a_crash_names_the_broker_that_it_waits_for() {
     fixture.assert_finds(
         "partitions_unavailable: `logs`: its only partition is offline. After a crash, one replica can't prove that it \
          has all records. So the election waits for broker 2 to compare logs. After `controller.replica_wait_ms`, the \
-         best available log is elected uncleanly. If a better one returns later, it is set aside, and the topic lacks \
-         its additional records. Start broker 2 again. To discard them now, run `highwater topic elect-leaders \
-         logs --unclean`.\n  highwater explain broker 2\n  highwater topic describe logs",
+         best available log is elected uncleanly. If a better one returns later, it is quarantined, and its additional \
+         records are missing from the topic. Start broker 2 again. To discard them now, run `highwater topic \
+         elect-leaders logs --unclean`.\n  highwater explain broker 2\n  highwater topic describe logs",
     );
 }
 
 #[test]
-fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_given_up() {
+fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_discarded() {
     let mut fixture = after_election(UncleanReport { others: vec![log_end(2, 120)], ..election(100) }, ago(25 * 3600));
     assert_eq!(fixture.texts(), Vec::<String>::new(), "that was more than a day ago");
     for topic in ["deleted", "recreated", "logs"] {
@@ -90,13 +90,13 @@ fn an_unclean_election_among_all_candidates_says_when_nothing_is_lost() {
 }
 
 #[test]
-fn an_election_by_timeout_is_reported_for_as_long_as_a_better_log_is_set_aside() {
+fn an_election_by_timeout_is_reported_for_as_long_as_a_better_log_is_quarantined() {
     let timed_out = UncleanReport { not_heard: vec![b(2)], timed_out: true, ..election(30) };
     after_election(timed_out.clone(), ago(60)).assert_says("The wait for broker 2 timed out");
     let mut fixture = after_election(timed_out, ago(25 * 3600));
     let partition = fixture.partition_id("logs", 0);
-    fixture.broker(2).set_aside_logs = vec![(partition, "/data/1-0.aside".to_owned())];
-    fixture.assert_says("Logs that may have more records were set aside: /data/1-0.aside on broker 2. Print them");
+    fixture.broker(2).quarantined_logs = vec![(partition, "/data/1-0.aside".to_owned())];
+    fixture.assert_says("Logs that may have more records were quarantined: /data/1-0.aside on broker 2. Print them");
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn a_group_that_is_behind_is_reported_with_what_becomes_of_its_lag() {
     fixture(61_000, -40.0).assert_says("start more of them: there is 1 member for 2 partitions.");
     let mut fixture = fixture(61_000, 0.0);
     fixture.report.groups[0].members = 2;
-    fixture.assert_says("Their number does not shrink.");
+    fixture.assert_says("The lag does not shrink.");
     fixture.assert_says("add partitions. More members do not help");
 }
 
@@ -73,7 +73,7 @@ fn a_group_whose_members_have_gone_is_reported_while_records_come_in() {
     fixture.assert_finds(
         "group_without_members: Group `billing` has no members, and new records wait for it (since 09:40:00 UTC, 20 \
          min ago). 120,000 records wait for it, and the oldest is 20 min old. Nothing was committed for 20 min. Start its \
-         consumers, unless they run only now and then. If they are running, they are blocked, can't join or do not \
+         consumers, unless they run only periodically. If they are running, they are blocked, can't join or do not \
          commit: check their logs.\n  \
          highwater group describe billing",
     );
@@ -238,7 +238,7 @@ fn groups_that_can_t_start_are_reported_until_their_topic_exists() {
     fixture.assert_finds(
         "groups_unavailable: No consumer group can start. The internal topic `__consumer_offsets` can't be created. \
          Replication factor 3 needs as many brokers, and the cluster has 1. Start more brokers, or lower \
-         `broker.internal_topics_replication_factor`. Clients try again by themselves.\n  \
+         `broker.internal_topics_replication_factor`. Clients retry automatically.\n  \
          highwater cluster describe",
     );
     let mut fixture = Fixture::new(1, &[(GROUPS_TOPIC, &[&[1]])]);

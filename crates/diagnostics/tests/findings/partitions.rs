@@ -55,10 +55,10 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
     let lost =
         LostStorage { kind: LossKind::Missing { served_epoch: BrokerEpoch::new(1) }, found_in: BrokerEpoch::new(2) };
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
-    partition.update_condition(b(3), |condition| condition.doubtful = true);
+    partition.update_condition(b(3), |condition| condition.possibly_truncated = true);
     fixture.assert_finds(
         "replicas_lost: `logs`: 1 of 2 partitions is offline (since 09:50:00 UTC, 10 min ago). No \
-         replica is left that has all records for certain: broker 2 has lost its replica and broker 3 may have lost \
+         remaining replica is known to have all records: broker 2 has lost its replica and broker 3 may have lost \
          records in a crash. If a disk is missing, mount it, and start its broker again. Otherwise run an unclean \
          election of the longest remaining replica: records that only other replicas had are permanently lost.\n  \
          highwater explain broker 2\n  highwater explain broker 3\n  highwater topic describe logs\n  highwater topic \
@@ -81,8 +81,8 @@ fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     fixture.broker(1).kept_logs = vec![tp];
     fixture.assert_finds(
-        "replicas_lost: `logs`: its only partition is offline. No replica is left that has all \
-         records for certain: broker 2 has lost its replica. From before a move, broker 1 still has older records. If \
+        "replicas_lost: `logs`: its only partition is offline. No remaining replica is known to \
+         have all records: broker 2 has lost its replica. From before a move, broker 1 still has older records. If \
          a disk is missing, mount it, and start its broker again. Otherwise run an unclean election of the longest \
          remaining replica: records that only other replicas had are permanently lost. To save the older records, \
          first add broker 1 to the replicas: `highwater topic move`.\n  highwater explain broker 2\n  highwater topic \
@@ -151,7 +151,7 @@ fn the_advice_for_corrupt_records_names_earlier_logs_and_only_brokers_that_are_d
 }
 
 #[test]
-fn corrupt_records_that_are_in_the_bucket_are_not_to_be_given_up() {
+fn corrupt_records_that_are_in_the_bucket_are_not_to_be_discarded() {
     let mut fixture = Fixture::new(3, &[("logs", &[&[2]])]);
     corrupt(&mut fixture, 2);
     let TopicPartition { topic, partition } = fixture.partition_id("logs", 0);
@@ -330,7 +330,7 @@ fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named(
     partition.log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
     fixture.assert_finds(
         "replicas_lost: `logs`: 1 of 2 partitions is offline (since 09:50:00 UTC, 10 min ago). No \
-         replica is left that has all records for certain: broker 2 has lost its replica. The metadata was restored \
+         remaining replica is known to have all records: broker 2 has lost its replica. The metadata was restored \
          from a backup, and replicas may have moved to broker 4. Start broker 4. If a disk is missing, mount it, and \
          start its broker again. Otherwise run an unclean election of the longest remaining replica: records that \
          only other replicas had are permanently lost.\n  highwater explain broker 2\n  highwater topic describe logs\n  \

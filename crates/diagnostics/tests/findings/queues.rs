@@ -76,14 +76,14 @@ fn a_backlog_is_reported_if_it_is_large_and_does_not_shrink_while_producers_writ
     behind(5000, -40.0).assert_finds(
         "queue_falls_behind: Queue `billing` finishes fewer records than producers write, and will not catch up (since \
          09:58:00 UTC, 2 min ago). 5,000 records wait for 8 workers. Their number grows by 40 in each second. Start more \
-         workers. Their number is not limited by that of the partitions.\n  \
+         workers. The number of workers is not limited by the number of partitions.\n  \
          highwater queue describe billing",
     );
     assert_eq!(behind(5000, 10.0).texts(), [""; 0], "it catches up");
     assert_eq!(behind(50, -1.0).texts(), [""; 0], "the backlog is small");
     let mut fixture = behind(5000, 0.0);
     partition(&mut fixture).status.locked = 2000;
-    fixture.assert_says("Their number does not shrink. The workers hold all locks that a partition allows.");
+    fixture.assert_says("The lag does not shrink. The workers hold all locks that a partition allows.");
     fixture.broker(1).topics.clear();
     assert_eq!(fixture.texts(), [""; 0], "nobody writes");
 }

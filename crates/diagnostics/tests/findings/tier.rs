@@ -67,7 +67,7 @@ fn a_lost_object_names_its_partition() {
 }
 
 #[test]
-fn the_advice_for_a_lost_object_gives_up_records_last() {
+fn the_advice_for_a_lost_object_discards_records_last() {
     let text = fixture(&[status(Some(TierProblemKind::ObjectLost))]).texts().remove(0);
     let steps = ["replica that has the records", "versioning", "delete-records"].map(|step| text.find(step).unwrap());
     assert!(steps.is_sorted(), "{text}");

@@ -15,11 +15,11 @@ use highwater_security::QuotaKey;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::GatewayLimits;
+use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
 use crate::read::token::ReadPosition;
 use crate::responses::HEARTBEAT_INTERVAL;
 use crate::stalls::StallReporter;
-use crate::thin_client::ThinClient;
 use crate::wire;
 
 /// A poll waits this long for records, before the end of the read is checked.
@@ -30,7 +30,7 @@ const TRANSACTIONS_PAUSE: Duration = Duration::from_millis(10);
 
 /// A `Read` call that is under way.
 pub(crate) struct Reading {
-    thin_client: ThinClient,
+    caller: Caller,
     consumer: Consumer,
     topic: String,
     /// `None` if the call follows the topic.
@@ -53,7 +53,7 @@ impl Reading {
     /// reported immediately.
     pub async fn open(
         client: &Client,
-        thin_client: ThinClient,
+        caller: Caller,
         request: v1::ReadRequest,
         limits: &GatewayLimits,
     ) -> Result<Self, v1::Error> {
@@ -84,7 +84,7 @@ impl Reading {
         // If the topic was deleted just now, the first poll reports that.
         let topic_id = topic_id.unwrap_or(TopicId::NIL);
         Ok(Self {
-            thin_client,
+            caller,
             consumer,
             topic: request.topic,
             bounds,
@@ -116,7 +116,7 @@ impl Reading {
             }
             let limit = PollLimit { records: self.left, bytes: self.response_bytes };
             let polled = self.consumer.poll_at_most(POLL_WAIT, limit).await.map_err(|error| error.into_error())?;
-            self.thin_client.check_topic(Operation::Read, &self.topic)?;
+            self.caller.check_topic(Operation::Read, &self.topic)?;
             let records = self.select(polled);
             if !records.is_empty() {
                 return Ok(Some(self.respond(records, None)));
@@ -144,9 +144,9 @@ impl Reading {
     /// due first. Fails if the client loses its permission to read the topic meanwhile.
     pub async fn wait_and_charge(&mut self, response: &v1::ReadResponse) -> Result<bool, v1::Error> {
         let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
-        let charge = || self.thin_client.wait_and_charge(QuotaKey::ConsumerByteRate, response);
+        let charge = || self.caller.wait_and_charge(QuotaKey::ConsumerByteRate, response);
         while !response.records.is_empty() && timeout(POLL_WAIT, charge()).await.is_err() {
-            self.thin_client.check_topic(Operation::Read, &self.topic)?;
+            self.caller.check_topic(Operation::Read, &self.topic)?;
             if heartbeat_at <= Instant::now() {
                 return Ok(false);
             }

@@ -57,7 +57,7 @@ impl ReadPosition {
 
     /// Returns `None` for an empty token.
     pub fn from_token(token: &[u8]) -> Result<Option<Self>, v1::Error> {
-        let unknown = || invalid("resume_token is not one that a response of Read has had");
+        let unknown = || invalid("resume_token is not one that Read has returned");
         if token.is_empty() { Ok(None) } else { Self::decode(token).map(Some).ok_or_else(unknown) }
     }
 

@@ -43,7 +43,7 @@ pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStr
     let left = timeout(LEAVE_WAIT, consumer.close()).await;
     if !matches!(left, Ok(Ok(()))) {
         tracing::debug!(
-            "a thin client's member could not leave its group; the coordinator removes it after the session timeout"
+            "a gRPC client's member could not leave its group; the coordinator removes it after the session timeout"
         );
     }
 }
@@ -87,7 +87,7 @@ async fn wait_for_room(stream: &SubscribedStream) -> u64 {
         while stream.lock().credit() == 0 {
             stream.client_progress.notified().await;
         }
-        while let wait = stream.thin_client.quota_wait(QuotaKey::ConsumerByteRate)
+        while let wait = stream.caller.quota_wait(QuotaKey::ConsumerByteRate)
             && !wait.is_zero()
         {
             sleep(wait).await;
@@ -128,7 +128,7 @@ async fn poll_until_failure(
                 if let Err(error) = stream.check_assigned_topics() {
                     return error;
                 }
-                stream.thin_client.charge(QuotaKey::ConsumerByteRate, &delivery);
+                stream.caller.charge(QuotaKey::ConsumerByteRate, &delivery);
                 stream.send(Response::Delivery(delivery)).await;
             }
             Err(error) if concerns_gone_topic(&error) => {

@@ -29,15 +29,15 @@ use tokio_util::sync::CancellationToken;
 use v1::AssignmentChangeKind as Kind;
 use v1::subscribe_response::Response;
 
+use crate::caller::Caller;
 use crate::error::IntoError as _;
 use crate::responses::Responses;
 use crate::subscribe::session::SubscriberSession;
-use crate::thin_client::ThinClient;
 
 /// The state that the tasks of one stream share.
 pub(crate) struct SubscribedStream {
     client: Client,
-    thin_client: ThinClient,
+    caller: Caller,
     /// The id of the group.
     group: String,
     session: Mutex<SubscriberSession>,
@@ -63,7 +63,7 @@ pub(crate) struct SubscribedStream {
 impl SubscribedStream {
     /// Fails if the client may no longer be a member of its group, or may not read one of the topics.
     fn check_permissions<'a>(&self, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
-        self.thin_client.check_member(&self.group, topics)
+        self.caller.check_member(&self.group, topics)
     }
 
     /// Fails if the client has lost a permission, or if its pattern matches a topic that it may see and not read.
@@ -120,7 +120,7 @@ impl SubscribedStream {
         if !offsets.is_empty()
             && let Err(error) = self.commit(&offsets).await
         {
-            tracing::debug!(group = self.group, error = error.message, "a commit for a thin client has failed");
+            tracing::debug!(group = self.group, error = error.message, "a commit for a gRPC client has failed");
         }
     }
 }

@@ -13,6 +13,7 @@ use tonic::{Status, Streaming};
 use v1::subscribe_request::Request;
 use v1::subscribe_response::Response;
 
+use crate::caller::Caller;
 use crate::error::{invalid, status};
 use crate::responses::Responses;
 use crate::service::first_request;
@@ -20,7 +21,6 @@ use crate::state::GatewayState;
 use crate::subscribe::hand_out::ATTEND_WAIT;
 use crate::subscribe::session::SubscriberSession;
 use crate::subscribe::{AssignmentListener, SubscribedStream, hand_out};
-use crate::thin_client::ThinClient;
 use crate::{delivery_ids, read, wire};
 
 /// The default of Kafka's `max.poll.interval.ms`.
@@ -36,14 +36,14 @@ const RESULTS_MAX: usize = 4096;
 /// Runs a stream from its first request to its end.
 pub(crate) async fn subscribe(
     state: Arc<GatewayState>,
-    thin_client: ThinClient,
+    caller: Caller,
     mut requests: Streaming<v1::SubscribeRequest>,
     responses: Responses<v1::SubscribeResponse>,
 ) {
     let joined = tokio::select! {
         biased;
         () = responses.client_gone() => return,
-        joined = join(&state, thin_client, &mut requests, &responses) => joined,
+        joined = join(&state, caller, &mut requests, &responses) => joined,
     };
     let (stream, consumer) = match joined {
         Ok(joined) => joined,
@@ -54,22 +54,22 @@ pub(crate) async fn subscribe(
 
 async fn join(
     state: &GatewayState,
-    thin_client: ThinClient,
+    caller: Caller,
     requests: &mut Streaming<v1::SubscribeRequest>,
     responses: &Responses<v1::SubscribeResponse>,
 ) -> Result<(Arc<SubscribedStream>, highwater_client::GroupConsumer), Status> {
     let Some(Request::Join(join)) = first_request(requests).await?.and_then(|first| first.request) else {
         return Err(status(invalid("the first request of a subscribed stream must be a join")));
     };
-    thin_client.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
-    responses.hold(state.admit_stream(&thin_client).map_err(status)?);
-    let client = state.client_for(&thin_client).await.map_err(status)?;
+    caller.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
+    responses.hold(state.admit_stream(&caller).map_err(status)?);
+    let client = state.client_for(&caller).await.map_err(status)?;
     let (config, subscription) = member_config(&join, state).map_err(status)?;
     let mut consumer = client.group_consumer(config).map_err(|error| status(invalid(error.to_string())))?;
     let member_id = consumer.group_metadata().member_id;
     let stream = Arc::new(SubscribedStream {
         client,
-        thin_client,
+        caller,
         group: join.group_id,
         session: Mutex::new(SubscriberSession::new(join.credit, delivery_ids::base_of(&member_id))),
         committer: consumer.committer(),
@@ -184,8 +184,8 @@ async fn handle(
         // Sending can't fail, because the receiver lives as long as this task.
         Some(Request::Commit(commit)) => _ = commits.send(OrderedRequest::Commit(commit)).await,
         Some(Request::Release(release)) => _ = commits.send(OrderedRequest::Release(release)).await,
-        Some(Request::Join(_)) => return Err(invalid("this stream has joined already; open another one")),
-        None => return Err(invalid("a request without anything asked, or of a newer version")),
+        Some(Request::Join(_)) => return Err(invalid("this stream has already joined; open another one")),
+        None => return Err(invalid("the request is empty, or comes from a newer version of the API")),
     }
     Ok(())
 }

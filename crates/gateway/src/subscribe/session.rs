@@ -221,7 +221,7 @@ impl SubscriberSession {
             )));
         }
         if delivery < self.horizon() {
-            let message = format!("delivery {delivery} is too long ago, before the last {DELIVERIES_MAX}");
+            let message = format!("delivery {delivery} is older than the last {DELIVERIES_MAX}");
             return Err(invalid(message + "; commit a later one, or by offsets"));
         }
         Ok(())

@@ -209,7 +209,7 @@ fn a_client_that_never_commits_takes_a_bounded_amount_of_memory() {
         deliver(&mut session, records(0, offset..offset + 1));
     }
     assert!(!session.has_due_offsets());
-    assert!(carry_out(&mut session, &up_to(50)).is_err_and(|error| error.message.contains("too long ago")));
+    assert!(carry_out(&mut session, &up_to(50)).is_err_and(|error| error.message.contains("is older than")));
     assert_eq!(commit(&mut session, 200), [(0, 200)]);
     assert_eq!(commit(&mut session, 10_100), [(0, 10_100)]);
 }

@@ -20,12 +20,12 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, Streaming};
 use v1::work_request::Request;
 
+use crate::caller::Caller;
 use crate::error::{IntoError as _, ending, invalid, status, unexpected_credit};
 use crate::responses::{HEARTBEAT_INTERVAL, Responses};
 use crate::service::first_request;
 use crate::stalls::StallReporter;
 use crate::state::GatewayState;
-use crate::thin_client::ThinClient;
 use crate::work::deliveries::Deliveries;
 use crate::{delivery_ids, read};
 
@@ -45,7 +45,7 @@ enum LastRequest {
 
 struct WorkStream<'a> {
     state: &'a GatewayState,
-    thin_client: ThinClient,
+    caller: Caller,
     join: v1::WorkJoin,
     responses: &'a Responses<v1::WorkResponse>,
     deliveries: Deliveries,
@@ -58,14 +58,14 @@ struct WorkStream<'a> {
 /// Runs a stream from its first request to its end.
 pub(crate) async fn work(
     state: Arc<GatewayState>,
-    thin_client: ThinClient,
+    caller: Caller,
     mut requests: Streaming<v1::WorkRequest>,
     responses: Responses<v1::WorkResponse>,
 ) {
     let joined = tokio::select! {
         biased;
         () = responses.client_gone() => return,
-        joined = join(&state, &thin_client, &mut requests, &responses) => joined,
+        joined = join(&state, &caller, &mut requests, &responses) => joined,
     };
     let (join, worker) = match joined {
         Ok(joined) => joined,
@@ -74,8 +74,7 @@ pub(crate) async fn work(
     let deliveries = Deliveries::new(state.limits.work_records_max, delivery_ids::base_of(worker.member_id()));
     let credit = join.credit.unwrap_or(0);
     // The stream outlives the worker. Its deliveries would release their records if they were dropped first.
-    let mut stream =
-        WorkStream { state: &state, thin_client, join, responses: &responses, deliveries, credit, unsent: 0 };
+    let mut stream = WorkStream { state: &state, caller, join, responses: &responses, deliveries, credit, unsent: 0 };
     let last = match stream.serve(&worker, &mut requests).await {
         Ok(last) => last,
         Err(error) => {
@@ -100,22 +99,22 @@ pub(crate) async fn work(
 
 async fn join(
     state: &GatewayState,
-    thin_client: &ThinClient,
+    caller: &Caller,
     requests: &mut Streaming<v1::WorkRequest>,
     responses: &Responses<v1::WorkResponse>,
 ) -> Result<(v1::WorkJoin, QueueWorker), Status> {
     let Some(Request::Join(join)) = first_request(requests).await?.and_then(|first| first.request) else {
         return Err(status(invalid("the first request of a work stream must be a join")));
     };
-    thin_client.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
-    responses.hold(state.admit_stream(thin_client).map_err(status)?);
+    caller.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
+    responses.hold(state.admit_stream(caller).map_err(status)?);
     let config = QueueConfig::new(&join.group_id, &join.topics)
         .prefetch(state.limits.work_records_max)
         .prefetch_bytes(state.limits.prefetch_bytes)
         .decompressed_bytes_max(read::consumer_config(&state.limits).decompressed_bytes_max)
         .credit(Some(0))
         .client_id(join.client_id.clone());
-    let worker = state.client_for(thin_client).await.map_err(status)?.queue_worker(config);
+    let worker = state.client_for(caller).await.map_err(status)?.queue_worker(config);
     Ok((join, worker.map_err(|error| status(invalid(error.to_string())))?))
 }
 
@@ -169,7 +168,7 @@ impl WorkStream<'_> {
 
     /// Fails if the client may no longer be a member of its group, or may not read one of the topics.
     fn check_permissions(&self) -> Result<(), v1::Error> {
-        self.thin_client.check_member(&self.join.group_id, self.join.topics.iter().map(String::as_str))
+        self.caller.check_member(&self.join.group_id, self.join.topics.iter().map(String::as_str))
     }
 
     /// Lets the worker lock more records, unless the client has used up its quota.
@@ -178,7 +177,7 @@ impl WorkStream<'_> {
             self.credit = u64::from(self.unsent == 0 && !self.deliveries.awaits_decision());
         }
         let records = self.credit.min(UNSENT_MAX - self.unsent);
-        if records > 0 && self.thin_client.quota_wait(QuotaKey::ConsumerByteRate).is_zero() {
+        if records > 0 && self.caller.quota_wait(QuotaKey::ConsumerByteRate).is_zero() {
             self.credit -= records;
             self.unsent += records;
             worker.add_credit(records);
@@ -194,8 +193,8 @@ impl WorkStream<'_> {
                 self.deliveries.acknowledge(&acknowledge)?;
             }
             Some(Request::Leave(_)) => return Ok(Some(LastRequest::Leave)),
-            Some(Request::Join(_)) => return Err(invalid("this stream has joined already; open another one")),
-            None => return Err(invalid("a request without anything asked, or of a newer version")),
+            Some(Request::Join(_)) => return Err(invalid("this stream has already joined; open another one")),
+            None => return Err(invalid("the request is empty, or comes from a newer version of the API")),
         }
         Ok(None)
     }
@@ -220,7 +219,7 @@ impl WorkStream<'_> {
             response.deliveries.push(delivery);
         }
         self.unsent = self.unsent.saturating_sub(response.deliveries.len() as u64);
-        self.thin_client.charge(QuotaKey::ConsumerByteRate, &response);
+        self.caller.charge(QuotaKey::ConsumerByteRate, &response);
         Ok(response)
     }
 

@@ -1,4 +1,4 @@
-//! Tests of work streams. Each test plays the thin client and the leader.
+//! Tests of work streams. Each test plays the gRPC client and the leader.
 
 use highwater_client::{ErrorCode, Operation};
 use highwater_gateway::GatewayLimits;

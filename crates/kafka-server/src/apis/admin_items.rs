@@ -39,7 +39,7 @@ impl ItemError {
     pub(super) fn unknown_topic(name: &str) -> Self {
         // A response repeats the message for each partition, and a name that is not valid can be long.
         let message = match TopicName::new(name) {
-            Ok(_) => format!("there is no topic {name:?}"),
+            Ok(_) => format!("unknown topic {name:?}"),
             Err(_) => "there is no such topic, because its name is not valid".to_owned(),
         };
         Self::new(ResponseError::UnknownTopicOrPartition, message)
@@ -93,7 +93,7 @@ impl Deadline {
             Ok(result) => Ok(result?),
             Err(_) => {
                 let message =
-                    format!("the request was not completed within {:?}; it may still be carried out", self.timeout);
+                    format!("the request was not completed within {:?}; it may still take effect", self.timeout);
                 Err(ItemError::new(ResponseError::RequestTimedOut, message))
             }
         }

@@ -317,7 +317,7 @@ pub(crate) enum CloseConnection {
     NotLoggedIn { api: ApiKey },
     #[error("the client has failed to authenticate")]
     AuthenticationFailed,
-    #[error("the client's login has ended, and it sent a request of {api:?} before it had authenticated again")]
+    #[error("the client's session has expired, and it sent a request of {api:?} before it had authenticated again")]
     LoginEnded { api: ApiKey },
     #[error("a request waited for the quota {0} for too long, or while others waited for its memory")]
     QuotaExceeded(highwater_security::QuotaKey),

@@ -59,7 +59,7 @@ fn describe_named(users: &[DescribedUser], name: StrBytes) -> DescribeUserScramC
         Some(user) => describe(user),
         None => DescribeUserScramCredentialsResult::default()
             .with_error_code(ResponseError::ResourceNotFound.code())
-            .with_error_message(Some(StrBytes::from_string(format!("there is no user {name:?}"))))
+            .with_error_message(Some(StrBytes::from_string(format!("unknown user {name:?}"))))
             .with_user(name),
     }
 }

@@ -83,7 +83,9 @@ impl<'a> Reasons<'a> {
                 format!("broker {old} had {replicas} replicas, and broker {new} had {new_replicas}")
             }
             MoveReason::Leaders => {
-                format!("broker {old} was to lead {leaders} partitions, and broker {new} {new_leaders}")
+                format!(
+                    "broker {old} was the preferred leader of {leaders} partitions, and broker {new} of {new_leaders}"
+                )
             }
             MoveReason::Traffic => {
                 let stated = |broker| self.traffic.and_then(|traffic| traffic.get(broker));

@@ -4,7 +4,9 @@ mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism};
+use highwater_security::{
+    Acl, AclFilter, Principal, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism,
+};
 use highwater_types::{BrokerEpoch, BrokerId, GroupId, MoveReason, ProducerId, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +51,11 @@ pub enum ElectionOutcome {
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     Admin(AdminCommand),
+    /// A command of a user who has only a share of the cluster's partitions, and of its groups with configs.
+    OfUser {
+        user: Principal,
+        command: AdminCommand,
+    },
     Node(NodeCommand),
 }
 
@@ -111,7 +118,7 @@ pub enum AdminCommand {
         partitions: BTreeSet<TopicPartition>,
     },
     /// Moves replicas to other brokers (KIP-455). The response comes immediately; each move ends later, when all new
-    /// replicas are in sync. Each partition is accepted or rejected by itself.
+    /// replicas are in sync. Each partition is accepted or rejected individually.
     ReassignPartitions {
         /// The replicas that each partition should have, the preferred leader first. `None` cancels the current move.
         partitions: Vec<(TopicPartition, Option<Vec<BrokerId>>)>,
@@ -331,6 +338,26 @@ impl AdminCommand {
 }
 
 impl Command {
+    /// Returns the admin command, whoever has sent it. Returns `None` for the command of a node.
+    pub fn as_admin(&self) -> Option<&AdminCommand> {
+        match self {
+            Self::Admin(command) | Self::OfUser { command, .. } => Some(command),
+            Self::Node(_) => None,
+        }
+    }
+
+    /// Applies [`AdminCommand::with_defaults`] to an admin command.
+    #[must_use]
+    pub fn with_defaults(self, partitions: u32, replication_factor: u32) -> Self {
+        match self {
+            Self::Admin(command) => Self::Admin(command.with_defaults(partitions, replication_factor)),
+            Self::OfUser { user, command } => {
+                Self::OfUser { user, command: command.with_defaults(partitions, replication_factor) }
+            }
+            Self::Node(_) => self,
+        }
+    }
+
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a command serializes")
     }

@@ -159,11 +159,11 @@ pub struct Registration {
     pub clean_shutdown: bool,
     /// The broker epoch in the marker of the clean shutdown; [`BrokerEpoch::NONE`] if there is no marker.
     pub previous_broker_epoch: BrokerEpoch,
-    /// The identity of the locked file in the data dir, as the running kernel names it. If two processes state the same
-    /// identity, both have held the same lock, so the older process is gone. `None` if the identity proves nothing, as
-    /// on network file systems.
+    /// The identity of the locked file in the data directory, as the running kernel names it. If two processes state
+    /// the same identity, both have held the same lock, so the older process is gone. `None` if the identity proves
+    /// nothing, as on network file systems.
     pub data_dir_lock: Option<String>,
-    /// All data dirs of the process (KIP-858).
+    /// All data directories of the process (KIP-858).
     pub data_dirs: DataDirPaths,
     pub known_metadata: KnownMetadata,
 }
@@ -174,8 +174,8 @@ pub struct Registration {
 pub enum KnownMetadata {
     /// The running process uses this metadata. If the controllers have another history, the process has to restart.
     InUse(MetadataHistory),
-    /// The data dirs remember this metadata from earlier runs. If the controllers have another history, their metadata
-    /// was restored from an older copy.
+    /// The data directories remember this metadata from earlier runs. If the controllers have another history, their
+    /// metadata was restored from an older copy.
     Remembered(Vec<MetadataHistory>),
 }
 

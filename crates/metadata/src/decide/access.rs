@@ -41,7 +41,7 @@ pub(super) fn delete_acls(
     let all: BTreeSet<&Acl> = deleted.iter().flatten().collect();
     if must_leave_one && !all.is_empty() && all.len() == image.access.acls.len() {
         let message = "no ACL would be left, and security.super_users is empty on the broker that was asked, so every \
-                       client could do everything; set security.super_users on all brokers first";
+                       client would have full access; set security.super_users on all brokers first";
         return Err(CommandError::InvalidRequest { message: message.to_owned() });
     }
     let records = if all.is_empty() {

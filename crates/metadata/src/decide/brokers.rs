@@ -136,9 +136,9 @@ pub(super) fn register_broker(
     Ok(Decision::new(records, response(broker_epoch)))
 }
 
-/// Returns whether the registering process holds the lock on the data dir that the registered process held. That proves
-/// that the registered process is gone, even if the controllers have not noticed it. So a broker that was killed can
-/// come back immediately.
+/// Returns whether the registering process holds the lock on the data directory that the registered process held. That
+/// proves that the registered process is gone, even if the controllers have not noticed it. So a broker that was killed
+/// can come back immediately.
 fn holds_lock_of(known: &BrokerState, registration: &Registration) -> bool {
     known.data_dir_lock.is_some() && known.data_dir_lock == registration.data_dir_lock
 }

@@ -186,7 +186,7 @@ impl MirrorDecision<'_> {
     }
 
     fn mirror(&self) -> Result<Arc<Mirror>, CommandError> {
-        let unknown = || invalid(format!("there is no mirror {:?}", self.name));
+        let unknown = || invalid(format!("unknown mirror {:?}", self.name));
         self.image.mirrors.get(self.name).cloned().ok_or_else(unknown)
     }
 
@@ -228,7 +228,7 @@ impl MirrorDecision<'_> {
     fn create(&mut self, mirror: &Mirror, topics: &[SourceTopic], at: TimestampMs) -> Result<(), CommandError> {
         check_mirror_name(self.name).map_err(invalid)?;
         if self.image.mirrors.contains_key(self.name) {
-            return Err(invalid(format!("there is a mirror {:?} already", self.name)));
+            return Err(invalid(format!("mirror {:?} already exists", self.name)));
         }
         if mirror.source_cluster_id == self.image.cluster_id {
             return Err(invalid(format!("the source has the id of this cluster, {}", self.image.cluster_id)));
@@ -363,7 +363,9 @@ impl MirrorDecision<'_> {
             let (topic, mirror) = self.topic(*id)?;
             let name = &topic.name;
             if let MirrorState::Stopped { why } = &mirror.state {
-                return Err(invalid(format!("topic {name} is stopped, so it may lack records of the source: {why}")));
+                return Err(invalid(format!(
+                    "topic {name} is stopped, so it may be missing records of the source: {why}"
+                )));
             }
             if mirror.is_promoted() {
                 continue;
@@ -429,7 +431,9 @@ impl MirrorDecision<'_> {
         if let Some(old) = self.image.topic_by_name(name.as_str()).cloned() {
             let (_, mirror) = self.topic(old.id)?;
             if mirror.is_promoted() {
-                return Err(invalid(format!("topic {name} is promoted, so it may have records that the source lacks")));
+                return Err(invalid(format!(
+                    "topic {name} is promoted, so it may have records that the source does not have"
+                )));
             }
             // What the operator has set here, such as tiered storage, also holds for the new copy.
             let mut own = old.configs.clone();
@@ -456,7 +460,7 @@ impl MirrorDecision<'_> {
         let unpromoted = self.topics(|mirror| !mirror.is_promoted());
         if let Some(topic) = self.topics(|mirror| mirror.is_adopted && !mirror.is_promoted()).first() {
             return Err(invalid(format!(
-                "topic {} is adopted, so it has this cluster's own records: let it take writes again by a cut-over or a \
+                "topic {} is adopted, so it has this cluster's own records: make it writable again by a cut-over or a \
                  fail-over, or delete it with `highwater topic delete`",
                 topic.name
             )));

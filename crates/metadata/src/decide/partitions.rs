@@ -13,7 +13,7 @@ use crate::partition_state::{PartitionState, ReplicaLogEnd};
 use crate::record::Record;
 use crate::replica_condition::{LogPresence, LossKind, LostStorage, ReplicaReport};
 
-/// Decides the ISR proposals of a leader. Each is accepted or rejected by itself.
+/// Decides the ISR proposals of a leader. Each is accepted or rejected individually.
 ///
 /// An accepted proposal can move the leadership immediately: if the leader is shutting down or its data is corrupt, and
 /// another replica can lead now. Then the response is that the leader epoch is fenced.
@@ -192,8 +192,8 @@ pub(super) fn time_out_elections(image: &ClusterImage, partitions: &[(TopicParti
     Decision::new(records, CommandResponse::Done)
 }
 
-/// Takes a broker's report of copies that are corrupt, lost, back or in doubt, and elects other leaders where that is
-/// necessary.
+/// Takes a broker's report of copies that are corrupt, lost, back or possibly truncated, and elects other leaders where
+/// that is necessary.
 pub(super) fn report_replicas(
     image: &ClusterImage,
     broker: BrokerId,
@@ -216,15 +216,15 @@ pub(super) fn report_replicas(
         // A broker repeats a report until it sees its effect in the metadata. The repetition must not change anything.
         let is_newly_lost = is_lost && known.lost.is_none_or(|lost| !may_return && !lost.is_gone());
         let returns = report.presence == LogPresence::Returned && known.lost.is_some() && state.fenced;
-        // A doubt arises when a log is opened. A replica that is in the ISR has joined it since, and is not in doubt
-        // any more.
-        let is_newly_doubtful = report.doubtful && !known.doubtful && next.is_candidate(broker);
-        if report.availability == known.availability && !is_newly_lost && !is_newly_doubtful && !returns {
+        // A possible truncation is detected when a log is opened. A replica that is in the ISR has joined it since, and
+        // is not possibly truncated any more.
+        let is_newly_truncated = report.possibly_truncated && !known.possibly_truncated && next.is_candidate(broker);
+        if report.availability == known.availability && !is_newly_lost && !is_newly_truncated && !returns {
             return None;
         }
         next.update_condition(broker, |condition| {
             condition.availability = report.availability;
-            condition.doubtful |= is_newly_doubtful;
+            condition.possibly_truncated |= is_newly_truncated;
             if is_newly_lost {
                 let kind = if may_return { state.served_epoch.into() } else { LossKind::Gone };
                 condition.lost = Some(LostStorage { kind, found_in: broker_epoch });
@@ -232,8 +232,8 @@ pub(super) fn report_replicas(
                 condition.returned_from = condition.lost.take();
             }
         });
-        reach::mark_if(is_newly_doubtful, Mark::DoubtfulCopyLeavesElr);
-        Some(if is_lost || is_newly_doubtful { vec![broker] } else { Vec::new() })
+        reach::mark_if(is_newly_truncated, Mark::TruncatedCopyLeavesElr);
+        Some(if is_lost || is_newly_truncated { vec![broker] } else { Vec::new() })
     });
     Ok(Decision::new(records, CommandResponse::Done))
 }

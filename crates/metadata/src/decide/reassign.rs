@@ -28,7 +28,7 @@ use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
 
-/// Begins, replaces or cancels the moves of several partitions. Each is accepted or rejected by itself.
+/// Begins, replaces or cancels the moves of several partitions. Each is accepted or rejected individually.
 pub(super) fn reassign_partitions(
     image: &ClusterImage,
     partitions: &[(TopicPartition, Option<Vec<BrokerId>>)],
@@ -215,7 +215,7 @@ impl RoomForPartitions {
         let added: Vec<BrokerId> = replicas.iter().copied().filter(|b| !current.contains(b)).collect();
         if let Some(full) = added.iter().find(|b| self.0.get(*b) == Some(&0)) {
             return Err(format!(
-                "broker {full} has file descriptors for no further partition: raise its limit of open files (ulimit \
+                "broker {full} has reached its open-file limit: raise it (ulimit \
                  -n, LimitNOFILE) and restart it"
             ));
         }

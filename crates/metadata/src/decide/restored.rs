@@ -15,9 +15,9 @@
 //! restored replicas are in sync again.
 //!
 //! **Example**: in the copy, the replicas are 1 and 2. Later brokers 3 and 4 joined, and the partition moved to them.
-//! Broker 1 registers first, and its data dir remembers brokers 1 to 4. Brokers 1 and 2 have no log, and the election
-//! waits for 3 and 4. Then the replicas are 1, 2, 3 and 4, and broker 3 leads. Once 1 and 2 have copied the log, 3 and
-//! 4 are let go, as at the end of any move.
+//! Broker 1 registers first, and its data directory remembers brokers 1 to 4. Brokers 1 and 2 have no log, and the
+//! election waits for 3 and 4. Then the replicas are 1, 2, 3 and 4, and broker 3 leads. Once 1 and 2 have copied the
+//! log, 3 and 4 are let go, as at the end of any move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,8 +61,8 @@ pub(super) struct NewRestores {
 /// Returns the restores that this registration proves, and no earlier one has.
 ///
 /// **Example** of a copy that is restored twice. After the first restore numbers were skipped once, and given out from
-/// there on. The copy knows nothing of that. But the data dirs of a broker that was unfenced between the two remember
-/// one restore. So this is the second, and the numbers are skipped twice.
+/// there on. The copy knows nothing of that. But the data directories of a broker that was unfenced between the two
+/// remember one restore. So this is the second, and the numbers are skipped twice.
 pub(super) fn find_new_restores(
     image: &ClusterImage,
     registration: &Registration,
@@ -175,7 +175,7 @@ pub(super) fn note_search_result(state: &mut PartitionState, broker: BrokerId, h
     if !state.last_known_elr.contains(&broker) {
         state.last_known_elr.push(broker);
     }
-    state.update_condition(broker, |condition| condition.doubtful = true);
+    state.update_condition(broker, |condition| condition.possibly_truncated = true);
 }
 
 fn skip_numbers(from: i64, by: i64, times: u32) -> i64 {
@@ -187,7 +187,7 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> Vec<BrokerId> {
     state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get().saturating_add(skipped));
     state.last_known_elr.clone_from(&state.replicas);
     state.update_conditions(|_, condition| {
-        condition.doubtful = true;
+        condition.possibly_truncated = true;
         // A loss is from the time of the copy. A replica without a log reports that again, or reports an empty log.
         condition.lost = None;
         condition.returned_from = None;
@@ -203,8 +203,8 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> Vec<BrokerId> {
 /// Handles leaders whose log knows a later leader epoch than the metadata. Such a log can't be continued in the older
 /// epoch that the metadata gives. There are two possible reasons:
 ///
-/// - The metadata was restored from an older copy, and no data dir remembered more. Then the copies of the partition
-///   are distrusted, as after any restore.
+/// - The metadata was restored from an older copy, and no data directory remembered more. Then the copies of the
+///   partition are distrusted, as after any restore.
 /// - The epoch is so far ahead that it never existed. Then a bit has flipped in the log, where no CRC covers it (T43).
 ///   Another replica leads, if there is one.
 pub(super) fn report_later_epochs(
@@ -224,7 +224,7 @@ pub(super) fn report_later_epochs(
         }
         let has_other = next.isr.iter().chain(&next.elr).any(|other| *other != broker);
         has_other.then(|| {
-            next.update_condition(broker, |condition| condition.doubtful = true);
+            next.update_condition(broker, |condition| condition.possibly_truncated = true);
             vec![broker]
         })
     });

@@ -44,7 +44,7 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
     }
     if before.is_enabled && !after.is_enabled {
         let may_have_objects = topic.iter().any(|(tp, state)| {
-            image.tier(tp).is_some_and(|tier| tier.newest.is_some() || tier.is_in_doubt(state.leader_epoch))
+            image.tier(tp).is_some_and(|tier| tier.newest.is_some() || tier.is_unverified(state.leader_epoch))
         });
         // The leader's log proves nothing: another replica may start at the tier's end, and lead later.
         if may_have_objects {
@@ -83,7 +83,8 @@ fn tier_config(image: &ClusterImage, topic: TopicId) -> TierConfig {
 }
 
 /// Lets a new partition of an existing topic skip the leader epochs that restores of the metadata have skipped. The lost
-/// history may have had the partition, with objects. So its tier must be in doubt, and its objects must be the later ones.
+/// history may have had the partition, with objects. So its tier must be unverified, and its objects must be the later
+/// ones.
 pub(super) fn skip_lost_epochs(image: &ClusterImage, state: &mut PartitionState) {
     let restorations = i32::try_from(image.restorations).unwrap_or(i32::MAX);
     let skipped = LEADER_EPOCHS_SKIPPED.saturating_mul(restorations);
@@ -159,7 +160,7 @@ fn next_state(current: &TierState, commit: &TierCommit) -> Option<TierState> {
     };
     let newest = match &commit.newest {
         NewestObject::Listed { previous, object } => replace(previous, object.clone())?,
-        NewestObject::Unchanged | NewestObject::Uploaded { .. } if current.is_in_doubt(commit.leader_epoch) => {
+        NewestObject::Unchanged | NewestObject::Uploaded { .. } if current.is_unverified(commit.leader_epoch) => {
             return None;
         }
         NewestObject::Unchanged => current.newest.clone(),

@@ -55,7 +55,7 @@ impl ConfigChanges<'_> {
     /// Returns whether an internal topic may have all these changes. There may be none.
     ///
     /// Tools note on a topic which of its replicas they move, and they also move those of internal topics. The policy for
-    /// unclean elections is the only way to give up corrupt records, without which a coordinator can't load. With two
+    /// unclean elections is the only way to discard corrupt records, without which a coordinator can't load. With two
     /// replicas, a broker can only be stopped without an outage if `min.insync.replicas` is 1.
     fn suit_internal_topics(&self) -> bool {
         let lists = self.lists.iter().map(|change| &change.key);
@@ -200,7 +200,7 @@ pub(super) fn alter_topic(
         if let Some(mirror) = &old.mirror {
             added.iter_mut().for_each(|state| mirrors::begin_partition(mirror, state));
         }
-        records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone() });
+        records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone(), creator: None });
         new.partitions.extend(added.into_iter().map(Into::into));
     }
     Ok(Decision::new(records, CommandResponse::Topic { topic: new }))
@@ -270,7 +270,8 @@ fn plan_new_partitions(
     let partitions = growth.partitions;
     if partitions < current {
         let message = format!(
-            "topic {} has {current} partitions, and they can't become fewer ({partitions}): records would be lost",
+            "topic {} has {current} partitions, and the count can't be reduced (to {partitions}): records would be \
+             lost",
             topic.name
         );
         return Err(CommandError::InvalidPartitionCount { message });
@@ -372,8 +373,8 @@ fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Resu
         let current = image.partitions().filter(|(_, state)| has(&state.replicas)).count();
         if more > 0 && current + more > room as usize {
             let message = format!(
-                "broker {} has {current} partitions and would get {more} more, but its process has file descriptors \
-                 for {room} only: raise its limit of open files (ulimit -n, LimitNOFILE) and restart it, or ask for \
+                "broker {} has {current} partitions and would get {more} more, but its open-file limit \
+                 allows only {room}: raise it (ulimit -n, LimitNOFILE) and restart it, or ask for \
                  fewer partitions",
                 broker.id
             );
@@ -381,30 +382,6 @@ fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Resu
         }
     }
     Ok(())
-}
-
-/// Rejects `records` if they add partitions, and the cluster would then have more than `max`. Each node keeps the state
-/// of all partitions in memory. Internal topics do not count, so that groups and transactions work in a full cluster.
-pub(super) fn check_cluster_partitions(image: &ClusterImage, records: &[Record], max: u32) -> Result<(), CommandError> {
-    let count = |topic: &TopicState| if is_internal_topic(topic.name.as_str()) { 0 } else { topic.partitions.len() };
-    let added = records.iter().map(|record| match record {
-        Record::TopicCreated { topic } => count(topic),
-        Record::PartitionsAdded { partitions, .. } => partitions.len(),
-        _ => 0,
-    });
-    let added: usize = added.sum();
-    if added == 0 {
-        return Ok(());
-    }
-    let current: usize = image.topics.values().map(|topic| count(topic)).sum();
-    if current + added <= max as usize {
-        return Ok(());
-    }
-    let message = format!(
-        "the cluster has {current} partitions and would get {added} more, but may have {max} at most: delete topics, \
-         ask for fewer partitions, or raise controller.cluster_partitions_max"
-    );
-    Err(CommandError::InvalidPartitionCount { message })
 }
 
 fn check_configs(configs: &BTreeMap<String, String>) -> Result<(), CommandError> {

@@ -133,7 +133,7 @@ fn no_image_has_a_restored_topic_without_its_tier() {
     let tp = partition(&cluster, "r", 1);
     let tier = cluster.image.tier(tp).unwrap();
     let epoch = cluster.image.partition(tp).unwrap().leader_epoch;
-    assert_eq!((tier.start.get(), tier.end().get(), epoch.get(), tier.is_in_doubt(epoch)), (10, 100, 65_539, false));
+    assert_eq!((tier.start.get(), tier.end().get(), epoch.get(), tier.is_unverified(epoch)), (10, 100, 65_539, false));
     assert_eq!(decide(&cluster.image, &restore("r", SOURCE, TIERED, true), 2).unwrap().records, []);
     let other = cluster.run(&restore("r", TopicId::from_u128(6), TIERED, false));
     assert!(matches!(other, Err(CommandError::TopicExists { .. })));

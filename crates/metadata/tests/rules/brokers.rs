@@ -332,7 +332,7 @@ fn a_balanced_election_waits_for_the_last_known_elr_and_chooses_by_epoch_then_of
     assert!(p.recovering);
     let report = p.unclean.as_ref().unwrap();
     assert_eq!(report.chosen.broker, b(2));
-    assert_eq!(report.given_up(), Some((Offset::new(100), Offset::new(500))));
+    assert_eq!(report.discarded(), Some((Offset::new(100), Offset::new(500))));
     assert_eq!(report.leader_epoch, p.leader_epoch);
     assert!(report.not_heard.is_empty() && p.log_ends.is_empty());
 }
@@ -476,7 +476,7 @@ fn a_corrupt_leader_steps_down_if_another_can_lead_and_stays_if_it_is_the_last()
     cluster.report_unusable(2, true, false);
     assert_eq!(cluster.leader(), Some(2), "no better copy is left");
     cluster.report_unusable(1, false, false);
-    assert_eq!(cluster.leader(), Some(1), "healed, and eligible");
+    assert_eq!(cluster.leader(), Some(1), "repaired, and eligible");
 }
 
 #[test]

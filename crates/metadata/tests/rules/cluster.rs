@@ -279,10 +279,10 @@ impl Cluster {
         self.run(&NodeCommand::ReportReplicas { broker: b(id), broker_epoch: self.epoch(id), replicas }).unwrap();
     }
 
-    pub fn report_copy(&mut self, id: u32, unusable: bool, lost: bool, doubtful: bool) {
+    pub fn report_copy(&mut self, id: u32, unusable: bool, lost: bool, possibly_truncated: bool) {
         let availability = if unusable { Availability::Unusable } else { Availability::Online };
         let presence = if lost { LogPresence::Gone } else { LogPresence::AsKnown };
-        self.report_replica(id, ReplicaReport { availability, presence, doubtful });
+        self.report_replica(id, ReplicaReport { availability, presence, possibly_truncated });
     }
 
     /// Reports that a broker can't open its log.
@@ -290,7 +290,7 @@ impl Cluster {
         self.report_replica(id, ReplicaReport { availability: Availability::Unopened, ..ReplicaReport::default() });
     }
 
-    /// Reports that a starting broker's copy is missing with its data dir, or that it is back with it.
+    /// Reports that a starting broker's copy is missing with its data directory, or that it is back with it.
     pub fn report_data_dir(&mut self, id: u32, is_missing: bool) {
         let presence = if is_missing { LogPresence::Missing } else { LogPresence::Returned };
         self.report_replica(id, ReplicaReport { presence, ..ReplicaReport::default() });
@@ -304,7 +304,7 @@ impl Cluster {
     }
 
     /// Starts a broker after an unclean stop. Recovery had to truncate its log where synced records may have been.
-    pub fn restart_in_doubt(&mut self, id: u32) {
+    pub fn restart_truncated(&mut self, id: u32) {
         self.register(id, None, true).unwrap();
         self.report_copy(id, false, false, true);
         self.unfence(id);

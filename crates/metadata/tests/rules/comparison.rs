@@ -71,7 +71,7 @@ fn unsynced_logs_are_elected_uncleanly_without_an_operator() {
 
 #[test]
 fn truncated_and_removed_logs_wait_for_all_candidates() {
-    for restart in [Cluster::restart_in_doubt, Cluster::restart_lost] {
+    for restart in [Cluster::restart_truncated, Cluster::restart_lost] {
         assert_eq!(outcomes("none", "sync", restart), [Waits, Waits, AfterTimeout, Unclean]);
         assert_eq!(outcomes("balanced", "sync", restart), [Waits, Waits, Unclean, Unclean]);
         assert_eq!(outcomes("proactive", "sync", restart), [Unclean; 4]);
@@ -140,8 +140,8 @@ fn a_timeout_counts_only_in_the_leader_epoch_in_which_the_wait_began() {
 }
 
 #[test]
-fn a_better_log_is_set_aside_after_a_timeout_but_not_after_an_operators_request() {
-    let is_set_aside = |cluster: &Cluster, end| {
+fn a_better_log_is_quarantined_after_a_timeout_but_not_after_an_operators_request() {
+    let is_quarantined = |cluster: &Cluster, end| {
         let epoch = LeaderEpoch::FIRST;
         let log = LogExtent { latest_epoch: epoch, last_record_epoch: epoch, end: Some(Offset::new(end)) };
         cluster.partition().outranks_elected_log(b(2), epoch, log)
@@ -150,11 +150,11 @@ fn a_better_log_is_set_aside_after_a_timeout_but_not_after_an_operators_request(
     cluster.report_end(1, 0, 30);
     let mut asked = cluster.clone();
     assert_eq!(outcome(&mut cluster), AfterTimeout);
-    assert_eq!([30, 31].map(|end| is_set_aside(&cluster, end)), [false, true]);
+    assert_eq!([30, 31].map(|end| is_quarantined(&cluster, end)), [false, true]);
 
     asked.run(&AdminCommand::ElectLeaders { election: Election::Unclean, partitions: [].into() }).unwrap();
     assert_eq!(outcome(&mut asked), Unclean);
-    assert!(!is_set_aside(&asked, 31));
+    assert!(!is_quarantined(&asked, 31));
 }
 
 #[test]

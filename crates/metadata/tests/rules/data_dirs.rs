@@ -1,4 +1,5 @@
-//! The ids of data dirs (KIP-858): what the controllers remember of them, and what a starting broker concludes (T52).
+//! The ids of data directories (KIP-858): what the controllers remember of them, and what a starting broker concludes
+//! (T52).
 
 use crate::cluster::{Cluster, b};
 use highwater_metadata::*;
@@ -30,7 +31,7 @@ fn the_controllers_remember_the_data_dirs_of_the_last_unfenced_run() {
     }
     cluster.unfence(1);
     let broker = restart(&mut cluster, &[]);
-    assert_eq!(broker.served_data_dirs, paths(&[1, 3]), "a data dir was replaced");
+    assert_eq!(broker.served_data_dirs, paths(&[1, 3]), "a data directory was replaced");
     let record = Record::BrokerRegistered { broker };
     assert_eq!(Record::from_json(&record.to_json()).unwrap(), record);
 }
@@ -38,20 +39,20 @@ fn the_controllers_remember_the_data_dirs_of_the_last_unfenced_run() {
 /// The last run in which the metadata knows that the broker was unfenced.
 const SERVED: BrokerEpoch = BrokerEpoch::new(5);
 
-/// The state in which a starting broker finds a data dir that it had in the run [`SERVED`].
+/// The state in which a starting broker finds a data directory that it had in the run [`SERVED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Unchanged,
     /// A clone of it is there too, which has got another id.
     Cloned,
-    /// The data dir was taken out of the settings.
+    /// The data directory was taken out of the settings.
     Nothing,
     /// The disk is new, or not mounted.
     EmptyDirectory,
     OlderBackup,
-    /// Another data dir of the broker is in its place, which was last in use in an earlier run.
+    /// Another data directory of the broker is in its place, which was last in use in an earlier run.
     FormerDataDir,
-    /// The data dir was in use in a later run, which restored metadata has forgotten.
+    /// The data directory was in use in a later run, which restored metadata has forgotten.
     Newer,
 }
 
@@ -66,7 +67,7 @@ impl Found {
         Self::Newer,
     ];
 
-    /// `number` is the id that the data dir had.
+    /// `number` is the id that the data directory had.
     fn data_dirs(self, number: u128) -> Vec<DataDirFound> {
         let same = DataDirFound { id: id(number), last_run: SERVED };
         let other = DataDirFound { id: id(100 + number), ..same };
@@ -87,7 +88,7 @@ impl Found {
     }
 }
 
-/// Returns all that a broker with one to three data dirs can find.
+/// Returns all that a broker with one to three data directories can find.
 fn all_findings() -> Vec<Vec<Found>> {
     let extend = |shorter: &[Vec<Found>]| -> Vec<Vec<Found>> {
         shorter.iter().flat_map(|dirs| Found::ALL.map(|last| [&dirs[..], &[last]].concat())).collect()
@@ -98,7 +99,7 @@ fn all_findings() -> Vec<Vec<Found>> {
     [one, two, three].concat()
 }
 
-/// Checks what the broker concludes from `findings`, and from the data dir in `added`, which it did not have.
+/// Checks what the broker concludes from `findings`, and from the data directory in `added`, which it did not have.
 fn check(broker: &BrokerState, findings: &[Found], added: Found) {
     let case = format!("{findings:?} and {added:?}, known as {:?}", broker.served_data_dirs);
     let found = (1..).zip(findings).flat_map(|(number, found)| found.data_dirs(number));

@@ -18,7 +18,7 @@ pub enum Step {
         had_storage: bool,
         same_lock: bool,
     },
-    /// Registers a broker whose data dirs remember metadata that the controllers do not have.
+    /// Registers a broker whose data directories remember metadata that the controllers do not have.
     RegisterAfterRestore(u32),
     LaterEpochs {
         broker: u32,
@@ -83,7 +83,7 @@ pub enum Step {
         lost: u8,
         may_return: bool,
         returned: u8,
-        doubtful: u8,
+        possibly_truncated: u8,
     },
 }
 
@@ -126,9 +126,9 @@ pub fn step() -> impl Strategy<Value = Step> {
         1 => broker().prop_map(Step::ProducerIds),
         3 => (broker(), -1i32..4, 0i64..9).prop_map(|(broker, epoch, end)| Step::LogEnds { broker, epoch, end }),
         2 => (broker(), any::<[u8; 5]>(), any::<bool>()).prop_map(
-            |(broker, [unusable, unopened, lost, returned, doubtful], may_return)| {
+            |(broker, [unusable, unopened, lost, returned, possibly_truncated], may_return)| {
                 let lost = lost & 1 & (lost >> 1);
-                Step::Unusable { broker, unusable, unopened, lost, may_return, returned, doubtful }
+                Step::Unusable { broker, unusable, unopened, lost, may_return, returned, possibly_truncated }
             }
         ),
     ]
@@ -291,9 +291,9 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                 .collect(),
         }
         .into(),
-        Step::Unusable { broker, unusable, unopened, lost, may_return, returned, doubtful } => {
-            let [unusable, unopened, lost, returned, doubtful] =
-                [unusable, unopened, lost, returned, doubtful].map(|bits| picked(broker, bits));
+        Step::Unusable { broker, unusable, unopened, lost, may_return, returned, possibly_truncated } => {
+            let [unusable, unopened, lost, returned, possibly_truncated] =
+                [unusable, unopened, lost, returned, possibly_truncated].map(|bits| picked(broker, bits));
             let report = |tp: TopicPartition| {
                 let availability = match (unusable.contains(&tp), unopened.contains(&tp)) {
                     (false, _) => Availability::Online,
@@ -306,7 +306,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                     (false, true) => LogPresence::Returned,
                     (false, false) => LogPresence::AsKnown,
                 };
-                (tp, ReplicaReport { availability, presence, doubtful: doubtful.contains(&tp) })
+                (tp, ReplicaReport { availability, presence, possibly_truncated: possibly_truncated.contains(&tp) })
             };
             let replicas = image.partitions_of(b(broker)).map(|(tp, _)| report(tp)).collect();
             NodeCommand::ReportReplicas { broker: b(broker), broker_epoch: epoch(broker), replicas }.into()
@@ -341,7 +341,7 @@ fn check(image: &ClusterImage) {
             assert_eq!(list.iter().collect::<BTreeSet<_>>().len(), list.len(), "{p:?}");
         }
         assert!(p.isr.iter().all(|id| image.is_unfenced(*id)), "{p:?}");
-        assert!(!p.isr.iter().chain(&p.elr).any(|id| p.condition(*id).doubtful), "T43: {p:?}");
+        assert!(!p.isr.iter().chain(&p.elr).any(|id| p.condition(*id).possibly_truncated), "T43: {p:?}");
         assert!(p.isr.iter().chain(&p.elr).all(|id| p.lost_storage(*id).is_none()), "a copy is lost: {p:?}");
         assert!(!p.elr.iter().any(|id| p.isr.contains(id)), "{p:?}");
         assert!(!p.last_known_elr.iter().any(|id| p.isr.contains(id) || p.elr.contains(id)), "{p:?}");
@@ -405,7 +405,7 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
         };
         for gone in old.isr.iter().chain(&old.elr).filter(|id| !copies.contains(id)) {
             let is_distrusted = matches!(command, Node(NodeCommand::RegisterBroker(r)) if r.broker == *gone)
-                || report_of(*gone).is_some_and(|report| report.presence.is_lost() || report.doubtful);
+                || report_of(*gone).is_some_and(|report| report.presence.is_lost() || report.possibly_truncated);
             assert!(new.isr.len() >= min || is_distrusted || was_unclean || was_restored, "{gone} {old:?} {new:?}");
             assert!(new.isr.len() >= min || new.last_known_elr.contains(gone), "{gone} {old:?} {new:?}");
         }
@@ -494,12 +494,12 @@ proptest! {
             let changes = Changes::from_records(&decision.records);
             let differing = Changes::between(&before, &image);
             prop_assert!(differing.topics.is_subset(&changes.topics) && differing.brokers.is_subset(&changes.brokers));
-            // Deciding the same command again changes nothing, if the command describes a state. (Doubt is an
-            // exception: it counts only for candidates, and a corrupt replica may have become one by the first
+            // Deciding the same command again changes nothing, if the command describes a state. (A possible truncation
+            // is an exception: it counts only for candidates, and a corrupt replica may have become one by the first
             // command.)
-            let doubts = matches!(&asked, Node(NodeCommand::ReportReplicas { replicas, .. })
-                if replicas.iter().any(|(_, report)| report.doubtful));
-            if !doubts && matches!(asked, Node(NodeCommand::FenceBroker { .. } | NodeCommand::UnfenceBroker { .. }
+            let truncates = matches!(&asked, Node(NodeCommand::ReportReplicas { replicas, .. })
+                if replicas.iter().any(|(_, report)| report.possibly_truncated));
+            if !truncates && matches!(asked, Node(NodeCommand::FenceBroker { .. } | NodeCommand::UnfenceBroker { .. }
                 | NodeCommand::ReportReplicas { .. } | NodeCommand::BeginControlledShutdown { .. }
                 | NodeCommand::RegisterBroker(_))
                 | Admin(AdminCommand::ElectLeaders { election: Election::Preferred, .. })) {

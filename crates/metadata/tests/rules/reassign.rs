@@ -425,7 +425,7 @@ fn an_unclean_election_for_all_partitions_waits_for_the_full_copy_of_a_move() {
     let nothing = CommandResponse::LeadersElected { partitions: Vec::new() };
     assert_eq!(cluster.run(&elect(BTreeSet::new())), Ok(nothing));
     assert!(!cluster.partition().unclean_asked);
-    // An operator who names the partition gives up the records that only broker 1 has.
+    // An operator who names the partition discards the records that only broker 1 has.
     let named = cluster.topic_partition();
     let awaited = CommandResponse::LeadersElected { partitions: vec![(named, ElectionOutcome::Awaited)] };
     assert_eq!(cluster.run(&elect(BTreeSet::from([named]))), Ok(awaited));

@@ -7,7 +7,7 @@ use highwater_metadata::*;
 use highwater_types::*;
 use proptest::prelude::*;
 
-/// A cluster whose brokers' data dirs remember the metadata that they have seen.
+/// A cluster whose brokers' data directories remember the metadata that they have seen.
 pub struct ClusterWithDataDirs {
     pub cluster: Cluster,
     pub known: BTreeMap<u32, MetadataHistory>,
@@ -128,7 +128,7 @@ fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice()
     test.register(2);
     let p = test.cluster.partition();
     assert_eq!(
-        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
+        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.possibly_truncated)),
         (None, &ids(&[]), &ids(&[1, 2, 3]), &ids(&[1, 2, 3]))
     );
     assert!(test.cluster.epoch(2) > broker_epoch);
@@ -252,8 +252,8 @@ fn report_later_epoch(cluster: &mut Cluster, id: u32, epoch: i32) {
     cluster.run(&NodeCommand::ReportLaterEpochs { broker: b(id), broker_epoch, epochs }).unwrap();
 }
 
-/// No data dir remembers the metadata. The only sign of a restore is a log that can't be continued in the leader epoch
-/// of the metadata.
+/// No data directory remembers the metadata. The only sign of a restore is a log that can't be continued in the leader
+/// epoch of the metadata.
 #[test]
 fn if_a_leaders_log_has_a_later_epoch_than_the_metadata_the_next_epoch_is_later_still() {
     let mut cluster = Cluster::with_topic(3, &[]);

@@ -119,7 +119,7 @@ fn only_the_leader_commits_and_only_in_its_epoch() {
 }
 
 #[test]
-fn a_tier_in_doubt_changes_only_by_a_listing() {
+fn an_unverified_tier_changes_only_by_a_listing() {
     let mut cluster = Cluster::with_topic(1, &[ON]);
     assert!(cluster.commit_tier(0, uploaded(None, 10)));
     let epochs = vec![(cluster.topic_partition(), LeaderEpoch::new(9))];
@@ -158,13 +158,13 @@ fn disabling_needs_an_empty_tier_and_enabling_again_waits_for_the_purge() {
 }
 
 #[test]
-fn a_partition_that_is_added_after_a_restore_of_the_metadata_is_in_doubt() {
+fn a_partition_that_is_added_after_a_restore_of_the_metadata_is_unverified() {
     for restorations in [0, 1] {
         let mut cluster = Cluster::with_topic(1, &[ON]);
         cluster.image.restorations = restorations;
         cluster.alter(&[], 2).unwrap();
         let (tp, added) = cluster.image.partitions().last().unwrap();
-        assert_eq!(cluster.image.tier(tp).unwrap().is_in_doubt(added.leader_epoch), restorations > 0);
+        assert_eq!(cluster.image.tier(tp).unwrap().is_unverified(added.leader_epoch), restorations > 0);
         assert_eq!(cluster.alter(&[OFF], 0).is_err(), restorations > 0, "the bucket may have its records");
     }
 }
@@ -187,7 +187,7 @@ fn restored() -> Cluster {
 }
 
 #[test]
-fn disabling_a_tier_in_doubt_needs_consent() {
+fn disabling_an_unverified_tier_needs_consent() {
     let mut cluster = restored();
     cluster.alter(&[], 2).unwrap();
     assert!(cluster.alter(&[OFF], 0).is_err(), "the bucket may have objects that the metadata lacks");

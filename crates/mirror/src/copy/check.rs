@@ -113,7 +113,7 @@ pub(crate) async fn check(
         is_proven |= cut == log_end && at.leader_epoch.get().saturating_sub(own_epoch.get()) >= EPOCHS_ABOVE_SOURCE;
         if (Offset::ZERO..log_end).contains(&cut) {
             return Err(Failure::Stop(format!(
-                "the source has taken over at offset {cut}, and this log goes on to {log_end}"
+                "the source has taken over at offset {cut}, and this log ends at {log_end}"
             )));
         }
     }

@@ -118,8 +118,9 @@ impl Plan {
         }
         if header.producer_id != ProducerId::NONE && (target.is_ambiguous)(header.producer_id) {
             return Err(Failure::Stop(format!(
-                "the source's batch at offset {} has producer id {}, which is in this cluster's range, so new records could pass \
-                 for its duplicates; if the source has taken over from this cluster, create the mirror with --adopt",
+                "the source's batch at offset {} has producer id {}, which is in this cluster's range, so new records \
+                 could be mistaken for its duplicates; if the source has taken over from this cluster, create the \
+                 mirror with --adopt",
                 header.base_offset, header.producer_id
             )));
         }

@@ -196,7 +196,7 @@ impl<'a> CutOver<'a> {
         tracing::info!(
             mirror = self.mirror.name,
             topics = topics.len(),
-            "the cut-over is complete, and its topics take writes"
+            "the cut-over is complete, and its topics accept writes"
         );
         Ok(())
     }

@@ -115,7 +115,7 @@ pub(crate) fn conflicts(mirror: &RunningMirror, image: &ClusterImage, metadata: 
         }
         let has_grown = found.is_some_and(|found| found.partitions.len() > topic.partitions.len());
         (state.is_promoted() && has_grown)
-            .then(|| format!("topic {name} has got partitions at the source after its promotion"))
+            .then(|| format!("topic {name} has gained partitions at the source after its promotion"))
     };
     mirror.patterns().topics(metadata).into_iter().filter_map(conflict).collect()
 }

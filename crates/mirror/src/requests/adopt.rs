@@ -138,7 +138,7 @@ async fn compare(
             format!("the source starts at offset {source_start}, beyond this log, so the two can't be compared")
         }
         Checked::EndsEarlier { log_end, source_end } => {
-            format!("the source ends at offset {source_end}, and this log goes on to {log_end}")
+            format!("the source ends at offset {source_end}, and this log ends at {log_end}")
         }
     };
     Err(Failure::Stop(why))

@@ -43,7 +43,7 @@ pub struct NewMirror {
     pub groups: String,
     /// 0: the cluster's default.
     pub replication_factor: u32,
-    /// The most that each broker fetches from the source.
+    /// The maximum rate at which each broker fetches from the source.
     pub bytes_per_second_max: Option<u64>,
     /// The source has taken over from this cluster. Topics that exist here continue with its records.
     pub adopts: bool,
@@ -149,7 +149,8 @@ impl<'a> Survey<'a> {
     async fn look_at(&mut self, names: &[&str], pattern: &str) -> Result<(), RequestError> {
         if names.is_empty() {
             return Err(RequestError::invalid(format!(
-                "none of the source's {} matches {pattern:?}; the source hides topics on which the mirror's user lacks Read",
+                "none of the source's {} matches {pattern:?}; the source hides topics on which the mirror's user has \
+                 no Read permission",
                 words::count(self.metadata.topics.len(), "topic")
             )));
         }
@@ -291,7 +292,7 @@ impl<'a> Survey<'a> {
                 0 => return,
                 count => format!(
                     "the source has {} for these topics and groups: copy them with `highwater mirror copy-acls`, and create their users \
-                     again, because the source does not give out passwords",
+                     again, because the source does not reveal passwords",
                     words::count(count, "ACL")
                 ),
             },

@@ -27,7 +27,7 @@ pub struct CutOver {
     pub topics: Vec<String>,
     /// Creates no ACL at the source. M2 then holds only if all producers have left it.
     pub skips_fence: bool,
-    /// Cuts over although the source has got records in the last 10 s.
+    /// Cuts over even if the source has received records in the last 10 s.
     pub is_forced: bool,
     /// Cuts over despite the losses at which [`MirrorStep::CutOver`] stops.
     pub accepts_loss: bool,
@@ -75,7 +75,7 @@ impl MirrorService {
             ended = ended => ended,
         };
         let stopping = || {
-            RequestError::new(ErrorCode::BrokerShuttingDown, "this broker is shutting down, and the cut-over goes on")
+            RequestError::new(ErrorCode::BrokerShuttingDown, "this broker is shutting down, and the cut-over continues")
         };
         ended.ok_or_else(stopping)?.map_err(|why| RequestError::invalid(format!("the cut-over has failed: {why}")))?;
         Ok(mirror.status().await.unwrap_or_default())
@@ -96,7 +96,7 @@ fn outcome(image: &ClusterImage, topics: &[TopicId]) -> Option<Result<(), String
             .filter_map(|id| image.topic(*id)?.mirror.as_ref())
             .any(|mirror| is_failed_over(mirror)) =>
         {
-            Err("a fail-over has promoted its topics, which may lack records of the source".to_owned())
+            Err("a fail-over has promoted its topics, which may be missing records of the source".to_owned())
         }
         None => Ok(()),
         Some(state) => Err(match &state.state {
@@ -116,7 +116,7 @@ async fn check_losses(
         RequestError::invalid(format!("it is not known what would be lost: {error}; --accept-loss skips this check"))
     })?;
     if named.is_empty() && mirror.broker.api.image().mirror_topics(&mirror.name).count() > topics.len() {
-        return Err(RequestError::invalid("the mirror has just got another topic; try again"));
+        return Err(RequestError::invalid("the mirror has just added a topic; try again"));
     }
     check_accepted(&status.losses_of(MirrorStep::CutOver, named), false, "--accept-loss")
 }
@@ -133,8 +133,8 @@ async fn check_progress(
         let problem = topic.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default();
         if topic.state == MirrorTopicState::Stopped {
             return Err(RequestError::invalid(format!(
-                "topic {name} is stopped{problem}, so it may lack records of the source; restart it, fail it over, or \
-                 delete it here"
+                "topic {name} is stopped{problem}, so it may be missing records of the source; restart it, fail it \
+                 over, or delete it here"
             )));
         }
         if let Some(behind) = topic.behind().filter(|behind| *behind > BEHIND_MAX) {

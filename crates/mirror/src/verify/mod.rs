@@ -145,9 +145,8 @@ async fn compare(mirror: &RunningMirror, tp: TopicPartition) -> Result<Outcome, 
     let (compared, difference) = comparison.finish();
     let mut difference = difference.or(missing);
     if source_end < local_end && cut.is_none() {
-        difference.get_or_insert(format!(
-            "the source's log ends at offset {source_end}, and this one goes on to {local_end}"
-        ));
+        difference
+            .get_or_insert(format!("the source's log ends at offset {source_end}, and this one ends at {local_end}"));
     }
     if let Some(cut) = cut.filter(|cut| *cut < source_end) {
         difference.get_or_insert(format!(

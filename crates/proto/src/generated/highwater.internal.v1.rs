@@ -467,12 +467,12 @@ pub struct RegisterBroker {
     /// The endpoints of further listeners. Each name can be there once.
     #[prost(message, repeated, tag = "10")]
     pub listeners: ::prost::alloc::vec::Vec<NamedEndpoint>,
-    /// Identifies the lock that the process holds on its first data dir. If a new process states the same lock as
+    /// Identifies the lock that the process holds on its first data directory. If a new process states the same lock as
     /// the previous one, the previous process must have ended. Empty if the file system can't tell.
     #[prost(string, tag = "11")]
     pub data_dir_lock: ::prost::alloc::string::String,
     /// The history of the metadata that the broker knows. With `metadata_in_use` it is that of the running
-    /// process. Otherwise there is one for each data dir, from earlier processes.
+    /// process. Otherwise there is one for each data directory, from earlier processes.
     #[prost(message, repeated, tag = "12")]
     pub known_metadata: ::prost::alloc::vec::Vec<MetadataHistory>,
     /// Whether the running process already uses `known_metadata`. If the controllers have another history, they
@@ -486,13 +486,13 @@ pub struct RegisterBroker {
     /// respond with INVALID_REQUEST, and the broker ends.
     #[prost(uint32, tag = "16")]
     pub feature_level: u32,
-    /// All data dirs of the process (KIP-858). Each id can be there once.
+    /// All data directories of the process (KIP-858). Each id can be there once.
     #[prost(message, repeated, tag = "18")]
     pub data_dirs: ::prost::alloc::vec::Vec<RegisteredDataDir>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisteredDataDir {
-    /// 16 random bytes, which are stored in the data dir.
+    /// 16 random bytes, which are stored in the data directory.
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
@@ -578,7 +578,7 @@ pub struct ReplicaReport {
     #[prost(enumeration = "replica_report::Presence", tag = "3")]
     pub presence: i32,
     #[prost(bool, tag = "4")]
-    pub doubtful: bool,
+    pub possibly_truncated: bool,
 }
 /// Nested message and enum types in `ReplicaReport`.
 pub mod replica_report {
@@ -682,7 +682,7 @@ pub struct BrokerDisks {
     #[prost(uint64, tag = "3")]
     pub small_replicas_bytes: u64,
 }
-/// The space of the disk on which a data dir is.
+/// The space of the disk on which a data directory is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataDirSpace {
     #[prost(uint64, tag = "1")]

@@ -23,6 +23,7 @@ pub struct Error {
     #[prost(bool, tag = "6")]
     pub outcome_unknown: bool,
 }
+/// The node to which the client should send the request instead.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderHint {
     /// The id of the broker or controller.
@@ -43,6 +44,7 @@ pub struct OffsetRange {
     #[prost(int64, tag = "2")]
     pub end: i64,
 }
+/// The address at which a node accepts connections.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Endpoint {
     #[prost(string, tag = "1")]
@@ -50,7 +52,7 @@ pub struct Endpoint {
     #[prost(uint32, tag = "2")]
     pub port: u32,
 }
-/// The reason of an error. Numbers are stable and never reused. crates/types/src/error.rs explains each code,
+/// The reason for an error. Numbers are stable and never reused. docs/reference/error-codes.md explains each code,
 /// whether a retry can help, and whether the request may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -383,6 +385,7 @@ impl ErrorCode {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProduceRequest {
+    /// A number that the client chooses, and that the response repeats.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     #[prost(enumeration = "Acks", tag = "2")]
@@ -398,6 +401,7 @@ pub struct ProduceRequest {
     #[prost(string, tag = "5")]
     pub transactional_id: ::prost::alloc::string::String,
 }
+/// The batches to append to one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProducePartition {
     #[prost(bytes = "bytes", tag = "1")]
@@ -413,6 +417,7 @@ pub struct ProducePartition {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProduceResponse {
+    /// The `request_id` of the request.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     #[prost(message, repeated, tag = "2")]
@@ -421,6 +426,7 @@ pub struct ProduceResponse {
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
 }
+/// The result of an append to one partition.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProducePartitionResult {
     #[prost(bytes = "bytes", tag = "1")]
@@ -446,6 +452,7 @@ pub struct ProducePartitionResult {
     #[prost(message, optional, tag = "8")]
     pub fault: ::core::option::Option<BatchFault>,
 }
+/// The batch because of which an append was rejected.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchFault {
     /// The position in `records` at which the batch begins, in bytes.
@@ -456,23 +463,28 @@ pub struct BatchFault {
     #[prost(message, repeated, tag = "2")]
     pub records: ::prost::alloc::vec::Vec<RecordFault>,
 }
+/// A record that the topic does not allow.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordFault {
     /// The record's index in the batch, counted from 0.
     #[prost(uint32, tag = "1")]
     pub index: u32,
+    /// The rule that the record breaks.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchRequest {
+    /// A number that the client chooses, and that the response repeats.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
+    /// The longest time for which the broker waits for `min_bytes`.
     #[prost(uint32, tag = "2")]
     pub max_wait_ms: u32,
+    /// The broker responds once it has this many bytes of records.
     #[prost(uint32, tag = "3")]
     pub min_bytes: u32,
-    /// The most bytes of records in the response. The first batch is sent even if it is larger, so that a reader
+    /// The maximum bytes of records in the response. The first batch is sent even if it is larger, so that a reader
     /// can't get stuck.
     #[prost(uint32, tag = "4")]
     pub max_bytes: u32,
@@ -490,21 +502,24 @@ pub struct FetchRequest {
     #[prost(bool, tag = "8")]
     pub to_log_end: bool,
 }
+/// The position from which to read one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchPartition {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
+    /// The offset of the first record to read.
     #[prost(int64, tag = "3")]
     pub fetch_offset: i64,
     /// The leader epoch that the client knows. -1: do not check it.
     #[prost(int32, tag = "4")]
     pub leader_epoch: i32,
-    /// The leader epoch of the record before `fetch_offset`. The leader finds out by it whether the log was truncated
+    /// The leader epoch of the record before `fetch_offset`. The leader uses it to detect whether the log was truncated
     /// since the client read that record. -1: do not check it.
     #[prost(int32, tag = "5")]
     pub last_fetched_epoch: i32,
+    /// The most bytes of records from this partition.
     #[prost(uint32, tag = "6")]
     pub max_bytes: u32,
     /// Whether this broker has to serve the request itself, also if another replica is nearer. Set this after the
@@ -514,14 +529,17 @@ pub struct FetchPartition {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchResponse {
+    /// The `request_id` of the request.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     /// Only partitions that have records, an error or a preferred replica, or whose records have yet to come from the bucket.
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<FetchPartitionResult>,
+    /// Set if the request as a whole failed.
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
 }
+/// The records and the offsets of one partition.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchPartitionResult {
     #[prost(bytes = "bytes", tag = "1")]
@@ -530,8 +548,10 @@ pub struct FetchPartitionResult {
     pub partition: u32,
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
+    /// The offset after the last committed record.
     #[prost(int64, tag = "4")]
     pub high_watermark: i64,
+    /// The first offset of the oldest open transaction, or the high watermark if there is none.
     #[prost(int64, tag = "5")]
     pub last_stable_offset: i64,
     #[prost(int64, tag = "6")]
@@ -555,6 +575,7 @@ pub struct FetchPartitionResult {
     #[prost(uint32, optional, tag = "11")]
     pub preferred_replica: ::core::option::Option<u32>,
 }
+/// An aborted transaction, whose records a reader of committed records must drop.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortedTransaction {
     #[prost(int64, tag = "1")]
@@ -578,12 +599,14 @@ pub struct ListOffsetsRequest {
     #[prost(enumeration = "IsolationLevel", tag = "2")]
     pub isolation_level: i32,
 }
+/// The offset to look up in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOffsetsPartition {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
+    /// The leader epoch that the client knows. -1: do not check it.
     #[prost(int32, tag = "3")]
     pub leader_epoch: i32,
     #[prost(oneof = "list_offsets_partition::At", tags = "4, 5, 6, 7")]
@@ -593,8 +616,10 @@ pub struct ListOffsetsPartition {
 pub mod list_offsets_partition {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum At {
+        /// The log start offset.
         #[prost(bool, tag = "4")]
         Earliest(bool),
+        /// The high watermark, or the last stable offset: see `isolation_level`.
         #[prost(bool, tag = "5")]
         Latest(bool),
         /// The first record that has this timestamp or a later one.
@@ -610,6 +635,7 @@ pub struct ListOffsetsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<ListOffsetsPartitionResult>,
 }
+/// The offset that was found in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOffsetsPartitionResult {
     #[prost(bytes = "bytes", tag = "1")]
@@ -635,6 +661,7 @@ pub struct OffsetsForLeaderEpochRequest {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<EpochOfPartition>,
 }
+/// The leader epoch to look up in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EpochOfPartition {
     #[prost(bytes = "bytes", tag = "1")]
@@ -653,6 +680,7 @@ pub struct OffsetsForLeaderEpochResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<EpochOfPartitionResult>,
 }
+/// The end of a leader epoch in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EpochOfPartitionResult {
     #[prost(bytes = "bytes", tag = "1")]
@@ -667,6 +695,7 @@ pub struct EpochOfPartitionResult {
     #[prost(message, optional, tag = "4")]
     pub end: ::core::option::Option<EpochEndOffset>,
 }
+/// When the broker acknowledges a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Acks {
@@ -704,6 +733,7 @@ impl Acks {
         }
     }
 }
+/// Which records of transactions a reader gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum IsolationLevel {
@@ -749,6 +779,8 @@ pub mod data_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Writes and reads record batches at the leaders of partitions. Another broker responds with NOT_LEADER. The batches
+    /// have Kafka's record batch format, version 2, and brokers do not encode them again.
     #[derive(Debug, Clone)]
     pub struct DataClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -829,8 +861,8 @@ pub mod data_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Appends record batches. Responses can come in any order and have the request's id. A request with ACKS_NONE
-        /// gets no response.
+        /// Appends record batches. Responses can come in any order and have the request's id. A request with ACKS_NONE gets no
+        /// response. Needs Write on the topics, and on the transactional id if there is one.
         pub async fn produce(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
@@ -854,8 +886,8 @@ pub mod data_client {
             req.extensions_mut().insert(GrpcMethod::new("highwater.v1.Data", "Produce"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Reads committed records. The broker responds once `min_bytes` of records are there, or `max_wait_ms` have
-        /// passed. Responses have the request's id. A stream can have several open requests.
+        /// Reads committed records. The broker responds once `min_bytes` of records are there, or `max_wait_ms` have passed.
+        /// Responses have the request's id. A stream can have several open requests. Needs Read on the topics.
         pub async fn fetch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::FetchRequest>,
@@ -877,7 +909,7 @@ pub mod data_client {
             req.extensions_mut().insert(GrpcMethod::new("highwater.v1.Data", "Fetch"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns the offset for a timestamp, or the earliest or latest one.
+        /// Returns the offset for a timestamp, or the earliest or latest one. Needs Describe on the topics.
         pub async fn list_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
@@ -902,8 +934,8 @@ pub mod data_client {
                 .insert(GrpcMethod::new("highwater.v1.Data", "ListOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the offset at which a leader epoch ended in the leader's log. A client finds out by it whether
-        /// records that it has read were truncated since.
+        /// Returns the offset at which a leader epoch ended in the leader's log. A client uses it to detect whether records
+        /// that it has read were truncated since. Needs Describe on the topics.
         pub async fn offsets_for_leader_epoch(
             &mut self,
             request: impl tonic::IntoRequest<super::OffsetsForLeaderEpochRequest>,
@@ -949,8 +981,8 @@ pub mod data_server {
             >
             + std::marker::Send
             + 'static;
-        /// Appends record batches. Responses can come in any order and have the request's id. A request with ACKS_NONE
-        /// gets no response.
+        /// Appends record batches. Responses can come in any order and have the request's id. A request with ACKS_NONE gets no
+        /// response. Needs Write on the topics, and on the transactional id if there is one.
         async fn produce(
             &self,
             request: tonic::Request<tonic::Streaming<super::ProduceRequest>>,
@@ -961,13 +993,13 @@ pub mod data_server {
             >
             + std::marker::Send
             + 'static;
-        /// Reads committed records. The broker responds once `min_bytes` of records are there, or `max_wait_ms` have
-        /// passed. Responses have the request's id. A stream can have several open requests.
+        /// Reads committed records. The broker responds once `min_bytes` of records are there, or `max_wait_ms` have passed.
+        /// Responses have the request's id. A stream can have several open requests. Needs Read on the topics.
         async fn fetch(
             &self,
             request: tonic::Request<tonic::Streaming<super::FetchRequest>>,
         ) -> std::result::Result<tonic::Response<Self::FetchStream>, tonic::Status>;
-        /// Returns the offset for a timestamp, or the earliest or latest one.
+        /// Returns the offset for a timestamp, or the earliest or latest one. Needs Describe on the topics.
         async fn list_offsets(
             &self,
             request: tonic::Request<super::ListOffsetsRequest>,
@@ -975,8 +1007,8 @@ pub mod data_server {
             tonic::Response<super::ListOffsetsResponse>,
             tonic::Status,
         >;
-        /// Returns the offset at which a leader epoch ended in the leader's log. A client finds out by it whether
-        /// records that it has read were truncated since.
+        /// Returns the offset at which a leader epoch ended in the leader's log. A client uses it to detect whether records
+        /// that it has read were truncated since. Needs Describe on the topics.
         async fn offsets_for_leader_epoch(
             &self,
             request: tonic::Request<super::OffsetsForLeaderEpochRequest>,
@@ -985,6 +1017,8 @@ pub mod data_server {
             tonic::Status,
         >;
     }
+    /// Writes and reads record batches at the leaders of partitions. Another broker responds with NOT_LEADER. The batches
+    /// have Kafka's record batch format, version 2, and brokers do not encode them again.
     #[derive(Debug)]
     pub struct DataServer<T> {
         inner: Arc<T>,
@@ -1293,6 +1327,7 @@ pub struct WatchMetadataRequest {
     #[prost(string, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The state of the cluster, or a change of it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetadataUpdate {
     /// The metadata version, which grows with each change in the cluster. A client must ignore an update with a
@@ -1305,10 +1340,12 @@ pub struct MetadataUpdate {
     pub snapshot: bool,
     #[prost(message, repeated, tag = "3")]
     pub brokers: ::prost::alloc::vec::Vec<BrokerInfo>,
+    /// The ids of the brokers that were unregistered since the previous update.
     #[prost(uint32, repeated, tag = "4")]
     pub removed_brokers: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "5")]
     pub topics: ::prost::alloc::vec::Vec<TopicInfo>,
+    /// The topics that were deleted since the previous update.
     #[prost(message, repeated, tag = "6")]
     pub removed_topics: ::prost::alloc::vec::Vec<RemovedTopic>,
     #[prost(string, tag = "7")]
@@ -1329,20 +1366,24 @@ pub struct MetadataUpdate {
     #[prost(bool, tag = "11")]
     pub has_more: bool,
 }
+/// A registered broker.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerInfo {
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
     #[prost(message, optional, tag = "2")]
     pub endpoint: ::core::option::Option<Endpoint>,
+    /// Empty: the broker has no rack.
     #[prost(string, tag = "3")]
     pub rack: ::prost::alloc::string::String,
     /// Whether the broker is fenced. A fenced broker leads no partition, and clients should not send it requests.
     #[prost(bool, tag = "4")]
     pub fenced: bool,
 }
+/// A topic with its partitions and configs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicInfo {
+    /// 16 bytes. A topic that is deleted and created again has another id.
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
@@ -1361,6 +1402,7 @@ pub struct TopicInfo {
     #[prost(string, repeated, tag = "5")]
     pub defaulted_configs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The leader and the replicas of a partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionInfo {
     #[prost(uint32, tag = "1")]
@@ -1394,6 +1436,7 @@ pub struct PartitionInfo {
     #[prost(enumeration = "MoveReason", tag = "10")]
     pub move_reason: i32,
 }
+/// A topic that was deleted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedTopic {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1464,6 +1507,7 @@ pub mod metadata_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Describes brokers, topics and partitions. Any broker responds, with the topics that the caller may Describe.
     #[derive(Debug, Clone)]
     pub struct MetadataClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1544,7 +1588,7 @@ pub mod metadata_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the current state.
+        /// Returns the current brokers, topics and partitions.
         pub async fn get_metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::GetMetadataRequest>,
@@ -1608,7 +1652,7 @@ pub mod metadata_server {
     /// Generated trait containing gRPC methods that should be implemented for use with MetadataServer.
     #[async_trait]
     pub trait Metadata: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the current state.
+        /// Returns the current brokers, topics and partitions.
         async fn get_metadata(
             &self,
             request: tonic::Request<super::GetMetadataRequest>,
@@ -1630,6 +1674,7 @@ pub mod metadata_server {
             tonic::Status,
         >;
     }
+    /// Describes brokers, topics and partitions. Any broker responds, with the topics that the caller may Describe.
     #[derive(Debug)]
     pub struct MetadataServer<T> {
         inner: Arc<T>,
@@ -1841,11 +1886,13 @@ pub mod metadata_server {
 pub struct CreateTopicRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// 0: the cluster's default (controller.default_partitions). The same holds for `replication_factor`.
+    /// The partition count. 0: the cluster's default (controller.default_partitions).
     #[prost(uint32, tag = "2")]
     pub partitions: u32,
+    /// 0: the cluster's default (controller.default_replication_factor).
     #[prost(uint32, tag = "3")]
     pub replication_factor: u32,
+    /// The topic configs that differ from their defaults: see docs/reference/topic-configs.md.
     #[prost(map = "string, string", tag = "4")]
     pub configs: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -1855,7 +1902,8 @@ pub struct CreateTopicRequest {
     /// `replication_factor`. Empty: the cluster chooses the brokers.
     #[prost(message, repeated, tag = "5")]
     pub assignments: ::prost::alloc::vec::Vec<ReplicaAssignment>,
-    /// Whether the request is only checked. Nothing is created then, and the response has the topic as it would be.
+    /// If set, the request is only validated. Nothing is created, and the response describes the topic as it would be
+    /// created.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
@@ -1887,6 +1935,7 @@ pub struct DeleteTopicResponse {
 pub struct AlterTopicRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// The new values, by the names of the configs.
     #[prost(map = "string, string", tag = "2")]
     pub set_configs: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -1902,7 +1951,7 @@ pub struct AlterTopicRequest {
     /// chooses the brokers.
     #[prost(message, repeated, tag = "5")]
     pub new_partitions: ::prost::alloc::vec::Vec<ReplicaAssignment>,
-    /// Whether the request is only checked. Nothing is changed then.
+    /// If set, the request is only validated, and nothing is changed.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
@@ -1923,6 +1972,7 @@ pub struct DeleteRecordsRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRecordsResponse {
+    /// The first offset that the partition has now.
     #[prost(int64, tag = "1")]
     pub log_start_offset: i64,
 }
@@ -1936,6 +1986,7 @@ pub struct DescribeTopicConfigsResponse {
     #[prost(message, repeated, tag = "1")]
     pub configs: ::prost::alloc::vec::Vec<TopicConfigEntry>,
 }
+/// A topic config with its current value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicConfigEntry {
     #[prost(string, tag = "1")]
@@ -1945,6 +1996,7 @@ pub struct TopicConfigEntry {
     /// Whether the value is set on this topic. Otherwise it is the default.
     #[prost(bool, tag = "3")]
     pub overridden: bool,
+    /// A description of the config.
     #[prost(string, tag = "4")]
     pub help: ::prost::alloc::string::String,
 }
@@ -1961,20 +2013,24 @@ pub struct DescribePartitionsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionDescription>,
 }
+/// The state of a partition, as its leader knows it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionDescription {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
+    /// The leader's broker id.
     #[prost(uint32, tag = "3")]
     pub leader: u32,
     #[prost(int32, tag = "4")]
     pub leader_epoch: i32,
     #[prost(int64, tag = "5")]
     pub log_start_offset: i64,
+    /// The offset after the last committed record.
     #[prost(int64, tag = "6")]
     pub high_watermark: i64,
+    /// The offset after the last record in the leader's log, which may not be committed yet.
     #[prost(int64, tag = "7")]
     pub log_end_offset: i64,
     /// The size of the log on the leader's disk.
@@ -2001,11 +2057,13 @@ pub struct TierStatus {
     /// The first offset on the leader's disk.
     #[prost(int64, tag = "4")]
     pub local_start_offset: i64,
+    /// The size of the log on the leader's disk.
     #[prost(uint64, tag = "5")]
     pub local_bytes: u64,
-    /// The size of the records that are not uploaded yet, and the milliseconds for which they have waited.
+    /// The size of the records that are not uploaded yet.
     #[prost(uint64, tag = "6")]
     pub waiting_bytes: u64,
+    /// The time for which these records have waited.
     #[prost(uint64, tag = "7")]
     pub waiting_ms: u64,
     /// An open transaction keeps records from being uploaded.
@@ -2018,6 +2076,7 @@ pub struct TierStatus {
     #[prost(bool, tag = "10")]
     pub is_paused: bool,
 }
+/// The reason why a tiered partition can't use the bucket.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TierProblem {
     #[prost(enumeration = "TierProblemKind", tag = "1")]
@@ -2029,6 +2088,7 @@ pub struct TierProblem {
     #[prost(uint64, tag = "3")]
     pub lasted_ms: u64,
 }
+/// How much of the leader's log a replica has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaProgress {
     #[prost(uint32, tag = "1")]
@@ -2061,8 +2121,10 @@ pub struct DescribeClusterResponse {
     /// Absent: no active controller is known.
     #[prost(uint64, optional, tag = "5")]
     pub active_controller: ::core::option::Option<u64>,
+    /// The number of topics.
     #[prost(uint32, tag = "6")]
     pub topics: u32,
+    /// The number of partitions.
     #[prost(uint32, tag = "7")]
     pub partitions: u32,
     /// Partitions that have fewer in-sync replicas than replicas.
@@ -2072,6 +2134,7 @@ pub struct DescribeClusterResponse {
     #[prost(uint32, tag = "9")]
     pub offline_partitions: u32,
 }
+/// A member of the quorum of controllers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControllerInfo {
     #[prost(uint64, tag = "1")]
@@ -2092,7 +2155,7 @@ pub struct CheckClusterResponse {
     #[prost(message, optional, tag = "1")]
     pub cluster: ::core::option::Option<DescribeClusterResponse>,
     /// Descriptions of all problems, the worst first. Empty: the cluster is healthy. Insight/Explain returns the same
-    /// problems with their reasons, and also what is only worth knowing.
+    /// problems with their reasons, and also informational findings.
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
@@ -2100,6 +2163,7 @@ pub struct CheckClusterResponse {
     #[prost(message, repeated, tag = "4")]
     pub brokers: ::prost::alloc::vec::Vec<BrokerCheck>,
 }
+/// Whether a controller responds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControllerCheck {
     #[prost(uint64, tag = "1")]
@@ -2110,6 +2174,7 @@ pub struct ControllerCheck {
     #[prost(uint64, optional, tag = "3")]
     pub unreachable_ms: ::core::option::Option<u64>,
 }
+/// The status and the disks of a broker.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BrokerCheck {
     #[prost(uint32, tag = "1")]
@@ -2119,7 +2184,7 @@ pub struct BrokerCheck {
     /// The milliseconds since `status` last changed. Absent: not known.
     #[prost(uint64, optional, tag = "3")]
     pub status_ms: ::core::option::Option<u64>,
-    /// The broker's data dirs, without the replicas in them. Empty: the broker did not respond.
+    /// The broker's data directories, without the replicas in them. Empty: the broker did not respond.
     #[prost(message, repeated, tag = "4")]
     pub dirs: ::prost::alloc::vec::Vec<LogDir>,
     /// Whether an operator has drained the broker.
@@ -2142,6 +2207,7 @@ pub struct ElectLeadersRequest {
     #[prost(uint32, tag = "3")]
     pub timeout_ms: u32,
 }
+/// A partition that should get a leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionToElect {
     #[prost(bytes = "bytes", tag = "1")]
@@ -2155,6 +2221,7 @@ pub struct ElectLeadersResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionElected>,
 }
+/// The result of ElectLeaders for one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionElected {
     #[prost(bytes = "bytes", tag = "1")]
@@ -2172,6 +2239,7 @@ pub struct ReassignPartitionsRequest {
     #[prost(bool, tag = "2")]
     pub allow_replication_factor_change: bool,
 }
+/// A move of one partition's replicas, or its cancellation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionReassignment {
     #[prost(bytes = "bytes", tag = "1")]
@@ -2196,6 +2264,7 @@ pub struct ReassignPartitionsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionReassigned>,
 }
+/// The result of ReassignPartitions for one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionReassigned {
     #[prost(bytes = "bytes", tag = "1")]
@@ -2258,6 +2327,7 @@ pub struct PlanReassignmentsResponse {
     #[prost(message, repeated, tag = "2")]
     pub impossible: ::prost::alloc::vec::Vec<PlannedReassignment>,
 }
+/// A move that the cluster proposes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedReassignment {
     #[prost(bytes = "bytes", tag = "1")]
@@ -2279,6 +2349,7 @@ pub struct PlannedReassignment {
 pub struct SetBrokerDrainedRequest {
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
+    /// True drains the broker, and false ends that.
     #[prost(bool, tag = "2")]
     pub drained: bool,
 }
@@ -2296,7 +2367,7 @@ pub struct DescribeLogDirsRequest {
     /// The brokers to ask. Empty: all brokers.
     #[prost(uint32, repeated, tag = "1")]
     pub brokers: ::prost::alloc::vec::Vec<u32>,
-    /// Whether to leave out the replicas in each data dir.
+    /// Whether to leave out the replicas in each data directory.
     #[prost(bool, tag = "2")]
     pub without_replicas: bool,
 }
@@ -2305,6 +2376,7 @@ pub struct DescribeLogDirsResponse {
     #[prost(message, repeated, tag = "1")]
     pub brokers: ::prost::alloc::vec::Vec<BrokerLogDirs>,
 }
+/// The data directories of one broker.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BrokerLogDirs {
     #[prost(uint32, tag = "1")]
@@ -2315,16 +2387,18 @@ pub struct BrokerLogDirs {
     #[prost(message, repeated, tag = "3")]
     pub dirs: ::prost::alloc::vec::Vec<LogDir>,
 }
+/// A data directory of a broker.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogDir {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// The size of the disk that has the data dir. This and `usable_bytes` are about a second old.
+    /// The size of the disk that has the data directory. This and `usable_bytes` are about a second old.
     #[prost(uint64, tag = "2")]
     pub total_bytes: u64,
+    /// The free space on that disk.
     #[prost(uint64, tag = "3")]
     pub usable_bytes: u64,
-    /// Set if the data dir is offline.
+    /// Set if the data directory is offline.
     #[prost(message, optional, tag = "4")]
     pub error: ::core::option::Option<Error>,
     #[prost(message, repeated, tag = "5")]
@@ -2347,6 +2421,7 @@ pub struct LogDir {
     #[prost(uint64, tag = "10")]
     pub offsets_to_read_back: u64,
 }
+/// A replica in a data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogDirReplica {
     #[prost(bytes = "bytes", tag = "1")]
@@ -2355,10 +2430,10 @@ pub struct LogDirReplica {
     pub partition: u32,
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
-    /// The number of committed records that the replica is known to lack.
+    /// The number of committed records that the replica is known to be missing.
     #[prost(uint64, tag = "4")]
     pub offset_lag: u64,
-    /// The replica is being copied to this data dir, and is still used in another one of the same broker.
+    /// The replica is being copied to this data directory, and is still used in another one of the same broker.
     #[prost(bool, tag = "5")]
     pub is_future: bool,
 }
@@ -2370,7 +2445,7 @@ pub struct MoveLogRequest {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
     pub partition: u32,
-    /// The path of the data dir, as DescribeLogDirs returns it.
+    /// The path of the data directory, as DescribeLogDirs returns it.
     #[prost(string, tag = "4")]
     pub data_dir: ::prost::alloc::string::String,
 }
@@ -2383,6 +2458,7 @@ pub struct SetDataDirCordonedRequest {
     /// The path of the data directory, as DescribeLogDirs returns it.
     #[prost(string, tag = "2")]
     pub data_dir: ::prost::alloc::string::String,
+    /// True cordons the data directory, and false uncordons it.
     #[prost(bool, tag = "3")]
     pub cordoned: bool,
 }
@@ -2409,6 +2485,7 @@ pub struct RemoveControllerResponse {}
 pub struct Acl {
     #[prost(enumeration = "AclResourceType", tag = "1")]
     pub resource_type: i32,
+    /// The name of the resource, or the prefix of names.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "AclPatternType", tag = "3")]
@@ -2433,7 +2510,7 @@ pub struct AclFilter {
     pub name: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(enumeration = "AclPatternType", tag = "3")]
     pub pattern_type: i32,
-    /// The exact principal: "User:alice" does not find ACLs for "User:*". The same holds for `host` and `operation`.
+    /// The exact principal: "User:alice" does not find ACLs for "User:*". The same applies to `host` and `operation`.
     #[prost(string, optional, tag = "4")]
     pub principal: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "5")]
@@ -2490,10 +2567,12 @@ pub struct UserInfo {
     #[prost(message, repeated, tag = "2")]
     pub mechanisms: ::prost::alloc::vec::Vec<UserMechanism>,
 }
+/// The public part of a user's credential for one mechanism.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UserMechanism {
     #[prost(enumeration = "ScramMechanism", tag = "1")]
     pub mechanism: i32,
+    /// The iteration count of the password's hash.
     #[prost(uint32, tag = "2")]
     pub iterations: u32,
     /// The salt of the credential. It is not secret: every client that begins a SCRAM exchange is told it.
@@ -2523,12 +2602,12 @@ pub struct CredentialChange {
     #[prost(bytes = "bytes", tag = "4")]
     pub stored_key_if_unchanged: ::prost::bytes::Bytes,
 }
-/// What a broker stores about a password. The client computes it, so that no broker ever gets the password. It is a
-/// secret all the same: weak passwords can be guessed from it.
+/// What a broker stores about a password. The client computes it, so that no broker ever gets the password. It is
+/// still a secret: weak passwords can be guessed from it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScramCredential {
-    /// Random bytes, other ones for each credential.
+    /// Random bytes, different for each credential.
     #[prost(bytes = "bytes", tag = "1")]
     pub salt: ::prost::bytes::Bytes,
     /// 4096 to 16384.
@@ -2551,6 +2630,7 @@ pub struct QuotaEntity {
     #[prost(message, repeated, tag = "1")]
     pub parts: ::prost::alloc::vec::Vec<QuotaEntityPart>,
 }
+/// A user, a client id or an IP address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaEntityPart {
     /// "user", "client-id" or "ip".
@@ -2567,6 +2647,7 @@ pub struct DescribeQuotasResponse {
     #[prost(message, repeated, tag = "1")]
     pub quotas: ::prost::alloc::vec::Vec<Quota>,
 }
+/// A limit on what some clients may use of each broker.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Quota {
     #[prost(message, optional, tag = "1")]
@@ -2584,14 +2665,16 @@ pub struct AlterQuotasRequest {
     /// At most one for each entity and key.
     #[prost(message, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<QuotaChange>,
-    /// Whether the changes are only checked.
+    /// If set, the changes are only validated.
     #[prost(bool, tag = "2")]
     pub validate_only: bool,
 }
+/// Sets or removes one quota.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QuotaChange {
     #[prost(message, optional, tag = "1")]
     pub entity: ::core::option::Option<QuotaEntity>,
+    /// The resource, as in Quota.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
     /// The new quota. Absent: the current one is removed, if there is one.
@@ -2600,6 +2683,7 @@ pub struct QuotaChange {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlterQuotasResponse {}
+/// The cause of a TierProblem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TierProblemKind {
@@ -2639,6 +2723,7 @@ impl TierProblemKind {
         }
     }
 }
+/// Whether a broker is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum BrokerStatus {
@@ -2649,7 +2734,7 @@ pub enum BrokerStatus {
     Starting = 2,
     /// The broker is stopping, and its leadership moves to other brokers.
     ShuttingDown = 3,
-    /// The broker has stopped in an orderly way.
+    /// The broker has shut down cleanly.
     Stopped = 4,
     /// The broker has failed or can't be reached.
     Unreachable = 5,
@@ -2682,6 +2767,7 @@ impl BrokerStatus {
         }
     }
 }
+/// The result of an election in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ElectionOutcome {
@@ -2880,12 +2966,13 @@ impl AclOperation {
         }
     }
 }
+/// Whether an ACL allows or denies its operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AclPermission {
     /// In a filter: both. An ACL must have a permission.
     Unspecified = 0,
-    /// The ACL wins over all that allow the same.
+    /// Takes precedence over all ACLs that allow the operation.
     Deny = 2,
     Allow = 3,
 }
@@ -2952,6 +3039,11 @@ pub mod admin_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Administers the cluster. Any broker accepts these calls, and forwards them to the active controller or to a
+    /// partition's leader.
+    ///
+    /// A change of topics or leaders gets its response once every running broker has applied it, so that the next request
+    /// sees it at any broker. The call waits for a slow broker until its session times out, and for 5 s at most.
     #[derive(Debug, Clone)]
     pub struct AdminClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3032,6 +3124,8 @@ pub mod admin_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Creates a topic, and places its replicas. Fails with TOPIC_ALREADY_EXISTS if the name is in use. Needs Create on
+        /// the topic.
         pub async fn create_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTopicRequest>,
@@ -3056,6 +3150,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "CreateTopic"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Deletes a topic with all its records. Needs Delete on the topic.
         pub async fn delete_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTopicRequest>,
@@ -3080,7 +3175,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DeleteTopic"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Changes a topic's configs, adds partitions, or both. If one of the two fails, neither is done.
+        /// Changes a topic's configs, adds partitions, or both. If one of the two fails, neither is done. Needs AlterConfigs
+        /// on the topic to change configs, and Alter to add partitions.
         pub async fn alter_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterTopicRequest>,
@@ -3105,7 +3201,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "AlterTopic"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Deletes the oldest records of a partition. Readers do not see them any more once this call returns.
+        /// Deletes the oldest records of a partition. Readers do not see them any more once this call returns. Needs Delete on
+        /// the topic.
         pub async fn delete_records(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRecordsRequest>,
@@ -3130,7 +3227,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DeleteRecords"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns all configs of a topic, and which of them are set on it.
+        /// Returns all configs of a topic, and which of them are set on it. Needs DescribeConfigs on the topic.
         pub async fn describe_topic_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTopicConfigsRequest>,
@@ -3155,7 +3252,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DescribeTopicConfigs"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns each partition's offsets and size, and how far its replicas are. The leaders respond.
+        /// Returns each partition's offsets and size, and the progress of its replicas. The broker asks the leaders. Needs
+        /// Describe on the topic.
         pub async fn describe_partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribePartitionsRequest>,
@@ -3180,6 +3278,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DescribePartitions"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns the cluster's id, its brokers and controllers, and the numbers of its topics and partitions. Only a caller
+        /// with Describe on the cluster sees the controllers.
         pub async fn describe_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterRequest>,
@@ -3204,8 +3304,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DescribeCluster"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the same as DescribeCluster, and also which brokers and controllers are alive, how much disk space
-        /// there is, and what is wrong. Asks every controller and every broker.
+        /// Returns the same as DescribeCluster, and also which brokers and controllers are alive, how much disk space there
+        /// is, and what is wrong. Asks every controller and every broker. Needs Describe on the cluster.
         pub async fn check_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckClusterRequest>,
@@ -3230,7 +3330,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "CheckCluster"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Elects leaders for some partitions and returns the outcome for each.
+        /// Elects leaders for some partitions and returns the outcome for each. Needs Alter on the cluster.
         pub async fn elect_leaders(
             &mut self,
             request: impl tonic::IntoRequest<super::ElectLeadersRequest>,
@@ -3255,9 +3355,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "ElectLeaders"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Moves replicas to other brokers, or cancels such moves. Each partition is accepted or rejected by itself. Once this
-        /// call returns, the moves have begun. A move ends when all new replicas are in sync, and only then do old replicas
-        /// go.
+        /// Moves replicas to other brokers, or cancels such moves. Each partition is accepted or rejected individually. Once
+        /// this call returns, the moves have begun. A move ends when all new replicas are in sync, and only then do old
+        /// replicas go. Needs Alter on the cluster.
         pub async fn reassign_partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::ReassignPartitionsRequest>,
@@ -3282,7 +3382,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "ReassignPartitions"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the partitions whose replicas are being moved.
+        /// Returns the partitions whose replicas are being moved. Needs Describe on the cluster.
         pub async fn list_reassignments(
             &mut self,
             request: impl tonic::IntoRequest<super::ListReassignmentsRequest>,
@@ -3308,7 +3408,7 @@ pub mod admin_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Proposes moves that take all replicas away from some brokers, or that even out the load of all brokers. Moves
-        /// nothing: send the proposed moves to ReassignPartitions.
+        /// nothing: send the proposed moves to ReassignPartitions. Needs Describe on the cluster.
         pub async fn plan_reassignments(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanReassignmentsRequest>,
@@ -3334,7 +3434,7 @@ pub mod admin_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas. It gets no new ones,
-        /// and leads only partitions that no other broker can lead.
+        /// and leads only partitions that no other broker can lead. Needs Alter on the cluster.
         pub async fn set_broker_drained(
             &mut self,
             request: impl tonic::IntoRequest<super::SetBrokerDrainedRequest>,
@@ -3360,7 +3460,7 @@ pub mod admin_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes a broker that has stopped and has no replicas from the list of brokers. If it restarts with its old data
-        /// directories, it registers as drained. With empty ones, it registers as a new broker.
+        /// directories, it registers as drained. With empty ones, it registers as a new broker. Needs Alter on the cluster.
         pub async fn unregister_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::UnregisterBrokerRequest>,
@@ -3385,7 +3485,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "UnregisterBroker"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the data dirs of brokers, and the replicas in them.
+        /// Returns the data directories of brokers, and the replicas in them. Needs Describe on the cluster.
         pub async fn describe_log_dirs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeLogDirsRequest>,
@@ -3410,9 +3510,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DescribeLogDirs"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Has a broker move its replica of a partition to another one of its data dirs. The broker responds before it has
-        /// moved the replica. DescribeLogDirs shows how far the copy is. If the replica is in that data dir already, it stays
-        /// there, and a move to another one is given up.
+        /// Moves a broker's replica of a partition to another of its data directories. The broker responds before it has
+        /// moved the replica. DescribeLogDirs shows the progress of the copy. If the replica is in that data directory
+        /// already, it stays there, and a move to another one is cancelled. Needs Alter on the cluster.
         pub async fn move_log(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveLogRequest>,
@@ -3438,7 +3538,8 @@ pub mod admin_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Cordons a data directory of a broker, or uncordons it (KIP-1066). A cordoned one keeps its logs, and gets no new
-        /// ones. To be cordoned, the broker must be running, and must have another data directory that takes logs.
+        /// ones. To be cordoned, the broker must be running, and must have another data directory that accepts logs. Needs
+        /// Alter on the cluster.
         pub async fn set_data_dir_cordoned(
             &mut self,
             request: impl tonic::IntoRequest<super::SetDataDirCordonedRequest>,
@@ -3463,7 +3564,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "SetDataDirCordoned"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Adds a controller to the quorum. It must be running and configured to join.
+        /// Adds a controller to the quorum. It must be running and configured to join. Needs Alter on the cluster.
         pub async fn add_controller(
             &mut self,
             request: impl tonic::IntoRequest<super::AddControllerRequest>,
@@ -3488,7 +3589,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "AddController"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Removes a controller from the quorum. It can be stopped afterwards.
+        /// Removes a controller from the quorum. It can be stopped afterwards. Needs Alter on the cluster.
         pub async fn remove_controller(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveControllerRequest>,
@@ -3513,8 +3614,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "RemoveController"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the ACLs that match a filter. This and the next two calls fail with SECURITY_DISABLED if the broker has
-        /// no access control.
+        /// Returns the ACLs that match a filter. DescribeAcls, CreateAcls and DeleteAcls fail with SECURITY_DISABLED if the
+        /// broker has no access control. Needs Describe on the cluster.
         pub async fn describe_acls(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeAclsRequest>,
@@ -3539,8 +3640,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DescribeAcls"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Adds ACLs. Either all of them are added, or none. Those that exist already stay as they are, so the request can
-        /// be repeated. Once this call returns, every running broker decides by the new ACLs.
+        /// Adds ACLs. Either all of them are added, or none. Those that exist already stay as they are, so the request can be
+        /// repeated. Once this call returns, every running broker enforces the new ACLs. Needs Alter on the cluster.
         pub async fn create_acls(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateAclsRequest>,
@@ -3565,7 +3666,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "CreateAcls"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Deletes the ACLs that match any of the filters. Once this call returns, no running broker uses them any more.
+        /// Deletes the ACLs that match any of the filters. Once this call returns, no running broker uses them any more. Needs
+        /// Alter on the cluster.
         pub async fn delete_acls(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteAclsRequest>,
@@ -3590,7 +3692,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "DeleteAcls"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the users that can authenticate with a password.
+        /// Returns the users that can authenticate with a password. Needs Describe on the cluster.
         pub async fn describe_users(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeUsersRequest>,
@@ -3616,7 +3718,7 @@ pub mod admin_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sets and removes credentials of users. Either all changes are made, or none. The next authentication needs the new
-        /// credential. Connections of Kafka clients that have authenticated already stay open.
+        /// credential. Connections of Kafka clients that have authenticated already stay open. Needs Alter on the cluster.
         pub async fn alter_users(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterUsersRequest>,
@@ -3641,7 +3743,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "AlterUsers"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns all quotas, which limit what clients may use of each broker.
+        /// Returns all quotas, which limit what clients may use of each broker. Needs DescribeConfigs on the cluster.
         pub async fn describe_quotas(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQuotasRequest>,
@@ -3667,7 +3769,7 @@ pub mod admin_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sets and removes quotas. Either all changes are made, or none. Once this call returns, every running broker uses
-        /// them.
+        /// them. Needs AlterConfigs on the cluster.
         pub async fn alter_quotas(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterQuotasRequest>,
@@ -3707,6 +3809,8 @@ pub mod admin_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AdminServer.
     #[async_trait]
     pub trait Admin: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a topic, and places its replicas. Fails with TOPIC_ALREADY_EXISTS if the name is in use. Needs Create on
+        /// the topic.
         async fn create_topic(
             &self,
             request: tonic::Request<super::CreateTopicRequest>,
@@ -3714,6 +3818,7 @@ pub mod admin_server {
             tonic::Response<super::CreateTopicResponse>,
             tonic::Status,
         >;
+        /// Deletes a topic with all its records. Needs Delete on the topic.
         async fn delete_topic(
             &self,
             request: tonic::Request<super::DeleteTopicRequest>,
@@ -3721,7 +3826,8 @@ pub mod admin_server {
             tonic::Response<super::DeleteTopicResponse>,
             tonic::Status,
         >;
-        /// Changes a topic's configs, adds partitions, or both. If one of the two fails, neither is done.
+        /// Changes a topic's configs, adds partitions, or both. If one of the two fails, neither is done. Needs AlterConfigs
+        /// on the topic to change configs, and Alter to add partitions.
         async fn alter_topic(
             &self,
             request: tonic::Request<super::AlterTopicRequest>,
@@ -3729,7 +3835,8 @@ pub mod admin_server {
             tonic::Response<super::AlterTopicResponse>,
             tonic::Status,
         >;
-        /// Deletes the oldest records of a partition. Readers do not see them any more once this call returns.
+        /// Deletes the oldest records of a partition. Readers do not see them any more once this call returns. Needs Delete on
+        /// the topic.
         async fn delete_records(
             &self,
             request: tonic::Request<super::DeleteRecordsRequest>,
@@ -3737,7 +3844,7 @@ pub mod admin_server {
             tonic::Response<super::DeleteRecordsResponse>,
             tonic::Status,
         >;
-        /// Returns all configs of a topic, and which of them are set on it.
+        /// Returns all configs of a topic, and which of them are set on it. Needs DescribeConfigs on the topic.
         async fn describe_topic_configs(
             &self,
             request: tonic::Request<super::DescribeTopicConfigsRequest>,
@@ -3745,7 +3852,8 @@ pub mod admin_server {
             tonic::Response<super::DescribeTopicConfigsResponse>,
             tonic::Status,
         >;
-        /// Returns each partition's offsets and size, and how far its replicas are. The leaders respond.
+        /// Returns each partition's offsets and size, and the progress of its replicas. The broker asks the leaders. Needs
+        /// Describe on the topic.
         async fn describe_partitions(
             &self,
             request: tonic::Request<super::DescribePartitionsRequest>,
@@ -3753,6 +3861,8 @@ pub mod admin_server {
             tonic::Response<super::DescribePartitionsResponse>,
             tonic::Status,
         >;
+        /// Returns the cluster's id, its brokers and controllers, and the numbers of its topics and partitions. Only a caller
+        /// with Describe on the cluster sees the controllers.
         async fn describe_cluster(
             &self,
             request: tonic::Request<super::DescribeClusterRequest>,
@@ -3760,8 +3870,8 @@ pub mod admin_server {
             tonic::Response<super::DescribeClusterResponse>,
             tonic::Status,
         >;
-        /// Returns the same as DescribeCluster, and also which brokers and controllers are alive, how much disk space
-        /// there is, and what is wrong. Asks every controller and every broker.
+        /// Returns the same as DescribeCluster, and also which brokers and controllers are alive, how much disk space there
+        /// is, and what is wrong. Asks every controller and every broker. Needs Describe on the cluster.
         async fn check_cluster(
             &self,
             request: tonic::Request<super::CheckClusterRequest>,
@@ -3769,7 +3879,7 @@ pub mod admin_server {
             tonic::Response<super::CheckClusterResponse>,
             tonic::Status,
         >;
-        /// Elects leaders for some partitions and returns the outcome for each.
+        /// Elects leaders for some partitions and returns the outcome for each. Needs Alter on the cluster.
         async fn elect_leaders(
             &self,
             request: tonic::Request<super::ElectLeadersRequest>,
@@ -3777,9 +3887,9 @@ pub mod admin_server {
             tonic::Response<super::ElectLeadersResponse>,
             tonic::Status,
         >;
-        /// Moves replicas to other brokers, or cancels such moves. Each partition is accepted or rejected by itself. Once this
-        /// call returns, the moves have begun. A move ends when all new replicas are in sync, and only then do old replicas
-        /// go.
+        /// Moves replicas to other brokers, or cancels such moves. Each partition is accepted or rejected individually. Once
+        /// this call returns, the moves have begun. A move ends when all new replicas are in sync, and only then do old
+        /// replicas go. Needs Alter on the cluster.
         async fn reassign_partitions(
             &self,
             request: tonic::Request<super::ReassignPartitionsRequest>,
@@ -3787,7 +3897,7 @@ pub mod admin_server {
             tonic::Response<super::ReassignPartitionsResponse>,
             tonic::Status,
         >;
-        /// Returns the partitions whose replicas are being moved.
+        /// Returns the partitions whose replicas are being moved. Needs Describe on the cluster.
         async fn list_reassignments(
             &self,
             request: tonic::Request<super::ListReassignmentsRequest>,
@@ -3796,7 +3906,7 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Proposes moves that take all replicas away from some brokers, or that even out the load of all brokers. Moves
-        /// nothing: send the proposed moves to ReassignPartitions.
+        /// nothing: send the proposed moves to ReassignPartitions. Needs Describe on the cluster.
         async fn plan_reassignments(
             &self,
             request: tonic::Request<super::PlanReassignmentsRequest>,
@@ -3805,7 +3915,7 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas. It gets no new ones,
-        /// and leads only partitions that no other broker can lead.
+        /// and leads only partitions that no other broker can lead. Needs Alter on the cluster.
         async fn set_broker_drained(
             &self,
             request: tonic::Request<super::SetBrokerDrainedRequest>,
@@ -3814,7 +3924,7 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Removes a broker that has stopped and has no replicas from the list of brokers. If it restarts with its old data
-        /// directories, it registers as drained. With empty ones, it registers as a new broker.
+        /// directories, it registers as drained. With empty ones, it registers as a new broker. Needs Alter on the cluster.
         async fn unregister_broker(
             &self,
             request: tonic::Request<super::UnregisterBrokerRequest>,
@@ -3822,7 +3932,7 @@ pub mod admin_server {
             tonic::Response<super::UnregisterBrokerResponse>,
             tonic::Status,
         >;
-        /// Returns the data dirs of brokers, and the replicas in them.
+        /// Returns the data directories of brokers, and the replicas in them. Needs Describe on the cluster.
         async fn describe_log_dirs(
             &self,
             request: tonic::Request<super::DescribeLogDirsRequest>,
@@ -3830,15 +3940,16 @@ pub mod admin_server {
             tonic::Response<super::DescribeLogDirsResponse>,
             tonic::Status,
         >;
-        /// Has a broker move its replica of a partition to another one of its data dirs. The broker responds before it has
-        /// moved the replica. DescribeLogDirs shows how far the copy is. If the replica is in that data dir already, it stays
-        /// there, and a move to another one is given up.
+        /// Moves a broker's replica of a partition to another of its data directories. The broker responds before it has
+        /// moved the replica. DescribeLogDirs shows the progress of the copy. If the replica is in that data directory
+        /// already, it stays there, and a move to another one is cancelled. Needs Alter on the cluster.
         async fn move_log(
             &self,
             request: tonic::Request<super::MoveLogRequest>,
         ) -> std::result::Result<tonic::Response<super::MoveLogResponse>, tonic::Status>;
         /// Cordons a data directory of a broker, or uncordons it (KIP-1066). A cordoned one keeps its logs, and gets no new
-        /// ones. To be cordoned, the broker must be running, and must have another data directory that takes logs.
+        /// ones. To be cordoned, the broker must be running, and must have another data directory that accepts logs. Needs
+        /// Alter on the cluster.
         async fn set_data_dir_cordoned(
             &self,
             request: tonic::Request<super::SetDataDirCordonedRequest>,
@@ -3846,7 +3957,7 @@ pub mod admin_server {
             tonic::Response<super::SetDataDirCordonedResponse>,
             tonic::Status,
         >;
-        /// Adds a controller to the quorum. It must be running and configured to join.
+        /// Adds a controller to the quorum. It must be running and configured to join. Needs Alter on the cluster.
         async fn add_controller(
             &self,
             request: tonic::Request<super::AddControllerRequest>,
@@ -3854,7 +3965,7 @@ pub mod admin_server {
             tonic::Response<super::AddControllerResponse>,
             tonic::Status,
         >;
-        /// Removes a controller from the quorum. It can be stopped afterwards.
+        /// Removes a controller from the quorum. It can be stopped afterwards. Needs Alter on the cluster.
         async fn remove_controller(
             &self,
             request: tonic::Request<super::RemoveControllerRequest>,
@@ -3862,8 +3973,8 @@ pub mod admin_server {
             tonic::Response<super::RemoveControllerResponse>,
             tonic::Status,
         >;
-        /// Returns the ACLs that match a filter. This and the next two calls fail with SECURITY_DISABLED if the broker has
-        /// no access control.
+        /// Returns the ACLs that match a filter. DescribeAcls, CreateAcls and DeleteAcls fail with SECURITY_DISABLED if the
+        /// broker has no access control. Needs Describe on the cluster.
         async fn describe_acls(
             &self,
             request: tonic::Request<super::DescribeAclsRequest>,
@@ -3871,8 +3982,8 @@ pub mod admin_server {
             tonic::Response<super::DescribeAclsResponse>,
             tonic::Status,
         >;
-        /// Adds ACLs. Either all of them are added, or none. Those that exist already stay as they are, so the request can
-        /// be repeated. Once this call returns, every running broker decides by the new ACLs.
+        /// Adds ACLs. Either all of them are added, or none. Those that exist already stay as they are, so the request can be
+        /// repeated. Once this call returns, every running broker enforces the new ACLs. Needs Alter on the cluster.
         async fn create_acls(
             &self,
             request: tonic::Request<super::CreateAclsRequest>,
@@ -3880,7 +3991,8 @@ pub mod admin_server {
             tonic::Response<super::CreateAclsResponse>,
             tonic::Status,
         >;
-        /// Deletes the ACLs that match any of the filters. Once this call returns, no running broker uses them any more.
+        /// Deletes the ACLs that match any of the filters. Once this call returns, no running broker uses them any more. Needs
+        /// Alter on the cluster.
         async fn delete_acls(
             &self,
             request: tonic::Request<super::DeleteAclsRequest>,
@@ -3888,7 +4000,7 @@ pub mod admin_server {
             tonic::Response<super::DeleteAclsResponse>,
             tonic::Status,
         >;
-        /// Returns the users that can authenticate with a password.
+        /// Returns the users that can authenticate with a password. Needs Describe on the cluster.
         async fn describe_users(
             &self,
             request: tonic::Request<super::DescribeUsersRequest>,
@@ -3897,7 +4009,7 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Sets and removes credentials of users. Either all changes are made, or none. The next authentication needs the new
-        /// credential. Connections of Kafka clients that have authenticated already stay open.
+        /// credential. Connections of Kafka clients that have authenticated already stay open. Needs Alter on the cluster.
         async fn alter_users(
             &self,
             request: tonic::Request<super::AlterUsersRequest>,
@@ -3905,7 +4017,7 @@ pub mod admin_server {
             tonic::Response<super::AlterUsersResponse>,
             tonic::Status,
         >;
-        /// Returns all quotas, which limit what clients may use of each broker.
+        /// Returns all quotas, which limit what clients may use of each broker. Needs DescribeConfigs on the cluster.
         async fn describe_quotas(
             &self,
             request: tonic::Request<super::DescribeQuotasRequest>,
@@ -3914,7 +4026,7 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Sets and removes quotas. Either all changes are made, or none. Once this call returns, every running broker uses
-        /// them.
+        /// them. Needs AlterConfigs on the cluster.
         async fn alter_quotas(
             &self,
             request: tonic::Request<super::AlterQuotasRequest>,
@@ -3923,6 +4035,11 @@ pub mod admin_server {
             tonic::Status,
         >;
     }
+    /// Administers the cluster. Any broker accepts these calls, and forwards them to the active controller or to a
+    /// partition's leader.
+    ///
+    /// A change of topics or leaders gets its response once every running broker has applied it, so that the next request
+    /// sees it at any broker. The call waits for a slow broker until its session times out, and for 5 s at most.
     #[derive(Debug)]
     pub struct AdminServer<T> {
         inner: Arc<T>,
@@ -5232,17 +5349,16 @@ pub struct GroupHeartbeatRequest {
     pub instance_id: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub rack_id: ::prost::alloc::string::String,
-    /// The fields from here to `owned` are required when joining. Later they are stated only when they change.
-    ///
-    /// The time in milliseconds that the member may take to give up a partition. 0: as before.
+    /// The time in milliseconds that the member may take to release a partition. Required when joining. 0: unchanged.
     #[prost(uint32, tag = "6")]
     pub rebalance_timeout_ms: u32,
+    /// The topics that the member reads. Required when joining. Absent: unchanged.
     #[prost(message, optional, tag = "7")]
     pub subscription: ::core::option::Option<GroupSubscription>,
     /// The assignor: "uniform" or "range". Empty: the one that the group uses.
     #[prost(string, tag = "8")]
     pub assignor: ::prost::alloc::string::String,
-    /// The partitions that the member has now.
+    /// The partitions that the member has now. Required when joining. Absent: unchanged.
     #[prost(message, optional, tag = "9")]
     pub owned: ::core::option::Option<GroupAssignment>,
     /// The client's name, which is shown in descriptions of the group.
@@ -5253,6 +5369,7 @@ pub struct GroupHeartbeatRequest {
     #[prost(uint64, tag = "12")]
     pub number: u64,
 }
+/// The topics that a member reads.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupSubscription {
     #[prost(string, repeated, tag = "1")]
@@ -5261,6 +5378,7 @@ pub struct GroupSubscription {
     #[prost(string, tag = "2")]
     pub topic_pattern: ::prost::alloc::string::String,
 }
+/// The partitions of a member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupAssignment {
     #[prost(message, repeated, tag = "1")]
@@ -5270,11 +5388,13 @@ pub struct GroupAssignment {
 pub struct GroupHeartbeatResponse {
     #[prost(string, tag = "1")]
     pub member_id: ::prost::alloc::string::String,
+    /// The epoch that the member states in its next requests.
     #[prost(int32, tag = "2")]
     pub member_epoch: i32,
+    /// The time after which the member should send its next heartbeat.
     #[prost(uint32, tag = "3")]
     pub heartbeat_interval_ms: u32,
-    /// The partitions that the member should have. It first gives up all others and says so in its next heartbeat.
+    /// The partitions that the member should have. It first releases all others and reports that in its next heartbeat.
     /// Then it begins to read the new ones. Absent: unchanged.
     #[prost(message, optional, tag = "4")]
     pub assignment: ::core::option::Option<GroupAssignment>,
@@ -5292,11 +5412,13 @@ pub struct CommitOffsetsRequest {
     /// The member epoch (KIP-848) or generation (classic protocol). -1 without a member id.
     #[prost(int32, tag = "3")]
     pub member_epoch: i32,
+    /// The id of a static member. Empty: not a static member.
     #[prost(string, tag = "4")]
     pub instance_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
     pub offsets: ::prost::alloc::vec::Vec<OffsetToCommit>,
 }
+/// The new offset of a group in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetToCommit {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5307,10 +5429,11 @@ pub struct OffsetToCommit {
     /// offset.
     #[prost(int64, tag = "3")]
     pub offset: i64,
-    /// The leader epoch of the last record that was read. The consumer finds out by it whether the log was
+    /// The leader epoch of the last record that was read. The consumer uses it to detect whether the log was
     /// truncated below its offset (KIP-320). -1: not known.
     #[prost(int32, tag = "4")]
     pub leader_epoch: i32,
+    /// A text that is stored with the offset.
     #[prost(string, tag = "5")]
     pub metadata: ::prost::alloc::string::String,
 }
@@ -5319,6 +5442,7 @@ pub struct CommitOffsetsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<CommittedPartition>,
 }
+/// The result of a commit or a deletion of one partition's offset.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommittedPartition {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5351,6 +5475,7 @@ pub struct FetchOffsetsResponse {
     #[prost(message, repeated, tag = "1")]
     pub offsets: ::prost::alloc::vec::Vec<CommittedOffset>,
 }
+/// The offset that a group has committed in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommittedOffset {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5364,6 +5489,7 @@ pub struct CommittedOffset {
     pub offset: i64,
     #[prost(int32, tag = "5")]
     pub leader_epoch: i32,
+    /// The text that was committed with the offset.
     #[prost(string, tag = "6")]
     pub metadata: ::prost::alloc::string::String,
     #[prost(int64, tag = "7")]
@@ -5392,6 +5518,7 @@ pub struct ListGroupsResponse {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<ListedGroup>,
 }
+/// A group with its state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListedGroup {
     #[prost(string, tag = "1")]
@@ -5401,6 +5528,7 @@ pub struct ListedGroup {
     /// One of Empty, Assigning, Reconciling, Stable, PreparingRebalance, CompletingRebalance and Dead.
     #[prost(string, tag = "3")]
     pub state: ::prost::alloc::string::String,
+    /// Kafka's protocol type of the group, such as "consumer".
     #[prost(string, tag = "4")]
     pub protocol_type: ::prost::alloc::string::String,
 }
@@ -5416,6 +5544,7 @@ pub struct DescribeGroupResponse {
     /// The group epoch (KIP-848) or generation (classic protocol).
     #[prost(int32, tag = "2")]
     pub epoch: i32,
+    /// The group epoch for which the target assignment was computed (KIP-848).
     #[prost(int32, tag = "3")]
     pub assignment_epoch: i32,
     /// The assignor (KIP-848) or the name of the assignment protocol (classic protocol).
@@ -5427,6 +5556,7 @@ pub struct DescribeGroupResponse {
     #[prost(uint32, tag = "6")]
     pub coordinator: u32,
 }
+/// A member of a group.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribedMember {
     #[prost(string, tag = "1")]
@@ -5443,15 +5573,16 @@ pub struct DescribedMember {
     pub member_epoch: i32,
     #[prost(message, optional, tag = "7")]
     pub subscription: ::core::option::Option<GroupSubscription>,
-    /// `assignment` has the partitions that the member has, and `target` those that it should have.
+    /// The partitions that the member has.
     #[prost(message, optional, tag = "8")]
     pub assignment: ::core::option::Option<GroupAssignment>,
+    /// The partitions that the member should have.
     #[prost(message, optional, tag = "9")]
     pub target: ::core::option::Option<GroupAssignment>,
-    /// The data that a classic member and its leader have sent. For consumers, `subscription` and `assignment` are
-    /// read from it.
+    /// The data that a classic member has sent. For consumers, `subscription` is read from it.
     #[prost(bytes = "bytes", tag = "10")]
     pub protocol_metadata: ::prost::bytes::Bytes,
+    /// The data that the group's leader has sent for a classic member. For consumers, `assignment` is read from it.
     #[prost(bytes = "bytes", tag = "11")]
     pub protocol_assignment: ::prost::bytes::Bytes,
     /// Whether the member uses the classic protocol.
@@ -5470,6 +5601,7 @@ pub struct DescribeGroupLagResponse {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupLag>,
 }
+/// How far a group is behind in each of its partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupLag {
     #[prost(string, tag = "1")]
@@ -5479,6 +5611,7 @@ pub struct GroupLag {
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionLag>,
 }
+/// How far a group is behind in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionLag {
     /// The partition and its committed offset, which is -1 if there is none.
@@ -5638,9 +5771,11 @@ pub struct DescribeTransactionRequest {
 pub struct DescribeTransactionResponse {
     #[prost(message, optional, tag = "1")]
     pub transaction: ::core::option::Option<TransactionInfo>,
+    /// The coordinator's broker id.
     #[prost(uint32, tag = "2")]
     pub coordinator: u32,
 }
+/// The state of a transactional id.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactionInfo {
     #[prost(string, tag = "1")]
@@ -5657,6 +5792,7 @@ pub struct TransactionInfo {
     /// The time at which the transaction began, in milliseconds since 1970. -1: no transaction is open.
     #[prost(int64, tag = "6")]
     pub started_at_ms: i64,
+    /// The partitions of the open transaction.
     #[prost(message, repeated, tag = "7")]
     pub partitions: ::prost::alloc::vec::Vec<TopicPartitions>,
 }
@@ -5672,12 +5808,14 @@ pub struct DescribeProducersResponse {
     #[prost(message, repeated, tag = "1")]
     pub producers: ::prost::alloc::vec::Vec<ProducerInfo>,
 }
+/// What a partition's leader remembers of an idempotent or transactional producer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProducerInfo {
     #[prost(int64, tag = "1")]
     pub producer_id: i64,
     #[prost(int32, tag = "2")]
     pub producer_epoch: i32,
+    /// The sequence number of the producer's last record in this partition.
     #[prost(int32, tag = "3")]
     pub last_sequence: i32,
     #[prost(int64, tag = "4")]
@@ -5694,6 +5832,7 @@ pub struct AbortHangingTransactionRequest {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
+    /// The producer of the transaction. DescribeProducers returns its id and the two epochs.
     #[prost(int64, tag = "3")]
     pub producer_id: i64,
     #[prost(int32, tag = "4")]
@@ -5703,6 +5842,7 @@ pub struct AbortHangingTransactionRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortHangingTransactionResponse {}
+/// What a coordinator is responsible for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum CoordinatorKind {
@@ -5732,6 +5872,7 @@ impl CoordinatorKind {
         }
     }
 }
+/// The protocol of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum GroupKind {
@@ -5778,6 +5919,8 @@ pub mod coordinator_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Manages consumer groups and transactions. The coordinator of a group or a transactional id is the leader of a
+    /// partition of an internal topic, and FindCoordinator names it. Any other broker responds with NOT_COORDINATOR.
     #[derive(Debug, Clone)]
     pub struct CoordinatorClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5858,8 +6001,8 @@ pub mod coordinator_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the coordinator of a group or a transactional id. Any broker responds, and creates the internal
-        /// topic if there is none yet.
+        /// Returns the coordinator of a group or a transactional id. Any broker responds, and creates the internal topic if
+        /// there is none yet. Needs Describe on the group or the transactional id.
         pub async fn find_coordinator(
             &mut self,
             request: impl tonic::IntoRequest<super::FindCoordinatorRequest>,
@@ -5895,6 +6038,8 @@ pub mod coordinator_client {
         /// 3. A gets epoch 6. The response to B's next heartbeat has the assignment 1.
         ///
         /// So no two members have a partition at the same time, and A never stops reading 0.
+        ///
+        /// Needs Read on the group, and Describe on its topics.
         pub async fn group_heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::GroupHeartbeatRequest>,
@@ -5919,7 +6064,8 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "GroupHeartbeat"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// The committed offsets of a group. Both group protocols use the same ones.
+        /// Stores the offsets from which a group continues to read. Both group protocols use the same offsets. Needs Read on
+        /// the group and on the topics.
         pub async fn commit_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
@@ -5944,6 +6090,7 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "CommitOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns the committed offsets of a group. Needs Describe on the group and on the topics.
         pub async fn fetch_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchOffsetsRequest>,
@@ -5968,6 +6115,8 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "FetchOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Deletes committed offsets of a group. A topic to which the group is subscribed gets GROUP_SUBSCRIBED_TO_TOPIC.
+        /// Needs Delete on the group, and Read on the topics.
         pub async fn delete_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteOffsetsRequest>,
@@ -5992,7 +6141,8 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "DeleteOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the groups that the asked broker coordinates.
+        /// Returns the groups that this broker coordinates and that the caller may Describe. To list all groups, ask every
+        /// broker.
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
@@ -6017,6 +6167,7 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "ListGroups"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns a group's state, its members and their assignments. Needs Describe on the group.
         pub async fn describe_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeGroupRequest>,
@@ -6041,8 +6192,8 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "DescribeGroup"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns how far groups are behind the ends of the logs that they read. The groups' coordinator responds, and
-        /// asks the partitions' leaders.
+        /// Returns how far groups are behind the ends of the logs that they read. The groups' coordinator responds, and asks
+        /// the partitions' leaders. Needs Describe on the group.
         pub async fn describe_group_lag(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeGroupLagRequest>,
@@ -6067,7 +6218,7 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "DescribeGroupLag"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Deletes a group and its offsets. Fails if the group has members.
+        /// Deletes a group and its offsets. Fails if the group has members. Needs Delete on the group.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
@@ -6120,9 +6271,10 @@ pub mod coordinator_client {
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns a producer id and epoch. Without a transactional id, any broker responds with a new id. With one,
-        /// its coordinator responds: it fences the previous producer of this transactional id and aborts the
-        /// transaction that this one left open.
+        /// Returns a producer id and epoch. Without a transactional id, any broker responds with a new id. With one, its
+        /// coordinator responds: it fences the previous producer of this transactional id and aborts the transaction that this
+        /// one left open. Needs Write on the transactional id. Without one, it needs IdempotentWrite on the cluster, or Write
+        /// on any topic.
         pub async fn init_producer_id(
             &mut self,
             request: impl tonic::IntoRequest<super::InitProducerIdRequest>,
@@ -6147,8 +6299,9 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "InitProducerId"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Adds partitions to the open transaction before records are written to them. Clients do not have to call
-        /// this: the partition's leader does so before the first append of a transaction (KIP-890).
+        /// Adds partitions to the open transaction before records are written to them. Clients do not have to call this: the
+        /// partition's leader does so before the first append of a transaction (KIP-890). Needs Write on the transactional id
+        /// and on the topics, and Read on the group if there is one.
         pub async fn add_partitions_to_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AddPartitionsToTransactionRequest>,
@@ -6178,8 +6331,8 @@ pub mod coordinator_client {
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Commits offsets of a group as a part of the transaction. The group's coordinator responds. The offsets count
-        /// once the transaction commits.
+        /// Commits offsets of a group as a part of the transaction. The group's coordinator responds. The offsets count once
+        /// the transaction commits. Needs Write on the transactional id, and Read on the group and on the topics.
         pub async fn commit_offsets_in_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitOffsetsInTransactionRequest>,
@@ -6215,6 +6368,8 @@ pub mod coordinator_client {
         /// Example: a producer with epoch 3 commits its transaction and gets epoch 4. A record of the first
         /// transaction that was delayed in the network still has epoch 3. The partition's leader rejects it, so it
         /// can't become a part of the next transaction.
+        ///
+        /// Needs Write on the transactional id.
         pub async fn end_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndTransactionRequest>,
@@ -6239,7 +6394,7 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "EndTransaction"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the transactions that the asked broker coordinates.
+        /// Returns the transactional ids that this broker coordinates and that the caller may Describe.
         pub async fn list_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
@@ -6264,6 +6419,8 @@ pub mod coordinator_client {
                 .insert(GrpcMethod::new("highwater.v1.Coordinator", "ListTransactions"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns the state of a transactional id, with the partitions of its open transaction. Needs Describe on the
+        /// transactional id.
         pub async fn describe_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTransactionRequest>,
@@ -6290,7 +6447,7 @@ pub mod coordinator_client {
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the producers that have written to a partition, as its leader knows them.
+        /// Returns the producers that have written to a partition, as its leader knows them. Needs Read on the topic.
         pub async fn describe_producers(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeProducersRequest>,
@@ -6317,8 +6474,8 @@ pub mod coordinator_client {
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Aborts a transaction in one partition without asking its coordinator (KIP-664). Meant for a transaction
-        /// that the coordinator does not know any more. The partition's leader responds.
+        /// Aborts a transaction in one partition without asking its coordinator (KIP-664). Meant for a transaction that the
+        /// coordinator does not know any more. The partition's leader responds. Needs Alter on the cluster.
         pub async fn abort_hanging_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortHangingTransactionRequest>,
@@ -6363,8 +6520,8 @@ pub mod coordinator_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CoordinatorServer.
     #[async_trait]
     pub trait Coordinator: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the coordinator of a group or a transactional id. Any broker responds, and creates the internal
-        /// topic if there is none yet.
+        /// Returns the coordinator of a group or a transactional id. Any broker responds, and creates the internal topic if
+        /// there is none yet. Needs Describe on the group or the transactional id.
         async fn find_coordinator(
             &self,
             request: tonic::Request<super::FindCoordinatorRequest>,
@@ -6383,6 +6540,8 @@ pub mod coordinator_server {
         /// 3. A gets epoch 6. The response to B's next heartbeat has the assignment 1.
         ///
         /// So no two members have a partition at the same time, and A never stops reading 0.
+        ///
+        /// Needs Read on the group, and Describe on its topics.
         async fn group_heartbeat(
             &self,
             request: tonic::Request<super::GroupHeartbeatRequest>,
@@ -6390,7 +6549,8 @@ pub mod coordinator_server {
             tonic::Response<super::GroupHeartbeatResponse>,
             tonic::Status,
         >;
-        /// The committed offsets of a group. Both group protocols use the same ones.
+        /// Stores the offsets from which a group continues to read. Both group protocols use the same offsets. Needs Read on
+        /// the group and on the topics.
         async fn commit_offsets(
             &self,
             request: tonic::Request<super::CommitOffsetsRequest>,
@@ -6398,6 +6558,7 @@ pub mod coordinator_server {
             tonic::Response<super::CommitOffsetsResponse>,
             tonic::Status,
         >;
+        /// Returns the committed offsets of a group. Needs Describe on the group and on the topics.
         async fn fetch_offsets(
             &self,
             request: tonic::Request<super::FetchOffsetsRequest>,
@@ -6405,6 +6566,8 @@ pub mod coordinator_server {
             tonic::Response<super::FetchOffsetsResponse>,
             tonic::Status,
         >;
+        /// Deletes committed offsets of a group. A topic to which the group is subscribed gets GROUP_SUBSCRIBED_TO_TOPIC.
+        /// Needs Delete on the group, and Read on the topics.
         async fn delete_offsets(
             &self,
             request: tonic::Request<super::DeleteOffsetsRequest>,
@@ -6412,7 +6575,8 @@ pub mod coordinator_server {
             tonic::Response<super::DeleteOffsetsResponse>,
             tonic::Status,
         >;
-        /// Returns the groups that the asked broker coordinates.
+        /// Returns the groups that this broker coordinates and that the caller may Describe. To list all groups, ask every
+        /// broker.
         async fn list_groups(
             &self,
             request: tonic::Request<super::ListGroupsRequest>,
@@ -6420,6 +6584,7 @@ pub mod coordinator_server {
             tonic::Response<super::ListGroupsResponse>,
             tonic::Status,
         >;
+        /// Returns a group's state, its members and their assignments. Needs Describe on the group.
         async fn describe_group(
             &self,
             request: tonic::Request<super::DescribeGroupRequest>,
@@ -6427,8 +6592,8 @@ pub mod coordinator_server {
             tonic::Response<super::DescribeGroupResponse>,
             tonic::Status,
         >;
-        /// Returns how far groups are behind the ends of the logs that they read. The groups' coordinator responds, and
-        /// asks the partitions' leaders.
+        /// Returns how far groups are behind the ends of the logs that they read. The groups' coordinator responds, and asks
+        /// the partitions' leaders. Needs Describe on the group.
         async fn describe_group_lag(
             &self,
             request: tonic::Request<super::DescribeGroupLagRequest>,
@@ -6436,7 +6601,7 @@ pub mod coordinator_server {
             tonic::Response<super::DescribeGroupLagResponse>,
             tonic::Status,
         >;
-        /// Deletes a group and its offsets. Fails if the group has members.
+        /// Deletes a group and its offsets. Fails if the group has members. Needs Delete on the group.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -6453,9 +6618,10 @@ pub mod coordinator_server {
             tonic::Response<super::RemoveGroupMemberResponse>,
             tonic::Status,
         >;
-        /// Returns a producer id and epoch. Without a transactional id, any broker responds with a new id. With one,
-        /// its coordinator responds: it fences the previous producer of this transactional id and aborts the
-        /// transaction that this one left open.
+        /// Returns a producer id and epoch. Without a transactional id, any broker responds with a new id. With one, its
+        /// coordinator responds: it fences the previous producer of this transactional id and aborts the transaction that this
+        /// one left open. Needs Write on the transactional id. Without one, it needs IdempotentWrite on the cluster, or Write
+        /// on any topic.
         async fn init_producer_id(
             &self,
             request: tonic::Request<super::InitProducerIdRequest>,
@@ -6463,8 +6629,9 @@ pub mod coordinator_server {
             tonic::Response<super::InitProducerIdResponse>,
             tonic::Status,
         >;
-        /// Adds partitions to the open transaction before records are written to them. Clients do not have to call
-        /// this: the partition's leader does so before the first append of a transaction (KIP-890).
+        /// Adds partitions to the open transaction before records are written to them. Clients do not have to call this: the
+        /// partition's leader does so before the first append of a transaction (KIP-890). Needs Write on the transactional id
+        /// and on the topics, and Read on the group if there is one.
         async fn add_partitions_to_transaction(
             &self,
             request: tonic::Request<super::AddPartitionsToTransactionRequest>,
@@ -6472,8 +6639,8 @@ pub mod coordinator_server {
             tonic::Response<super::AddPartitionsToTransactionResponse>,
             tonic::Status,
         >;
-        /// Commits offsets of a group as a part of the transaction. The group's coordinator responds. The offsets count
-        /// once the transaction commits.
+        /// Commits offsets of a group as a part of the transaction. The group's coordinator responds. The offsets count once
+        /// the transaction commits. Needs Write on the transactional id, and Read on the group and on the topics.
         async fn commit_offsets_in_transaction(
             &self,
             request: tonic::Request<super::CommitOffsetsInTransactionRequest>,
@@ -6487,6 +6654,8 @@ pub mod coordinator_server {
         /// Example: a producer with epoch 3 commits its transaction and gets epoch 4. A record of the first
         /// transaction that was delayed in the network still has epoch 3. The partition's leader rejects it, so it
         /// can't become a part of the next transaction.
+        ///
+        /// Needs Write on the transactional id.
         async fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
@@ -6494,7 +6663,7 @@ pub mod coordinator_server {
             tonic::Response<super::EndTransactionResponse>,
             tonic::Status,
         >;
-        /// Returns the transactions that the asked broker coordinates.
+        /// Returns the transactional ids that this broker coordinates and that the caller may Describe.
         async fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
@@ -6502,6 +6671,8 @@ pub mod coordinator_server {
             tonic::Response<super::ListTransactionsResponse>,
             tonic::Status,
         >;
+        /// Returns the state of a transactional id, with the partitions of its open transaction. Needs Describe on the
+        /// transactional id.
         async fn describe_transaction(
             &self,
             request: tonic::Request<super::DescribeTransactionRequest>,
@@ -6509,7 +6680,7 @@ pub mod coordinator_server {
             tonic::Response<super::DescribeTransactionResponse>,
             tonic::Status,
         >;
-        /// Returns the producers that have written to a partition, as its leader knows them.
+        /// Returns the producers that have written to a partition, as its leader knows them. Needs Read on the topic.
         async fn describe_producers(
             &self,
             request: tonic::Request<super::DescribeProducersRequest>,
@@ -6517,8 +6688,8 @@ pub mod coordinator_server {
             tonic::Response<super::DescribeProducersResponse>,
             tonic::Status,
         >;
-        /// Aborts a transaction in one partition without asking its coordinator (KIP-664). Meant for a transaction
-        /// that the coordinator does not know any more. The partition's leader responds.
+        /// Aborts a transaction in one partition without asking its coordinator (KIP-664). Meant for a transaction that the
+        /// coordinator does not know any more. The partition's leader responds. Needs Alter on the cluster.
         async fn abort_hanging_transaction(
             &self,
             request: tonic::Request<super::AbortHangingTransactionRequest>,
@@ -6527,6 +6698,8 @@ pub mod coordinator_server {
             tonic::Status,
         >;
     }
+    /// Manages consumer groups and transactions. The coordinator of a group or a transactional id is the leader of a
+    /// partition of an internal topic, and FindCoordinator names it. Any other broker responds with NOT_COORDINATOR.
     #[derive(Debug)]
     pub struct CoordinatorServer<T> {
         inner: Arc<T>,
@@ -7479,6 +7652,7 @@ pub mod coordinator_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareRequest {
+    /// A number that the client chooses, and that the response repeats.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     /// Required in the first message of a stream, and not allowed later.
@@ -7499,6 +7673,7 @@ pub struct ShareRequest {
     #[prost(uint64, optional, tag = "6")]
     pub discarded_fetch_id: ::core::option::Option<u64>,
 }
+/// Opens the share session of a queue's member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenShareSession {
     #[prost(string, tag = "1")]
@@ -7510,6 +7685,7 @@ pub struct OpenShareSession {
     #[prost(uint64, tag = "3")]
     pub number: u64,
 }
+/// Asks for records, which the leader locks for the member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcquireRecords {
     #[prost(message, repeated, tag = "1")]
@@ -7520,9 +7696,11 @@ pub struct AcquireRecords {
     /// The first record is sent even if it is larger. 0: 16 MiB.
     #[prost(uint32, tag = "3")]
     pub max_bytes: u32,
+    /// The longest time for which the leader waits for records.
     #[prost(uint32, tag = "4")]
     pub max_wait_ms: u32,
 }
+/// A partition from which a member wants records.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SharePartitionToFetch {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7534,6 +7712,7 @@ pub struct SharePartitionToFetch {
     #[prost(int64, repeated, tag = "3")]
     pub held_offsets: ::prost::alloc::vec::Vec<i64>,
 }
+/// A worker's decisions about records of one partition.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionAcknowledgements {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7565,6 +7744,7 @@ pub struct AcknowledgedRange {
 /// Any other request gets one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareResponse {
+    /// The `request_id` of the request.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     /// The time for which a lock lasts from its delivery or renewal.
@@ -7586,11 +7766,13 @@ pub mod share_response {
         Error(super::Error),
     }
 }
+/// The results of the acknowledgements of one request.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Acknowledged {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionOutcome>,
 }
+/// The result of a change in one partition of a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionOutcome {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7601,12 +7783,14 @@ pub struct PartitionOutcome {
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
 }
+/// The records that a fetch has locked.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareFetched {
     /// Only partitions that have records or an error.
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<AcquiredPartition>,
 }
+/// The records of one partition that are now locked for the member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcquiredPartition {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7663,8 +7847,10 @@ pub struct QueuePartition {
     /// Absent: the partition's leader did not respond. The other numbers are then those that the coordinator has stored.
     #[prost(int64, optional, tag = "5")]
     pub high_watermark: ::core::option::Option<i64>,
+    /// Records that a worker can get immediately.
     #[prost(uint64, tag = "6")]
     pub ready: u64,
+    /// Records that workers hold.
     #[prost(uint64, tag = "7")]
     pub locked: u64,
     /// Records that wait for their delivery time, or for the end of their back-off.
@@ -7673,6 +7859,7 @@ pub struct QueuePartition {
     /// Records that wait for an earlier record of their key.
     #[prost(uint64, tag = "9")]
     pub blocked: u64,
+    /// Records that wait to be written to the dead-letter topic.
     #[prost(uint64, tag = "10")]
     pub dead_letters_pending: u64,
     /// The leader reads no further, because the window has reached its limit of records or of memory.
@@ -7681,9 +7868,10 @@ pub struct QueuePartition {
     /// The ten oldest unfinished records. The oldest locked record and the one that is due last are always listed too.
     #[prost(message, repeated, tag = "12")]
     pub oldest: ::prost::alloc::vec::Vec<UnfinishedRecord>,
-    /// The first record of the key that most records wait for, and their number. 0 records: none waits.
+    /// The first record of the key that most records wait for.
     #[prost(int64, tag = "13")]
     pub longest_key_queue_offset: i64,
+    /// The number of records that wait for that key. 0: none waits.
     #[prost(uint64, tag = "14")]
     pub longest_key_queue_records: u64,
     /// The reason why the last attempt to write dead letters has failed. Empty: it has not.
@@ -7706,6 +7894,7 @@ pub struct RestoreSource {
     #[prost(int64, tag = "2")]
     pub end_offset: i64,
 }
+/// A record that a queue has read, and has not finished yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnfinishedRecord {
     #[prost(int64, tag = "1")]
@@ -7734,7 +7923,7 @@ pub struct QueueCounters {
     pub rejected: u64,
     #[prost(uint64, tag = "5")]
     pub expired_locks: u64,
-    /// Records that have used up their deliveries.
+    /// Records that have reached the delivery limit.
     #[prost(uint64, tag = "6")]
     pub exhausted: u64,
     #[prost(uint64, tag = "7")]
@@ -7753,6 +7942,7 @@ pub struct ResetQueueOffsetsRequest {
     #[prost(message, repeated, tag = "2")]
     pub offsets: ::prost::alloc::vec::Vec<QueueOffset>,
 }
+/// The new start of a queue in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueOffset {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7809,7 +7999,7 @@ pub struct InterveneRequest {
     pub partition: u32,
     #[prost(int64, tag = "4")]
     pub offset: i64,
-    /// ACKNOWLEDGE_TYPE_RELEASE ends the record's lock, back-off or delay. ACKNOWLEDGE_TYPE_REJECT gives up on the record.
+    /// ACKNOWLEDGE_TYPE_RELEASE ends the record's lock, back-off or delay. ACKNOWLEDGE_TYPE_REJECT stops its delivery.
     #[prost(enumeration = "AcknowledgeType", tag = "5")]
     pub r#type: i32,
 }
@@ -7825,6 +8015,7 @@ pub struct DescribeGroupConfigsResponse {
     #[prost(message, repeated, tag = "1")]
     pub configs: ::prost::alloc::vec::Vec<GroupConfigEntry>,
 }
+/// A group config with its current value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupConfigEntry {
     #[prost(string, tag = "1")]
@@ -7842,11 +8033,13 @@ pub struct GroupConfigEntry {
 pub struct AlterGroupConfigsRequest {
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
+    /// The new values, by the names of the configs.
     #[prost(map = "string, string", tag = "2")]
     pub set: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The names of the configs that go back to their defaults.
     #[prost(string, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only checks the request.
@@ -7855,13 +8048,14 @@ pub struct AlterGroupConfigsRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlterGroupConfigsResponse {}
+/// A worker's decision about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AcknowledgeType {
     Unspecified = 0,
     /// The record is processed, and is not delivered again.
     Accept = 1,
-    /// The record is delivered again after a back-off, unless it has used up its deliveries.
+    /// The record is delivered again after a back-off, unless it has reached the delivery limit.
     Release = 2,
     /// The record can't be processed. It becomes a dead letter if the group has a topic for them.
     Reject = 3,
@@ -7894,6 +8088,7 @@ impl AcknowledgeType {
         }
     }
 }
+/// The state of an unfinished record. The fields of the same names in QueuePartition explain the values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RecordState {
@@ -7943,6 +8138,10 @@ pub mod queues_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Runs and administers queues, which Kafka calls share groups (KIP-932). Any number of workers read the same partition.
+    /// A worker acquires a lock on each record, and then accepts, releases or rejects the record.
+    ///
+    /// ListGroups, DescribeGroup and DeleteGroup of the service Coordinator work for queues too.
     #[derive(Debug, Clone)]
     pub struct QueuesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8025,7 +8224,8 @@ pub mod queues_client {
         }
         /// Joins a share group, stays in it or leaves it, and returns the partitions to fetch. The group's coordinator
         /// responds. The first member creates the group. Several members can have the same partition, and none is revoked.
-        /// Static members, patterns and assignors are rejected, and `owned` is ignored.
+        /// Static members, patterns and assignors are rejected, and `owned` is ignored. Needs Read on the group, and Describe
+        /// on its topics.
         pub async fn share_heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::GroupHeartbeatRequest>,
@@ -8053,9 +8253,11 @@ pub mod queues_client {
         /// A share session of one member with the leader of some partitions. The first message opens it. One fetch can wait at
         /// a time, and acknowledgements are applied meanwhile. Responses have the request's id.
         ///
-        /// A stream that ends without `close` counts as a lost connection. In a group without order, that releases the
+        /// A stream that ends without `close` is treated as a lost connection. In an unordered group, that releases the
         /// session's records. In an ordered group, their locks last until they expire, or until the member fetches the
         /// partition in a new session. A fetch that still waits at the end of a session gets a response without records.
+        ///
+        /// Needs Read on the group and on the topics.
         pub async fn share_fetch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ShareRequest>,
@@ -8080,7 +8282,8 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("highwater.v1.Queues", "ShareFetch"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns how far a queue is in each partition. The group's coordinator responds, and asks the partitions' leaders.
+        /// Returns the progress of a queue in each partition. The group's coordinator responds, and asks the partitions'
+        /// leaders. Needs Describe on the group.
         pub async fn describe_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQueueRequest>,
@@ -8106,7 +8309,7 @@ pub mod queues_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Lets a queue begin again at these offsets, and discards its delivery counts. Creates the group if it does not
-        /// exist. Fails if it has members. The group's coordinator responds.
+        /// exist. Fails if it has members. The group's coordinator responds. Needs Read on the group and on the topic.
         pub async fn reset_queue_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ResetQueueOffsetsRequest>,
@@ -8132,6 +8335,7 @@ pub mod queues_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes the state of a queue in some topics. Fails if the group has members. The group's coordinator responds.
+        /// Needs Delete on the group, and Read on the topics.
         pub async fn delete_queue_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteQueueOffsetsRequest>,
@@ -8156,7 +8360,8 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("highwater.v1.Queues", "DeleteQueueOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Delivers finished records again, to this group only. The partition's leader responds, once that is durable.
+        /// Delivers finished records again, to this group only. The partition's leader responds, once that is durable. Needs
+        /// Read on the group and on the topic.
         pub async fn redrive(
             &mut self,
             request: impl tonic::IntoRequest<super::RedriveRequest>,
@@ -8182,7 +8387,8 @@ pub mod queues_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Releases or rejects one unfinished record, whichever worker holds it. The partition's leader responds, once that is
-        /// durable. Fails with INVALID_RECORD_STATE if the record is not in the queue's window.
+        /// durable. Fails with INVALID_RECORD_STATE if the record is not in the queue's window. Needs Read on the group and on
+        /// the topic.
         pub async fn intervene(
             &mut self,
             request: impl tonic::IntoRequest<super::InterveneRequest>,
@@ -8208,6 +8414,7 @@ pub mod queues_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns all configs of a group, and which of them are set on it. Any broker responds. The group need not exist.
+        /// Needs DescribeConfigs on the group.
         pub async fn describe_group_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeGroupConfigsRequest>,
@@ -8232,7 +8439,8 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("highwater.v1.Queues", "DescribeGroupConfigs"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Sets and unsets configs of a group, all or none. Any broker responds. The group need not exist.
+        /// Sets and unsets configs of a group, all or none. Any broker responds. The group need not exist. Needs AlterConfigs
+        /// on the group, and Write on a dead-letter topic that it sets.
         pub async fn alter_group_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterGroupConfigsRequest>,
@@ -8274,7 +8482,8 @@ pub mod queues_server {
     pub trait Queues: std::marker::Send + std::marker::Sync + 'static {
         /// Joins a share group, stays in it or leaves it, and returns the partitions to fetch. The group's coordinator
         /// responds. The first member creates the group. Several members can have the same partition, and none is revoked.
-        /// Static members, patterns and assignors are rejected, and `owned` is ignored.
+        /// Static members, patterns and assignors are rejected, and `owned` is ignored. Needs Read on the group, and Describe
+        /// on its topics.
         async fn share_heartbeat(
             &self,
             request: tonic::Request<super::GroupHeartbeatRequest>,
@@ -8291,14 +8500,17 @@ pub mod queues_server {
         /// A share session of one member with the leader of some partitions. The first message opens it. One fetch can wait at
         /// a time, and acknowledgements are applied meanwhile. Responses have the request's id.
         ///
-        /// A stream that ends without `close` counts as a lost connection. In a group without order, that releases the
+        /// A stream that ends without `close` is treated as a lost connection. In an unordered group, that releases the
         /// session's records. In an ordered group, their locks last until they expire, or until the member fetches the
         /// partition in a new session. A fetch that still waits at the end of a session gets a response without records.
+        ///
+        /// Needs Read on the group and on the topics.
         async fn share_fetch(
             &self,
             request: tonic::Request<tonic::Streaming<super::ShareRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ShareFetchStream>, tonic::Status>;
-        /// Returns how far a queue is in each partition. The group's coordinator responds, and asks the partitions' leaders.
+        /// Returns the progress of a queue in each partition. The group's coordinator responds, and asks the partitions'
+        /// leaders. Needs Describe on the group.
         async fn describe_queue(
             &self,
             request: tonic::Request<super::DescribeQueueRequest>,
@@ -8307,7 +8519,7 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Lets a queue begin again at these offsets, and discards its delivery counts. Creates the group if it does not
-        /// exist. Fails if it has members. The group's coordinator responds.
+        /// exist. Fails if it has members. The group's coordinator responds. Needs Read on the group and on the topic.
         async fn reset_queue_offsets(
             &self,
             request: tonic::Request<super::ResetQueueOffsetsRequest>,
@@ -8316,6 +8528,7 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Deletes the state of a queue in some topics. Fails if the group has members. The group's coordinator responds.
+        /// Needs Delete on the group, and Read on the topics.
         async fn delete_queue_offsets(
             &self,
             request: tonic::Request<super::DeleteQueueOffsetsRequest>,
@@ -8323,13 +8536,15 @@ pub mod queues_server {
             tonic::Response<super::DeleteQueueOffsetsResponse>,
             tonic::Status,
         >;
-        /// Delivers finished records again, to this group only. The partition's leader responds, once that is durable.
+        /// Delivers finished records again, to this group only. The partition's leader responds, once that is durable. Needs
+        /// Read on the group and on the topic.
         async fn redrive(
             &self,
             request: tonic::Request<super::RedriveRequest>,
         ) -> std::result::Result<tonic::Response<super::RedriveResponse>, tonic::Status>;
         /// Releases or rejects one unfinished record, whichever worker holds it. The partition's leader responds, once that is
-        /// durable. Fails with INVALID_RECORD_STATE if the record is not in the queue's window.
+        /// durable. Fails with INVALID_RECORD_STATE if the record is not in the queue's window. Needs Read on the group and on
+        /// the topic.
         async fn intervene(
             &self,
             request: tonic::Request<super::InterveneRequest>,
@@ -8338,6 +8553,7 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Returns all configs of a group, and which of them are set on it. Any broker responds. The group need not exist.
+        /// Needs DescribeConfigs on the group.
         async fn describe_group_configs(
             &self,
             request: tonic::Request<super::DescribeGroupConfigsRequest>,
@@ -8345,7 +8561,8 @@ pub mod queues_server {
             tonic::Response<super::DescribeGroupConfigsResponse>,
             tonic::Status,
         >;
-        /// Sets and unsets configs of a group, all or none. Any broker responds. The group need not exist.
+        /// Sets and unsets configs of a group, all or none. Any broker responds. The group need not exist. Needs AlterConfigs
+        /// on the group, and Write on a dead-letter topic that it sets.
         async fn alter_group_configs(
             &self,
             request: tonic::Request<super::AlterGroupConfigsRequest>,
@@ -8354,6 +8571,10 @@ pub mod queues_server {
             tonic::Status,
         >;
     }
+    /// Runs and administers queues, which Kafka calls share groups (KIP-932). Any number of workers read the same partition.
+    /// A worker acquires a lock on each record, and then accepts, releases or rejects the record.
+    ///
+    /// ListGroups, DescribeGroup and DeleteGroup of the service Coordinator work for queues too.
     #[derive(Debug)]
     pub struct QueuesServer<T> {
         inner: Arc<T>,
@@ -8903,6 +9124,7 @@ pub struct ExplainResponse {
     #[prost(string, repeated, tag = "3")]
     pub facts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// A problem of the cluster with its cause and its remedy. docs/reference/findings.md lists all kinds.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Finding {
     /// The kind of the finding, as in `writes_rejected`. It never changes, so scripts can use it.
@@ -8969,6 +9191,7 @@ pub struct ListEventsResponse {
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
 }
+/// Something that has happened in the cluster, such as an election.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterEvent {
     /// The time in milliseconds since 1970.
@@ -8995,15 +9218,17 @@ pub struct DescribeActivityResponse {
     #[prost(message, repeated, tag = "4")]
     pub clients: ::prost::alloc::vec::Vec<ClientActivity>,
 }
+/// The load of one broker.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct BrokerActivity {
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
     #[prost(enumeration = "BrokerStatus", tag = "2")]
     pub status: i32,
-    /// The partitions that the broker leads, and those of which it has a replica.
+    /// The number of partitions that the broker leads.
     #[prost(uint32, tag = "3")]
     pub leads: u32,
+    /// The number of partitions of which the broker has a replica.
     #[prost(uint32, tag = "4")]
     pub replicas: u32,
     #[prost(double, tag = "5")]
@@ -9018,12 +9243,13 @@ pub struct BrokerActivity {
     pub fsync_p99_us: ::core::option::Option<u64>,
     #[prost(uint64, tag = "9")]
     pub connections: u64,
-    /// The sum over all data dirs.
+    /// The sum over all data directories.
     #[prost(uint64, tag = "10")]
     pub free_bytes: u64,
     #[prost(uint64, tag = "11")]
     pub total_bytes: u64,
 }
+/// The size and the traffic of one topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicActivity {
     #[prost(string, tag = "1")]
@@ -9042,6 +9268,7 @@ pub struct TopicActivity {
     #[prost(double, tag = "7")]
     pub records_out_per_second: f64,
 }
+/// The state and the lag of one group.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupActivity {
     #[prost(string, tag = "1")]
@@ -9134,6 +9361,7 @@ pub struct StopBlocker {
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
 }
+/// How much a finding affects clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Severity {
@@ -9180,7 +9408,7 @@ pub mod insight_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Any broker responds for the whole cluster. The caller needs permission to describe the cluster.
+    /// Diagnoses the cluster. Any broker responds for the whole cluster. All calls need Describe on the cluster.
     #[derive(Debug, Clone)]
     pub struct InsightClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9406,7 +9634,7 @@ pub mod insight_server {
             tonic::Status,
         >;
     }
-    /// Any broker responds for the whole cluster. The caller needs permission to describe the cluster.
+    /// Diagnoses the cluster. Any broker responds for the whole cluster. All calls need Describe on the cluster.
     #[derive(Debug)]
     pub struct InsightServer<T> {
         inner: Arc<T>,
@@ -9699,6 +9927,7 @@ pub mod insight_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A header of a record. Several headers can have the same name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordHeader {
     #[prost(string, tag = "1")]
@@ -9737,6 +9966,7 @@ pub struct PublishRequest {
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
 }
+/// A record to store.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PublishRecord {
     /// Absent: null, which is different from an empty key.
@@ -9759,6 +9989,7 @@ pub struct PublishRecord {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PublishResponse {
+    /// The `correlation_id` of the request.
     #[prost(uint64, tag = "1")]
     pub correlation_id: u64,
     /// One result for each record, in the order of the request. Empty if the request as a whole was rejected.
@@ -9772,6 +10003,7 @@ pub struct PublishResponse {
     #[prost(bool, tag = "4")]
     pub is_duplicate: bool,
 }
+/// Where one record was stored, or why it was not.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PublishResult {
     /// Absent: the record was stored as `acks` asks.
@@ -9817,7 +10049,7 @@ pub struct ReadRequest {
     /// The stream ends after this many records. 0: no limit.
     #[prost(uint64, tag = "4")]
     pub records_max: u64,
-    /// Whether to go on with new records instead of ending the stream.
+    /// Whether to continue with new records instead of ending the stream.
     #[prost(bool, tag = "5")]
     pub follow: bool,
     /// Unspecified: only committed records.
@@ -9832,6 +10064,7 @@ pub struct ReadRequest {
     #[prost(bytes = "bytes", tag = "9")]
     pub resume_token: ::prost::bytes::Bytes,
 }
+/// A partition to read, and the position at which to begin.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionStart {
     #[prost(uint32, tag = "1")]
@@ -9839,13 +10072,15 @@ pub struct PartitionStart {
     /// Absent: the start that the request names for all partitions.
     #[prost(message, optional, tag = "2")]
     pub start: ::core::option::Option<ReadStart>,
-    /// For a client that stores its own offsets: these two fields of the record before the start. The call then makes the
-    /// same checks as with a `resume_token`. With an empty `topic_id`, it makes none.
+    /// For a client that stores its own offsets: the `topic_id` of the record before the start. The call then makes the
+    /// same checks as with a `resume_token`. Empty: it makes none.
     #[prost(bytes = "bytes", tag = "3")]
     pub topic_id: ::prost::bytes::Bytes,
+    /// The `leader_epoch` of the record before the start. Used with `topic_id`.
     #[prost(int32, optional, tag = "4")]
     pub leader_epoch: ::core::option::Option<i32>,
 }
+/// The position at which a read begins.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadStart {
     #[prost(oneof = "read_start::At", tags = "1, 2, 3, 4")]
@@ -9855,6 +10090,7 @@ pub struct ReadStart {
 pub mod read_start {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum At {
+        /// The oldest record in the log.
         #[prost(bool, tag = "1")]
         Earliest(bool),
         /// After the last record that is committed when the call begins.
@@ -9890,6 +10126,7 @@ pub struct StallReport {
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
 }
+/// A partition that can't be read at the moment.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionStall {
     #[prost(string, tag = "1")]
@@ -9900,6 +10137,7 @@ pub struct PartitionStall {
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
 }
+/// A stored record with its position.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadRecord {
     #[prost(uint32, tag = "1")]
@@ -9908,8 +10146,10 @@ pub struct ReadRecord {
     pub offset: i64,
     #[prost(int64, tag = "3")]
     pub timestamp_ms: i64,
+    /// Absent: null, which is different from an empty key.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Absent: null, which is different from an empty value.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "6")]
@@ -9942,6 +10182,7 @@ pub mod subscribe_request {
         Release(super::SubscribeRelease),
     }
 }
+/// The first request of a Subscribe stream, which names the group and its topics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeJoin {
     #[prost(string, tag = "1")]
@@ -9987,6 +10228,7 @@ pub struct SubscribeCredit {
     #[prost(uint64, tag = "1")]
     pub records: u64,
 }
+/// Commits processed records. Each commit gets a SubscribeCommitResult.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubscribeCommit {
     /// Optional: a number that the result repeats. It does not say what to commit.
@@ -9999,6 +10241,7 @@ pub struct SubscribeCommit {
     #[prost(message, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<SubscribeOffset>,
 }
+/// The new offset of the group in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeOffset {
     #[prost(string, tag = "1")]
@@ -10020,10 +10263,11 @@ pub struct SubscribeOffset {
     #[prost(int32, optional, tag = "6")]
     pub leader_epoch: ::core::option::Option<i32>,
 }
-/// Gives up revoked partitions without committing all their delivered records. It takes effect after the commits that
+/// Releases revoked partitions without committing all their delivered records. It takes effect after the commits that
 /// were sent before it. A client that commits each delivery never needs it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeRelease {
+    /// The `change_id` of the AssignmentChange that has revoked the partitions.
     #[prost(uint64, tag = "1")]
     pub change_id: u64,
 }
@@ -10051,6 +10295,7 @@ pub mod subscribe_response {
         Stalls(super::StallReport),
     }
 }
+/// Records for the client to process, and then to commit.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubscribeDelivery {
     /// Counts up within a stream, and is valid only on that stream.
@@ -10060,8 +10305,10 @@ pub struct SubscribeDelivery {
     #[prost(message, repeated, tag = "2")]
     pub records: ::prost::alloc::vec::Vec<ReadRecord>,
 }
+/// Tells the member that it gets or loses partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentChange {
+    /// Identifies the change, for a SubscribeRelease.
     #[prost(uint64, tag = "1")]
     pub change_id: u64,
     #[prost(enumeration = "AssignmentChangeKind", tag = "2")]
@@ -10072,6 +10319,7 @@ pub struct AssignmentChange {
     #[prost(bool, tag = "4")]
     pub awaits_release: bool,
 }
+/// A partition, by the name of its topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedPartition {
     #[prost(string, tag = "1")]
@@ -10079,12 +10327,14 @@ pub struct NamedPartition {
     #[prost(uint32, tag = "2")]
     pub partition: u32,
 }
+/// The result of a SubscribeCommit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeCommitResult {
+    /// The `commit_id` of the request.
     #[prost(uint64, tag = "1")]
     pub commit_id: u64,
     /// Absent: everything that the request covers is committed. UNKNOWN_MEMBER_ID: some of its records are delivered again,
-    /// because their partition has moved. After a retriable error, the broker goes on trying.
+    /// because their partition has moved. After a retriable error, the broker keeps retrying.
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
 }
@@ -10107,6 +10357,7 @@ pub mod work_request {
         Leave(super::WorkLeave),
     }
 }
+/// The first request of a Work stream, which names the queue and its topics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkJoin {
     #[prost(string, tag = "1")]
@@ -10159,6 +10410,7 @@ pub struct WorkResponse {
     #[prost(message, optional, tag = "3")]
     pub stalls: ::core::option::Option<StallReport>,
 }
+/// A record that is locked for the worker.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkDelivery {
     /// Counts up within a stream, and is valid only on that stream. A record that is delivered again gets a new id.
@@ -10176,6 +10428,7 @@ pub struct WorkDelivery {
     #[prost(uint32, tag = "5")]
     pub lock_duration_ms: u32,
 }
+/// The result of a decision about one delivery.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkResult {
     #[prost(uint64, tag = "1")]
@@ -10183,7 +10436,7 @@ pub struct WorkResult {
     #[prost(enumeration = "WorkDecision", tag = "2")]
     pub decision: i32,
     /// Absent: the decision has taken effect, and is durable. INVALID_RECORD_STATE: the client has no lock on the record
-    /// any more. With `outcome_unknown`, the decision may have taken effect all the same.
+    /// any more. With `outcome_unknown`, the decision may have taken effect anyway.
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
 }
@@ -10195,7 +10448,7 @@ pub enum OffsetReset {
     /// Begins at the earliest record.
     Earliest = 0,
     /// Begins at the end of the log. Partitions that are added after the group has subscribed are read from their
-    /// beginning all the same. The start is committed before the partition is announced, so the next owner skips nothing.
+    /// beginning anyway. The start is committed before the partition is announced, so the next owner skips nothing.
     /// A group without members has no subscription, so a topic that is created meanwhile begins at its end.
     Latest = 1,
     /// Ends the stream with an error.
@@ -10223,6 +10476,7 @@ impl OffsetReset {
         }
     }
 }
+/// Whether a member gets or loses partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AssignmentChangeKind {
@@ -10255,13 +10509,14 @@ impl AssignmentChangeKind {
         }
     }
 }
+/// A worker's decision about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum WorkDecision {
     Unspecified = 0,
     /// The record is processed, and is not delivered again.
     Accept = 1,
-    /// The record is delivered again after a back-off, unless it has used up its deliveries.
+    /// The record is delivered again after a back-off, unless it has reached the delivery limit.
     Release = 2,
     /// The record can't be processed. It becomes a dead letter if the group has a topic for them.
     Reject = 3,
@@ -10305,6 +10560,10 @@ pub mod records_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Writes and reads plain records. A client can use any broker, which talks to the partition leaders and the
+    /// coordinators for it.
+    ///
+    /// Read, Subscribe and Work send a response about every 2 s, also without records. Requests may be compressed with gzip.
     #[derive(Debug, Clone)]
     pub struct RecordsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10386,8 +10645,9 @@ pub mod records_client {
             self
         }
         /// Stores records in one topic, and responds once all of them are stored as `acks` asks. If one of them was not
-        /// stored, the call fails with a gRPC status whose details have an `Error`. Other records of the request may
-        /// be stored all the same; `outcome_unknown` is then set. PublishStream returns a result for each record.
+        /// stored, the call fails with a gRPC status whose details have an `Error`. Other records of the request may be
+        /// stored anyway; `outcome_unknown` is then set. PublishStream returns a result for each record. Needs Write on the
+        /// topic.
         pub async fn publish(
             &mut self,
             request: impl tonic::IntoRequest<super::PublishRequest>,
@@ -10412,9 +10672,9 @@ pub mod records_client {
                 .insert(GrpcMethod::new("highwater.v1.Records", "Publish"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Does the same as Publish for many requests on one stream. The responses come in the order of the requests,
-        /// each once the request's records are stored or have failed. Failures are in the responses and do not end the
-        /// stream.
+        /// Does the same as Publish for many requests on one stream. The responses come in the order of the requests, each
+        /// once the request's records are stored or have failed. Failures are in the responses and do not end the stream.
+        /// Needs Write on the topic.
         pub async fn publish_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PublishRequest>,
@@ -10440,6 +10700,7 @@ pub mod records_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the last `sequence` that is stored for a publisher. Aborts a request of that publisher that is in progress.
+        /// Needs Write on the topic.
         pub async fn get_publisher(
             &mut self,
             request: impl tonic::IntoRequest<super::GetPublisherRequest>,
@@ -10464,10 +10725,10 @@ pub mod records_client {
                 .insert(GrpcMethod::new("highwater.v1.Records", "GetPublisher"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Reads partitions of one topic from given positions, without a consumer group. The records of a partition
-        /// come in the order of their offsets. The stream ends with status OK at the end that the partitions had when
-        /// the call began, or after `records_max` records. With `follow` it goes on with new records. A slow reader is
-        /// not disconnected and loses nothing: the broker waits for it.
+        /// Reads partitions of one topic from given positions, without a consumer group. The records of a partition come in
+        /// the order of their offsets. The stream ends with status OK at the end that the partitions had when the call began,
+        /// or after `records_max` records. With `follow` it continues with new records. A slow reader is not disconnected and
+        /// loses nothing: the broker waits for it. Needs Read on the topic.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -10491,10 +10752,11 @@ pub mod records_client {
             req.extensions_mut().insert(GrpcMethod::new("highwater.v1.Records", "Read"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Joins a consumer group as a member, for as long as the stream lives. The first request is a SubscribeJoin.
-        /// The client processes each delivery, and then commits it. Each record is delivered at least once. The member
-        /// leaves when the client half-closes the stream, cancels it, or loses its connection. Commits that were sent
-        /// before a half-close are still done. If the group removes the member, the stream ends with UNAVAILABLE.
+        /// Joins a consumer group as a member, for as long as the stream lives. The first request is a SubscribeJoin. The
+        /// client processes each delivery, and then commits it. Each record is delivered at least once. The member leaves when
+        /// the client half-closes the stream, cancels it, or loses its connection. Commits that were sent before a half-close
+        /// are still done. If the group removes the member, the stream ends with UNAVAILABLE. Needs Read on the group and on
+        /// each topic.
         pub async fn subscribe(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SubscribeRequest>,
@@ -10522,9 +10784,11 @@ pub mod records_client {
         /// Joins a queue (a share group) as a worker, for as long as the stream lives. The first request is a WorkJoin.
         /// The client acknowledges each delivery. The broker renews a lock only when asked.
         ///
-        /// A WorkLeave ends the work. Any other end, also a half-close, counts as a lost connection. A queue without order then
-        /// releases the worker's records. An ordered queue keeps them locked until their locks expire, because the client may
-        /// still work on them.
+        /// A WorkLeave ends the work. Any other end, including a half-close, is treated as a lost connection. An unordered
+        /// queue then releases the worker's records. An ordered queue keeps them locked until their locks expire, because the
+        /// client may still work on them.
+        ///
+        /// Needs Read on the group and on each topic.
         pub async fn work(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WorkRequest>,
@@ -10564,8 +10828,9 @@ pub mod records_server {
     #[async_trait]
     pub trait Records: std::marker::Send + std::marker::Sync + 'static {
         /// Stores records in one topic, and responds once all of them are stored as `acks` asks. If one of them was not
-        /// stored, the call fails with a gRPC status whose details have an `Error`. Other records of the request may
-        /// be stored all the same; `outcome_unknown` is then set. PublishStream returns a result for each record.
+        /// stored, the call fails with a gRPC status whose details have an `Error`. Other records of the request may be
+        /// stored anyway; `outcome_unknown` is then set. PublishStream returns a result for each record. Needs Write on the
+        /// topic.
         async fn publish(
             &self,
             request: tonic::Request<super::PublishRequest>,
@@ -10576,9 +10841,9 @@ pub mod records_server {
             >
             + std::marker::Send
             + 'static;
-        /// Does the same as Publish for many requests on one stream. The responses come in the order of the requests,
-        /// each once the request's records are stored or have failed. Failures are in the responses and do not end the
-        /// stream.
+        /// Does the same as Publish for many requests on one stream. The responses come in the order of the requests, each
+        /// once the request's records are stored or have failed. Failures are in the responses and do not end the stream.
+        /// Needs Write on the topic.
         async fn publish_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::PublishRequest>>,
@@ -10587,6 +10852,7 @@ pub mod records_server {
             tonic::Status,
         >;
         /// Returns the last `sequence` that is stored for a publisher. Aborts a request of that publisher that is in progress.
+        /// Needs Write on the topic.
         async fn get_publisher(
             &self,
             request: tonic::Request<super::GetPublisherRequest>,
@@ -10600,10 +10866,10 @@ pub mod records_server {
             >
             + std::marker::Send
             + 'static;
-        /// Reads partitions of one topic from given positions, without a consumer group. The records of a partition
-        /// come in the order of their offsets. The stream ends with status OK at the end that the partitions had when
-        /// the call began, or after `records_max` records. With `follow` it goes on with new records. A slow reader is
-        /// not disconnected and loses nothing: the broker waits for it.
+        /// Reads partitions of one topic from given positions, without a consumer group. The records of a partition come in
+        /// the order of their offsets. The stream ends with status OK at the end that the partitions had when the call began,
+        /// or after `records_max` records. With `follow` it continues with new records. A slow reader is not disconnected and
+        /// loses nothing: the broker waits for it. Needs Read on the topic.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
@@ -10614,10 +10880,11 @@ pub mod records_server {
             >
             + std::marker::Send
             + 'static;
-        /// Joins a consumer group as a member, for as long as the stream lives. The first request is a SubscribeJoin.
-        /// The client processes each delivery, and then commits it. Each record is delivered at least once. The member
-        /// leaves when the client half-closes the stream, cancels it, or loses its connection. Commits that were sent
-        /// before a half-close are still done. If the group removes the member, the stream ends with UNAVAILABLE.
+        /// Joins a consumer group as a member, for as long as the stream lives. The first request is a SubscribeJoin. The
+        /// client processes each delivery, and then commits it. Each record is delivered at least once. The member leaves when
+        /// the client half-closes the stream, cancels it, or loses its connection. Commits that were sent before a half-close
+        /// are still done. If the group removes the member, the stream ends with UNAVAILABLE. Needs Read on the group and on
+        /// each topic.
         async fn subscribe(
             &self,
             request: tonic::Request<tonic::Streaming<super::SubscribeRequest>>,
@@ -10631,14 +10898,20 @@ pub mod records_server {
         /// Joins a queue (a share group) as a worker, for as long as the stream lives. The first request is a WorkJoin.
         /// The client acknowledges each delivery. The broker renews a lock only when asked.
         ///
-        /// A WorkLeave ends the work. Any other end, also a half-close, counts as a lost connection. A queue without order then
-        /// releases the worker's records. An ordered queue keeps them locked until their locks expire, because the client may
-        /// still work on them.
+        /// A WorkLeave ends the work. Any other end, including a half-close, is treated as a lost connection. An unordered
+        /// queue then releases the worker's records. An ordered queue keeps them locked until their locks expire, because the
+        /// client may still work on them.
+        ///
+        /// Needs Read on the group and on each topic.
         async fn work(
             &self,
             request: tonic::Request<tonic::Streaming<super::WorkRequest>>,
         ) -> std::result::Result<tonic::Response<Self::WorkStream>, tonic::Status>;
     }
+    /// Writes and reads plain records. A client can use any broker, which talks to the partition leaders and the
+    /// coordinators for it.
+    ///
+    /// Read, Subscribe and Work send a response about every 2 s, also without records. Requests may be compressed with gzip.
     #[derive(Debug)]
     pub struct RecordsServer<T> {
         inner: Arc<T>,
@@ -11034,6 +11307,7 @@ pub struct ListBackupsRequest {
     /// As in RestoreOptions. Empty: all backups.
     #[prost(string, tag = "1")]
     pub from: ::prost::alloc::string::String,
+    /// Ignores the catalogs from this time on.
     #[prost(int64, optional, tag = "2")]
     pub before_ms: ::core::option::Option<i64>,
 }
@@ -11042,6 +11316,7 @@ pub struct ListBackupsResponse {
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<Backup>,
 }
+/// The newest catalog of one cluster in the bucket.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Backup {
     /// CLUSTER_ID@GENERATION. The generation tells clusters apart that were configured with the same id.
@@ -11060,14 +11335,17 @@ pub struct Backup {
     pub problem: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "6")]
     pub topics: ::prost::alloc::vec::Vec<BackedUpTopic>,
+    /// The number of ACLs in the catalog.
     #[prost(uint32, tag = "7")]
     pub acls: u32,
+    /// The number of groups in the catalog.
     #[prost(uint32, tag = "8")]
     pub groups: u32,
     /// The offsets of all groups are at least this new. Absent: groups may be missing.
     #[prost(int64, optional, tag = "9")]
     pub groups_read_at_ms: ::core::option::Option<i64>,
 }
+/// A topic in a catalog.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackedUpTopic {
     #[prost(string, tag = "1")]
@@ -11078,15 +11356,17 @@ pub struct BackedUpTopic {
     pub partitions: u32,
     #[prost(enumeration = "BackedUpRecords", tag = "4")]
     pub records: i32,
-    /// The size of a tiered topic in the bucket, and the time of its last upload before the catalog. For a topic with
-    /// snapshots, the time is that of the last one.
+    /// The size of a tiered topic in the bucket.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
+    /// The time of the topic's last upload before the catalog, or that of its last snapshot.
     #[prost(int64, optional, tag = "6")]
     pub uploaded_at_ms: ::core::option::Option<i64>,
+    /// Absent: the topic was not deleted.
     #[prost(int64, optional, tag = "7")]
     pub deleted_at_ms: ::core::option::Option<i64>,
 }
+/// Chooses the backup, and says how to restore a topic from it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreOptions {
     /// A cluster id, the name of a backup, or the key of a catalog. May be empty if only one backup has the topic.
@@ -11096,10 +11376,10 @@ pub struct RestoreOptions {
     /// been deleted since, as far as the bucket has their objects.
     #[prost(int64, optional, tag = "2")]
     pub before_ms: ::core::option::Option<i64>,
-    /// The restored topic takes the objects over, and deletes them when they expire.
+    /// The restored topic takes over the objects, and deletes them when they expire.
     #[prost(bool, tag = "3")]
     pub own: bool,
-    /// Allows `own` although the source has written a catalog lately.
+    /// Allows `own` although the source has written a catalog recently.
     #[prost(bool, tag = "4")]
     pub force: bool,
     /// Restores a partition that has missing or corrupt objects, with a warning. It gets the last intact range of offsets.
@@ -11123,6 +11403,7 @@ pub struct RestoreTopicRequest {
     /// The name of the topic in the catalog, or its id in hexadecimal.
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
+    /// The name of the restored topic. Absent: its name in the catalog.
     #[prost(string, optional, tag = "2")]
     pub new_name: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "3")]
@@ -11142,6 +11423,7 @@ pub struct RestoreTopicResponse {
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The offsets that a restored partition has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredPartition {
     #[prost(int64, tag = "1")]
@@ -11194,7 +11476,7 @@ pub struct TakeOverRequest {
     pub from: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub force: bool,
-    /// Gives up the records that the bucket has and the topic lacks.
+    /// Discards the records that are in the bucket but not in the topic.
     #[prost(bool, tag = "4")]
     pub accept_loss: bool,
 }
@@ -12058,6 +12340,7 @@ pub struct DescribeClusterConfigsResponse {
     #[prost(message, repeated, tag = "1")]
     pub configs: ::prost::alloc::vec::Vec<ClusterConfigEntry>,
 }
+/// A cluster config with its current value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterConfigEntry {
     #[prost(string, tag = "1")]
@@ -12067,6 +12350,7 @@ pub struct ClusterConfigEntry {
     /// True if the value is set for the cluster. Otherwise it is the default, or the setting of the broker that responds.
     #[prost(bool, tag = "3")]
     pub overridden: bool,
+    /// A description of the config.
     #[prost(string, tag = "4")]
     pub help: ::prost::alloc::string::String,
     /// The time at which the value reverts, in milliseconds since 1970.
@@ -12075,11 +12359,13 @@ pub struct ClusterConfigEntry {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterClusterConfigsRequest {
+    /// The new values, by the names of the configs.
     #[prost(map = "string, string", tag = "1")]
     pub set: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The names of the configs that go back to their defaults.
     #[prost(string, repeated, tag = "2")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Without this, a change that can delete records of a topic fails with INVALID_CONFIG.
@@ -12098,6 +12384,7 @@ pub struct AlterClusterConfigsResponse {
     #[prost(message, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<AffectedTopic>,
 }
+/// A topic whose configs change with the defaults of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AffectedTopic {
     #[prost(string, tag = "1")]
@@ -12117,6 +12404,7 @@ pub mod cluster_configs_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Reads and changes the configs of the whole cluster, which take effect without a restart. Any broker responds.
     #[derive(Debug, Clone)]
     pub struct ClusterConfigsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12286,6 +12574,7 @@ pub mod cluster_configs_server {
             tonic::Status,
         >;
     }
+    /// Reads and changes the configs of the whole cluster, which take effect without a restart. Any broker responds.
     #[derive(Debug)]
     pub struct ClusterConfigsServer<T> {
         inner: Arc<T>,
@@ -12508,13 +12797,13 @@ pub struct CreateMirrorRequest {
     /// A regular expression (RE2) for the whole names of topics. Empty: all topics.
     #[prost(string, tag = "2")]
     pub topic_pattern: ::prost::alloc::string::String,
-    /// The same for groups and queues.
+    /// A regular expression (RE2) for the whole names of groups and queues. Empty: all of them.
     #[prost(string, tag = "3")]
     pub group_pattern: ::prost::alloc::string::String,
     /// 0: the cluster's default.
     #[prost(uint32, tag = "4")]
     pub replication_factor: u32,
-    /// The most that each broker fetches from the source. Absent: no limit.
+    /// The maximum rate at which each broker fetches from the source. Absent: no limit.
     #[prost(uint64, optional, tag = "5")]
     pub bytes_per_second_max: ::core::option::Option<u64>,
     /// The source has taken over from this cluster. Topics that exist here continue with its records.
@@ -12523,7 +12812,7 @@ pub struct CreateMirrorRequest {
     /// Returns the same response, and changes nothing.
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
-    /// Topics that match this expression are left out on purpose, and do not count as a loss. Empty: none.
+    /// Topics that match this expression are left out on purpose, and are not reported as a loss. Empty: none.
     #[prost(string, tag = "8")]
     pub exclude_pattern: ::prost::alloc::string::String,
 }
@@ -12548,7 +12837,7 @@ pub struct CreateMirrorResponse {
     #[prost(message, repeated, tag = "6")]
     pub losses: ::prost::alloc::vec::Vec<MirrorLoss>,
 }
-/// Something that the source has, and that this cluster lacks or may lack.
+/// Something that the source has, and that is, or may be, missing from this cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorLoss {
     #[prost(enumeration = "MirrorLossKind", tag = "1")]
@@ -12574,6 +12863,7 @@ pub struct AlterMirrorRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlterMirrorResponse {}
+/// A topic that a new mirror copies.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedMirrorTopic {
     #[prost(string, tag = "1")]
@@ -12604,6 +12894,7 @@ pub struct DescribeMirrorsResponse {
     #[prost(message, repeated, tag = "1")]
     pub mirrors: ::prost::alloc::vec::Vec<MirrorStatus>,
 }
+/// The configuration and the progress of a mirror.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorStatus {
     #[prost(string, tag = "1")]
@@ -12642,6 +12933,7 @@ pub struct MirrorStatus {
     #[prost(message, repeated, tag = "12")]
     pub losses: ::prost::alloc::vec::Vec<MirrorLoss>,
 }
+/// The progress of one mirrored topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorTopicStatus {
     #[prost(string, tag = "1")]
@@ -12667,6 +12959,7 @@ pub struct MirrorTopicStatus {
     #[prost(message, repeated, tag = "8")]
     pub partitions: ::prost::alloc::vec::Vec<MirrorPartitionStatus>,
 }
+/// The progress of one mirrored partition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorPartitionStatus {
     #[prost(uint32, tag = "1")]
@@ -12685,12 +12978,14 @@ pub struct MirrorPartitionStatus {
     #[prost(uint64, optional, tag = "5")]
     pub behind_ms: ::core::option::Option<u64>,
 }
+/// The progress of one mirrored group or queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorGroupStatus {
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
     #[prost(enumeration = "MirrorGroupState", tag = "2")]
     pub state: i32,
+    /// Whether the group has members at the source.
     #[prost(bool, tag = "3")]
     pub has_source_members: bool,
     /// Why members wait, or why the offsets can't be copied.
@@ -12704,7 +12999,7 @@ pub struct MirrorGroupStatus {
 pub struct SetMirrorRateRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The most that each broker fetches from the source. Absent: no limit.
+    /// The maximum rate at which each broker fetches from the source. Absent: no limit.
     #[prost(uint64, optional, tag = "2")]
     pub bytes_per_second_max: ::core::option::Option<u64>,
 }
@@ -12720,12 +13015,13 @@ pub struct CutOverMirrorRequest {
     /// Creates no ACL that denies writes at the source. Records are then lost unless all producers have left the source.
     #[prost(bool, tag = "3")]
     pub skip_fence: bool,
-    /// Cuts over although the source has got records in the last 10 s.
+    /// Cuts over even if the source has received records in the last 10 s.
     #[prost(bool, tag = "4")]
     pub force: bool,
     /// The time after which the topics follow the source again, at most an hour. Absent: 60 s.
     #[prost(uint64, optional, tag = "5")]
     pub timeout_ms: ::core::option::Option<u64>,
+    /// Proceeds although that makes a MirrorLoss final.
     #[prost(bool, tag = "6")]
     pub accept_loss: bool,
 }
@@ -12742,6 +13038,7 @@ pub struct FailOverMirrorRequest {
     /// Empty: all topics. The members of all groups are then admitted, and the mirror copies nothing any more.
     #[prost(string, repeated, tag = "2")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Proceeds although that makes a MirrorLoss final.
     #[prost(bool, tag = "3")]
     pub accept_loss: bool,
 }
@@ -12768,6 +13065,7 @@ pub struct DeleteMirrorRequest {
     /// Deletes the topics that are not promoted. Without this, the call fails if there are any.
     #[prost(bool, tag = "2")]
     pub delete_topics: bool,
+    /// Proceeds although that makes a MirrorLoss final.
     #[prost(bool, tag = "3")]
     pub accept_loss: bool,
 }
@@ -12812,6 +13110,7 @@ pub struct VerifyMirrorGroupsResponse {
     #[prost(message, optional, tag = "1")]
     pub verification: ::core::option::Option<MirrorVerification>,
 }
+/// The result of a comparison with the source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorVerification {
     /// The number of records that both clusters have, or of the groups' offsets that were compared.
@@ -12827,6 +13126,7 @@ pub struct MirrorVerification {
     #[prost(string, optional, tag = "4")]
     pub difference: ::core::option::Option<::prost::alloc::string::String>,
 }
+/// The kind of a MirrorLoss, which decides which calls it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MirrorLossKind {
@@ -12834,7 +13134,7 @@ pub enum MirrorLossKind {
     Unspecified = 0,
     /// A topic has yet to get some records. Stops a fail-over.
     RecordsNotCopied = 1,
-    /// Either cluster may have records that the other one lacks. Stops a fail-over, and the deletion of the topic.
+    /// Either cluster may have records that the other one does not have. Stops a fail-over, and the deletion of the topic.
     TopicStopped = 2,
     /// A promoted topic will never get some records of the source. Stops a deletion.
     RecordsLeftAtSource = 3,
@@ -12871,6 +13171,7 @@ impl MirrorLossKind {
         }
     }
 }
+/// The stage that a mirrored topic has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MirrorTopicState {
@@ -12910,6 +13211,7 @@ impl MirrorTopicState {
         }
     }
 }
+/// The stage that a mirrored group has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MirrorGroupState {
@@ -12956,7 +13258,7 @@ pub mod mirrors_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Any broker takes these calls. DescribeMirrors needs Describe on the cluster, and all others need Alter.
+    /// Any broker accepts these calls. DescribeMirrors needs Describe on the cluster, and all others need Alter.
     ///
     /// No call has the address or the credentials of a source. They are in the file NAME.toml in the brokers' directory
     /// mirror.sources_dir.
@@ -13144,8 +13446,9 @@ pub mod mirrors_client {
                 .insert(GrpcMethod::new("highwater.v1.Mirrors", "SetMirrorRate"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Fences the source, and promotes topics once they have all its records. Responds when the cut-over has ended. It goes on
-        /// if the caller goes away, and a repeated request waits for the same cut-over. If it fails, no topic is promoted.
+        /// Fences the source, and promotes topics once they have all its records. Responds when the cut-over has ended. It
+        /// continues if the caller disconnects, and a repeated request waits for the same cut-over. If it fails, no topic is
+        /// promoted.
         pub async fn cut_over_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::CutOverMirrorRequest>,
@@ -13270,7 +13573,7 @@ pub mod mirrors_client {
                 .insert(GrpcMethod::new("highwater.v1.Mirrors", "DescribeSourceAcls"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Compares the records of a partition with the source's. Reads both logs, so it takes as long as they are large.
+        /// Compares the records of a partition with the source's. Reads both logs, so its duration depends on their size.
         pub async fn verify_mirror_partition(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyMirrorPartitionRequest>,
@@ -13370,8 +13673,9 @@ pub mod mirrors_server {
             tonic::Response<super::SetMirrorRateResponse>,
             tonic::Status,
         >;
-        /// Fences the source, and promotes topics once they have all its records. Responds when the cut-over has ended. It goes on
-        /// if the caller goes away, and a repeated request waits for the same cut-over. If it fails, no topic is promoted.
+        /// Fences the source, and promotes topics once they have all its records. Responds when the cut-over has ended. It
+        /// continues if the caller disconnects, and a repeated request waits for the same cut-over. If it fails, no topic is
+        /// promoted.
         async fn cut_over_mirror(
             &self,
             request: tonic::Request<super::CutOverMirrorRequest>,
@@ -13411,7 +13715,7 @@ pub mod mirrors_server {
             tonic::Response<super::DescribeSourceAclsResponse>,
             tonic::Status,
         >;
-        /// Compares the records of a partition with the source's. Reads both logs, so it takes as long as they are large.
+        /// Compares the records of a partition with the source's. Reads both logs, so its duration depends on their size.
         async fn verify_mirror_partition(
             &self,
             request: tonic::Request<super::VerifyMirrorPartitionRequest>,
@@ -13428,7 +13732,7 @@ pub mod mirrors_server {
             tonic::Status,
         >;
     }
-    /// Any broker takes these calls. DescribeMirrors needs Describe on the cluster, and all others need Alter.
+    /// Any broker accepts these calls. DescribeMirrors needs Describe on the cluster, and all others need Alter.
     ///
     /// No call has the address or the credentials of a source. They are in the file NAME.toml in the brokers' directory
     /// mirror.sources_dir.

@@ -1,4 +1,4 @@
-//! Converts the state of a broker and of its data dirs.
+//! Converts the state of a broker and of its data directories.
 
 use highwater_types::{DataDirId, ErrorCode};
 use highwater_views::{BrokerStatus, DataDirCheck};
@@ -29,7 +29,7 @@ impl From<v1::BrokerStatus> for BrokerStatus {
     }
 }
 
-/// Describes a data dir without its logs.
+/// Describes a data directory without its logs.
 impl From<DataDirCheck> for v1::LogDir {
     fn from(dir: DataDirCheck) -> Self {
         Self {

@@ -30,7 +30,7 @@ pub enum Compression {
 
 /// A name that is not that of a known codec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no compression {0:?}; known are none, gzip, snappy, lz4 and zstd")]
+#[error("unknown compression codec {0:?}; expected one of none, gzip, snappy, lz4, zstd")]
 pub struct UnknownCompression(String);
 
 impl Compression {

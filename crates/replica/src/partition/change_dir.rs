@@ -1,4 +1,4 @@
-//! Lets the log of a replica move to another data dir of this broker (KIP-113).
+//! Lets the log of a replica move to another data directory of this broker (KIP-113).
 //!
 //! The log is copied while it is in use. Only for the last step, it is taken out of the partition for a few
 //! milliseconds. Requests that come meanwhile fail with an error after which clients try again. The replica keeps its
@@ -27,7 +27,8 @@ pub(crate) enum TakeOutcome {
 }
 
 impl Partition {
-    /// Returns the current segments of the log, to copy them to another data dir. `None` if the log can't be moved now.
+    /// Returns the current segments of the log, to copy them to another data directory. `None` if the log can't be
+    /// moved now.
     pub(crate) fn copy_source(&self) -> Option<CopySource> {
         let mut state = self.lock();
         if !state.log.can_be_moved() {
@@ -81,8 +82,8 @@ impl Partition {
         *self.place.write() = LogLocation { dir, flush };
     }
 
-    /// Gives back the log that was closed and opened again, in the same data dir or in another one. The caller must then
-    /// assign the partition its role again.
+    /// Gives back the log that was closed and opened again, in the same data directory or in another one. The caller
+    /// must then assign the partition its role again.
     pub(crate) fn end_move(&self, log: Box<Log>) {
         self.give_log_back(log);
         self.with_state(|state, wakeups| {

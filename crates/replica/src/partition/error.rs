@@ -18,25 +18,25 @@ use highwater_types::{
 /// any mix of errors.
 #[derive(Debug, thiserror::Error)]
 pub enum PartitionError {
-    #[error("there is no topic with id {0} (any more); look its name up again")]
+    #[error("unknown topic id {0}; it may have been deleted, so refresh the metadata")]
     UnknownTopicId(highwater_types::TopicId),
     #[error("the topic has {partitions} partitions, numbered from 0; there is no partition {}", .asked.partition)]
     UnknownPartition { asked: TopicPartition, partitions: usize },
     #[error("this broker does not lead the partition; {}", leader_text(*.leader))]
     NotLeader { leader: Option<BrokerId>, leader_epoch: LeaderEpoch },
-    #[error("the partition has no leader now: none of its in-sync replicas is up; ask again")]
+    #[error("the partition has no leader now: none of its in-sync replicas is up; try again")]
     NoLeader { leader_epoch: LeaderEpoch },
     #[error("leader epoch {asked} has ended: the partition is in leader epoch {current} now; look up its leader")]
     FencedLeaderEpoch { asked: LeaderEpoch, current: LeaderEpoch, leader: Option<BrokerId> },
-    #[error("the request is for leader epoch {asked}, and this broker knows only epoch {current} so far; ask again")]
+    #[error("the request is for leader epoch {asked}, and this broker knows only epoch {current} so far; try again")]
     UnknownLeaderEpoch { asked: LeaderEpoch, current: LeaderEpoch },
     #[error("in-sync replicas: {in_sync}, and min.insync.replicas asks for {needed}; nothing was written")]
     NotEnoughReplicas { in_sync: usize, needed: usize },
     #[error("{}", ack_text(*.0))]
     NotAcknowledged(AckOutcome),
     #[error(
-        "deleted below offset {start} at the leader, and not yet at all in-sync replicas: should the leader change \
-         now, some may come back; ask again"
+        "deleted below offset {start} at the leader, and not yet at all in-sync replicas: if the leader changes \
+         now, some records may reappear; try again"
     )]
     NotDeletedEverywhere { start: Offset },
     /// The caller may not do this with the topic.
@@ -54,7 +54,7 @@ pub enum PartitionError {
          `highwater mirror cut-over {0}`"
     )]
     Mirrored(Arc<str>),
-    #[error("the topic is mirrored, and takes writes once its cut-over is complete; nothing was written: try again")]
+    #[error("the topic is mirrored, and accepts writes once its cut-over is complete; nothing was written: try again")]
     BeingPromoted,
     #[error("the partition takes no records from a mirror now")]
     NotMirrored,
@@ -96,7 +96,7 @@ pub enum PartitionError {
     Log(#[from] LogError),
     #[error("offset {asked} is not in the log, which has {start} to {end} (exclusive)")]
     OffsetOutOfRange { asked: Offset, start: Offset, end: Offset },
-    #[error("the end of the committed records is not known yet, as the leader is new; ask again")]
+    #[error("the end of the committed records is not known yet, as the leader is new; try again")]
     OffsetNotAvailable,
     #[error(
         "the records read up to offset {asked} (leader epoch {asked_epoch}) are not those of this log: \
@@ -115,19 +115,19 @@ pub enum PartitionError {
     CorruptForRepair { range: CorruptRange, log_end: Offset },
     #[error("these records are only in the bucket, and can't be read: {0}")]
     Tier(Box<TierError>),
-    #[error("these records are only in the bucket, which has not responded yet; ask again")]
+    #[error("these records are only in the bucket, which has not responded yet; try again")]
     TierTimeout,
-    #[error("these records are only in the bucket, and broker {0} lacks the setting tier.bucket")]
+    #[error("these records are only in the bucket, and broker {0} has no tier.bucket setting")]
     NoBucket(BrokerId),
-    #[error("the partition's new leader has to read from the bucket first; ask again, or run `highwater explain`")]
+    #[error("the partition's new leader has to read from the bucket first; try again, or run `highwater explain`")]
     LeaderAwaitsBucket,
-    #[error("the metadata was restored, and the bucket may have older records; ask again, or run `highwater explain`")]
-    StartInDoubt,
+    #[error("the metadata was restored, and the bucket may have older records; try again, or run `highwater explain`")]
+    StartUnverified,
     #[error(
-        "the controllers have not confirmed the partition's new start; the records may be deleted or not: ask again"
+        "the controllers have not confirmed the partition's new start; the records may be deleted or not: try again"
     )]
     StartNotCommitted,
-    #[error("this broker is shutting down; ask another one")]
+    #[error("this broker is shutting down; try another one")]
     ShuttingDown,
 }
 
@@ -140,7 +140,7 @@ impl From<TierError> for PartitionError {
 fn leader_text(leader: Option<BrokerId>) -> String {
     match leader {
         Some(leader) => format!("broker {leader} does"),
-        None => "look up who does".to_owned(),
+        None => "refresh the metadata".to_owned(),
     }
 }
 
@@ -187,7 +187,7 @@ impl PartitionError {
             Self::Read(error) => error.code(),
             Self::Log(error) => error.code(),
             Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            Self::OffsetNotAvailable | Self::StartInDoubt => ErrorCode::OffsetNotAvailable,
+            Self::OffsetNotAvailable | Self::StartUnverified => ErrorCode::OffsetNotAvailable,
             Self::LogTruncated { .. } => ErrorCode::LogTruncated,
             Self::Fetch(error) => error.code(),
             Self::Tier(error) if !matches!(**error, TierError::Bucket(_)) => ErrorCode::CorruptData,
@@ -202,7 +202,7 @@ impl PartitionError {
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::NotAcknowledged(_) | Self::NotDeletedEverywhere { .. } => Outcome::Unknown,
-            // The write failed half way, so some of the records may be on the disk.
+            // The write failed halfway, so some of the records may be on the disk.
             Self::Append(AppendError::Io(_)) => Outcome::Unknown,
             Self::Coordinator(_) | Self::Append(_) | Self::Unusable(_) | Self::Read(_) => Outcome::NotApplied,
             Self::Tier(_) | Self::TierTimeout | Self::NoBucket(_) => Outcome::NotApplied,

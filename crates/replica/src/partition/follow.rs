@@ -225,7 +225,7 @@ impl Partition {
                 } else {
                     tracing::warn!(
                         partition = %self.tp, %offset, end = %log.end_offset(),
-                        "the leader can't continue this replica's log: the records there were deleted, or are others; \
+                        "the leader can't continue this replica's log: the records there were deleted, or differ; \
                          deleting the log, and starting a new one at the leader's log start"
                     );
                 }
@@ -289,7 +289,7 @@ impl LockedState {
                     follower.clamp_high_watermark(ends);
                 }
                 if let Some(offset) = unrepairable_at {
-                    // The rest of that range is in no other log, so no peer can heal it.
+                    // The rest of that range is in no other log, so no peer can repair it.
                     self.log.note_unrepairable(offset);
                 }
                 if !matches!(error.code(), ErrorCode::DiskFull) {

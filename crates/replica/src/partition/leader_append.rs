@@ -40,7 +40,7 @@ impl LockedState {
     /// 1. Check that this broker leads the partition in `epoch`, that the log is the sender's to change, and with
     ///    `acks=all` that enough replicas are in sync (T15).
     /// 2. Append. The log writes offsets and the leader epoch into the batches, and the batches to the page cache. If
-    ///    the log takes no more writes after a failure, the controllers are told.
+    ///    the log accepts no more writes after a failure, the controllers are told.
     /// 3. Tell the [`Leader`] where the log ends now. If no other replica has to acknowledge the records, this moves
     ///    the high watermark.
     /// 4. Wake the followers, and have the log synced if the topic's durability asks for it.
@@ -125,7 +125,7 @@ pub(super) fn check_min_isr(leader: &Leader) -> Result<(), PartitionError> {
 }
 
 impl Partition {
-    /// Returns the error for a failed append. Reports the replica as unusable if its log takes no more writes.
+    /// Returns the error for a failed append. Reports the replica as unusable if its log accepts no more writes.
     fn append_failed(&self, error: AppendError, wakeups: &mut DeferredWakeups) -> PartitionError {
         if matches!(error, AppendError::Io(_) | AppendError::Offline(_) | AppendError::OutOfDescriptors) {
             wakeups.report_unusable();
@@ -133,7 +133,7 @@ impl Partition {
         self.append_rejected(error)
     }
 
-    /// Returns the error for a rejected append. If the disk is full, it names the broker and the data dir.
+    /// Returns the error for a rejected append. If the disk is full, it names the broker and the data directory.
     pub(super) fn append_rejected(&self, error: AppendError) -> PartitionError {
         match error {
             AppendError::DiskFull => {

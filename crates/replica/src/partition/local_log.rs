@@ -1,5 +1,5 @@
 //! The log of a replica on this broker's disk, with the state of the work on its files: syncs, checkpoints, checks for
-//! missing files, and moves between data dirs.
+//! missing files, and moves between data directories.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +23,9 @@ pub(super) struct LocalLog {
     files_checked_at: Option<Offset>,
     /// A reader has found a file missing since the last check of the files.
     file_was_missing: bool,
-    /// The log is about to move to another data dir, so no sync may begin.
+    /// The log is about to move to another data directory, so no sync may begin.
     is_to_be_moved: bool,
-    /// Set while the log is out of the partition, because it changes its data dir, and after that has failed.
+    /// Set while the log is out of the partition, because it changes its data directory, and after that has failed.
     moving: Option<MovingLog>,
     /// A corrupt offset for which a peer's batch was not identical to the lost one.
     unrepairable_at: Option<Offset>,
@@ -47,7 +47,7 @@ enum Storage {
     Closed,
 }
 
-/// A log that is out of its partition, because it changes its data dir.
+/// A log that is out of its partition, because it changes its data directory.
 struct MovingLog {
     /// Time until which nobody hears that the log can't be used.
     until: Duration,
@@ -228,7 +228,7 @@ impl LocalLog {
     /// Takes the log out for the last step of a move. It does not count as unopened before the time `until`.
     pub fn take_to_move(&mut self, until: Duration) -> Option<Box<Log>> {
         self.moving = Some(MovingLog { until, latest_epoch: self.open()?.epochs().latest() });
-        self.take("the log is being moved to another data dir; try again".into())
+        self.take("the log is being moved to another data directory; try again".into())
     }
 
     pub fn end_move(&mut self) {

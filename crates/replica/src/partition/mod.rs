@@ -29,7 +29,6 @@ mod fetch_waiters;
 mod files;
 mod follow;
 mod gauges;
-mod heal;
 mod idle;
 mod invariants;
 mod leader_append;
@@ -39,6 +38,7 @@ mod mirror;
 mod offsets;
 mod outcomes;
 mod rejected_batches;
+mod repair;
 mod retention;
 mod role;
 mod role_state;
@@ -82,13 +82,13 @@ pub use fetch::{CaughtUp, FetchFrom, NearbyBrokers, PartitionRead};
 pub use fetch_waiters::{FetchWaiter, FetchWatch};
 pub use files::MISSING_FILE_PAUSE;
 pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
-pub(crate) use heal::HealPlan;
-pub use heal::RepairHandle;
 pub use highwater_storage::ProducerDescription;
 pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
 pub use mirror::{MirrorHandle, MirrorPosition};
 pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
+pub use repair::RepairHandle;
+pub(crate) use repair::RepairPlan;
 pub(crate) use role::Assignment;
 pub use snapshot::SnapshotReader;
 pub use subscription::{ChangedPartitions, PartitionChange, Subscription};
@@ -170,7 +170,7 @@ pub struct Partition {
     state: Mutex<LockedState>,
 }
 
-/// The data dir that has the log, and the handle of the flusher there. `None`: the log is not open.
+/// The data directory that has the log, and the handle of the flusher there. `None`: the log is not open.
 struct LogLocation {
     dir: Arc<DataDir>,
     flush: Option<FlushHandle>,
@@ -269,7 +269,7 @@ impl Partition {
     pub fn led_client_bytes(&self) -> Option<u64> {
         self.is_leader().then(|| self.client_bytes.get())
     }
-    /// Returns the data dir that has the log. It can change while nobody holds [`lock_files`](Self::lock_files).
+    /// Returns the data directory that has the log. It can change while nobody holds [`lock_files`](Self::lock_files).
     pub fn dir(&self) -> Arc<DataDir> {
         Arc::clone(&self.place.read().dir)
     }
@@ -378,7 +378,7 @@ impl Partition {
 
 impl LockedState {
     /// Returns whether nothing is due before the state changes again: [`Partition::tick`] would do nothing, no written
-    /// file waits to be checked, and the replica is usable if its data dir is.
+    /// file waits to be checked, and the replica is usable if its data directory is.
     fn is_idle(&self) -> bool {
         self.log.is_idle()
             && self.waiting.outcome_deadline().is_none()

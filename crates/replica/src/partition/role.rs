@@ -204,7 +204,7 @@ impl LockedState {
             Err(error) => {
                 tracing::error!(
                     partition = %partition.tp, epoch = %view.leader_epoch, %error,
-                    "can't lead the partition: its log does not take the new leader epoch"
+                    "can't lead the partition: its log rejects the new leader epoch"
                 );
                 return wakeups.report_unusable();
             }

@@ -87,7 +87,7 @@ impl Partition {
                 Err(error) => {
                     tracing::debug!(
                         partition = %self.tp, %error,
-                        "the checkpoint of the log failed; the next one is tried in its turn"
+                        "the checkpoint of the log failed; retrying at the next interval"
                     );
                     wakeups.report_unusable();
                 }
@@ -156,7 +156,7 @@ impl Partition {
         if let Err(error) = state.close() {
             tracing::error!(
                 partition = %self.tp, %error,
-                "the log was not closed in order: the next start has to recover it"
+                "the log was not closed cleanly: the next start has to recover it"
             );
         }
         Ok(())

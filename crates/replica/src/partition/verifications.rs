@@ -95,7 +95,7 @@ impl TransactionGuard {
     }
 }
 
-/// The coordinator's response may be about an earlier transaction of the same producer and epoch. Ask again.
+/// The coordinator's response may be about an earlier transaction of the same producer and epoch. Try again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutdatedResponse;
 

@@ -98,7 +98,7 @@ impl Partitions {
         }
     }
 
-    /// Returns `None` if the data dir can't create logs in bulk now.
+    /// Returns `None` if the data directory can't create logs in bulk now.
     async fn create_in_bulk(&self, dir: &DirWithFlusher, logs: &[&Assigned]) -> Option<Vec<Arc<Partition>>> {
         let new_log = |(partition, assignment): &&Assigned| NewLog {
             partition: *partition,

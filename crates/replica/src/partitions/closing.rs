@@ -10,12 +10,13 @@ use highwater_types::{BrokerEpoch, TopicPartition};
 use super::{DirWithFlusher, PartitionMap, Partitions};
 use crate::partition::Partition;
 
-/// The number of logs in one data dir that are closed concurrently: one for each thread on which its disk runs work.
+/// The number of logs in one data directory that are closed concurrently: one for each thread on which its disk runs
+/// work.
 const CLOSED_AT_ONCE_MAX: usize = 8;
 
 impl Partitions {
-    /// Ends all roles, then syncs and closes every log. Writes the clean-shutdown marker into each data dir whose logs
-    /// were all closed in order, if `broker_epoch` is known.
+    /// Ends all roles, then syncs and closes every log. Writes the clean-shutdown marker into each data directory whose
+    /// logs were all closed in order, if `broker_epoch` is known.
     pub async fn close(&self, broker_epoch: BrokerEpoch) {
         self.remember_metadata().await;
         let map = self.all();
@@ -42,11 +43,11 @@ impl Partitions {
         let partitions: Vec<_> = map.values().filter(is_in).filter(has_log).cloned().collect();
         let failures = close_logs(data_dir, partitions).await;
         for (tp, error) in &failures {
-            tracing::error!(partition = %tp, error, "the log was not closed in order: the next start has to recover it");
+            tracing::error!(partition = %tp, error, "the log was not closed cleanly: the next start has to recover it");
         }
         let dir = Arc::clone(data_dir);
         if let Err(error) = run_step(data_dir, move || dir.remove_journal()).await {
-            tracing::warn!(error, "the journal stays: the next start reads it");
+            tracing::warn!(error, "the journal is kept: the next start replays it");
         }
         if !failures.is_empty() || broker_epoch == BrokerEpoch::NONE {
             return;
@@ -55,11 +56,11 @@ impl Partitions {
         match run_step(data_dir, move || dir.write_clean_marker(broker_epoch)).await {
             Ok(()) => tracing::info!(
                 path = %data_dir.path().display(), epoch = %broker_epoch,
-                "all logs of this data dir were synced and closed"
+                "all logs of this data directory were synced and closed"
             ),
             Err(error) => tracing::error!(
                 error,
-                "the clean-shutdown marker could not be written: the next start counts as one after a crash"
+                "the clean-shutdown marker could not be written: the next start will run crash recovery"
             ),
         }
     }
@@ -99,7 +100,7 @@ fn close_together(data_dir: &DataDir, partitions: &[Arc<Partition>]) -> Option<V
     Some(failures.into_iter().chain(failed).collect())
 }
 
-/// Runs `step` on the threads of the data dir's disk. Returns the text of any error.
+/// Runs `step` on the threads of the data directory's disk. Returns the text of any error.
 async fn run_step<E: Display + Send + 'static>(
     data_dir: &DataDir,
     step: impl FnOnce() -> Result<(), E> + Send + 'static,

@@ -1,5 +1,5 @@
-//! Reports copies of partitions that are not what the controllers take them for (T43, T52): lost, returned or doubtful
-//! ones.
+//! Reports copies of partitions that are not what the controllers take them for (T43, T52): lost, returned or possibly
+//! truncated ones.
 //!
 //! When this process sees its first metadata image, it compares the image with the copies on the disks, before the
 //! controllers let it lead. The rules, with an example, are in [`highwater_metadata::DataDirsFound`].
@@ -23,18 +23,18 @@ use crate::partition::Partition;
 
 type FoundLogs = BTreeMap<TopicPartition, FoundLog>;
 
-/// The copies that the data dirs had when this process started. Needed until the first metadata image arrives.
+/// The copies that the data directories had when this process started. Needed until the first metadata image arrives.
 #[derive(Debug)]
 pub(super) struct FoundAtStart {
     /// Logs without their files are left out.
     pub(super) logs: FoundLogs,
-    /// Partitions with a directory in a second data dir, and the index of that data dir. These directories are not
-    /// open.
+    /// Partitions with a directory in a second data directory, and the index of that data directory. These directories
+    /// are not open.
     pub(super) second_directories: Vec<(TopicPartition, usize)>,
 }
 
 impl Partitions {
-    /// Compares the copies with those that the controllers count on, and writes down that the data dirs are in
+    /// Compares the copies with those that the controllers count on, and writes down that the data directories are in
     /// use. Call it with the first metadata image, before a partition gets its role.
     pub(super) async fn begin_run(&self, image: &ClusterImage) {
         let Some(me) = image.broker(self.context.me) else { return };
@@ -51,7 +51,7 @@ impl Partitions {
         self.note_run(me.broker_epoch, dirs.served_max).await;
     }
 
-    /// Describes each data dir, in the order of the settings. Logs them, and those that the broker `me` lacks.
+    /// Describes each data directory, in the order of the settings. Logs them, and those that the broker `me` lacks.
     fn find_data_dirs(&self, me: &BrokerState) -> Vec<DataDirFound> {
         let served_max = last_possibly_served(me.served_epoch, me.broker_epoch);
         let mut found = Vec::new();
@@ -63,14 +63,15 @@ impl Partitions {
                 _ if last_run < me.served_epoch => "from an earlier run",
                 _ => "up to date",
             };
-            tracing::info!(path = %dir.path().display(), %id, state, "using a data dir");
+            tracing::info!(path = %dir.path().display(), %id, state, "using a data directory");
             found.push(DataDirFound { id, last_run });
         }
         for (id, path) in me.missing_data_dirs(&found) {
             tracing::warn!(
                 %path, %id,
-                "a data dir that this broker had when it was last online is missing, or an older copy is in its place. \
-                 Unless it was removed or replaced on purpose, stop the broker and put it back"
+                "a data directory that this broker had when it was last online is missing, or was restored from a \
+                 backup. Unless it was removed or replaced on purpose, stop the broker and mount the original \
+                 directory"
             );
         }
         found
@@ -91,9 +92,10 @@ impl Partitions {
             reach::mark(Mark::CopyLostAtStart);
             tracing::error!(
                 partitions = lost.len(), %first, may_return = !dirs.are_complete,
-                "the data dirs lack logs that this broker was assigned when it was last online, so it fetches them \
-                 from other replicas. That is harmless if it stopped while their topic was being created. If a disk is \
-                 not mounted, or a data dir was restored from a backup, stop the broker and put the right one in place"
+                "the data directories are missing logs that this broker was assigned when it was last online, so it \
+                 fetches them from other replicas. That is harmless if it stopped while their topic was being created. \
+                 If a disk is not mounted, or a data directory was restored from a backup, stop the broker and put the \
+                 right one in place"
             );
         }
         let returned = self.returned();
@@ -101,7 +103,7 @@ impl Partitions {
             reach::mark(Mark::CopyReturnedAtStart);
             tracing::info!(
                 partitions = returned.len(),
-                "a data dir that was missing is back, with the records of these partitions"
+                "a data directory that was missing is back, with the records of these partitions"
             );
         }
     }
@@ -116,7 +118,7 @@ impl Partitions {
         }
     }
 
-    /// Writes the current run into every data dir that is online.
+    /// Writes the current run into every data directory that is online.
     async fn note_run(&self, run: BrokerEpoch, served: BrokerEpoch) {
         for data_dir in self.data_dirs().filter(|dir| dir.status().offline_reason().is_none()) {
             let dir = Arc::clone(data_dir);
@@ -129,10 +131,11 @@ impl Partitions {
         }
     }
 
-    /// Keeps the better copy of each partition that has directories in two data dirs, and renames the other directory.
+    /// Keeps the better copy of each partition that has directories in two data directories, and renames the other
+    /// directory.
     ///
-    /// Example: data dir A is missing for one run, and the partition is fetched again into data dir B. At the next
-    /// start A is back, so both have a directory.
+    /// Example: data directory A is missing for one run, and the partition is fetched again into data directory B. At
+    /// the next start A is back, so both have a directory.
     async fn choose_among_two(
         &self,
         image: &ClusterImage,
@@ -149,13 +152,13 @@ impl Partitions {
             let second = CopyFound::Log { data_dir_served: found_dirs[index].last_run, created_in };
             let first = self.copy_found(&open, found_dirs, &found.logs);
             if dirs.rank(self.context.me, state, second) <= dirs.rank(self.context.me, state, first) {
-                set_aside(&dir.data_dir, tp).await;
+                quarantine(&dir.data_dir, tp).await;
                 continue;
             }
             reach::mark(Mark::SecondDirectoryWins);
             open.retire(false);
             close_in_order(&open).await;
-            set_aside(&open.dir(), tp).await;
+            quarantine(&open.dir(), tp).await;
             found.logs.remove(&tp);
             let chosen = self.open_log(tp, dir, &TopicConfig::default(), LeaderEpoch::NONE).await;
             found.logs.extend(chosen.found.map(|log| (tp, log)));
@@ -169,7 +172,8 @@ impl Partitions {
 
     /// Removes from the reports what the controllers know already, as `image` shows.
     ///
-    /// A doubt matters only for a candidate of an election. Any other replica has to join the ISR before it counts.
+    /// A possible truncation matters only for a candidate of an election. Any other replica has to join the ISR before
+    /// it counts.
     pub(super) fn drop_reported_copies(&self, image: &ClusterImage) {
         let me = self.context.me;
         let map = self.all();
@@ -179,16 +183,16 @@ impl Partitions {
             if state.is_none_or(|state| is_known(replica.presence, me, state)) {
                 replica.presence = LogPresence::AsKnown;
             }
-            let counts = |state: &PartitionState| state.is_candidate(me) && !state.condition(me).doubtful;
-            match map.get(&tp).zip(state).filter(|_| replica.is_doubtful) {
+            let counts = |state: &PartitionState| state.is_candidate(me) && !state.condition(me).possibly_truncated;
+            match map.get(&tp).zip(state).filter(|_| replica.is_possibly_truncated) {
                 Some((_, state)) if counts(state) => return,
                 Some((partition, _)) => no_longer_counted.push(partition),
-                // Partitions that are not in the metadata keep their doubt on the disk.
+                // Partitions that are not in the metadata keep that mark on the disk.
                 None => {}
             }
-            replica.is_doubtful = false;
+            replica.is_possibly_truncated = false;
         });
-        no_longer_counted.into_iter().for_each(|partition| partition.clear_doubt());
+        no_longer_counted.into_iter().for_each(|partition| partition.clear_possible_truncation());
     }
 
     /// Returns a report for each replica that can't be served, or whose log is not what the controllers expect.
@@ -200,7 +204,7 @@ impl Partitions {
         for (tp, replica) in self.local.lock().needing(Work::Report) {
             let report = reports.entry(tp).or_default();
             report.presence = replica.presence;
-            report.doubtful = replica.is_doubtful;
+            report.possibly_truncated = replica.is_possibly_truncated;
         }
         reports
     }
@@ -214,7 +218,7 @@ impl Partitions {
         self.reported_where(|replica| replica.presence.is_lost())
     }
 
-    /// Returns whether a data dir is missing that may have the lost logs.
+    /// Returns whether a data directory is missing that may have the lost logs.
     pub fn lost_may_return(&self) -> bool {
         !self.reported_where(|replica| replica.presence == LogPresence::Missing).is_empty()
     }
@@ -224,10 +228,10 @@ impl Partitions {
         self.reported_where(|replica| replica.presence == LogPresence::Returned)
     }
 
-    /// Returns the partitions whose log here may lack acknowledged records, as far as the controllers have yet to
+    /// Returns the partitions whose log here may be missing acknowledged records, as far as the controllers have yet to
     /// learn that.
-    pub fn doubtful(&self) -> BTreeSet<TopicPartition> {
-        self.reported_where(|replica| replica.is_doubtful)
+    pub fn possibly_truncated(&self) -> BTreeSet<TopicPartition> {
+        self.reported_where(|replica| replica.is_possibly_truncated)
     }
 }
 
@@ -242,16 +246,16 @@ fn is_known(presence: LogPresence, me: BrokerId, state: &PartitionState) -> bool
     }
 }
 
-/// Renames the directory of the copy that was not chosen. If that fails, the data dir goes offline: with two
+/// Renames the directory of the copy that was not chosen. If that fails, the data directory goes offline: with two
 /// directories in use, the next start could not tell which of them is the better one.
-async fn set_aside(data_dir: &Arc<DataDir>, tp: TopicPartition) {
-    match data_dir.set_aside(tp).await {
+async fn quarantine(data_dir: &Arc<DataDir>, tp: TopicPartition) {
+    match data_dir.quarantine(tp).await {
         Ok(path) => tracing::warn!(
             partition = %tp, path = %path.display(),
-            "a second directory of this partition was set aside: another data dir has the copy that counts"
+            "a second directory of this partition was quarantined: another data directory has the current copy"
         ),
         Err(error) => {
-            data_dir.status().take_offline(&format!("the second directory of {tp} can't be set aside: {error}"))
+            data_dir.status().take_offline(&format!("the second directory of {tp} can't be quarantined: {error}"))
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Chooses among the data dirs of this broker: where a new log goes, and which log leaves a disk that is too full. Pure
-//! code.
+//! Chooses among the data directories of this broker: where a new log goes, and which log leaves a disk that is too
+//! full. Pure code.
 
 use highwater_metadata::DataDirSpace;
 use highwater_types::TopicPartition;
 
-/// A data dir, as far as the choice depends on it.
+/// A data directory, as far as the choice depends on it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DirState {
     pub space: DataDirSpace,
-    /// The number of logs in the data dir.
+    /// The number of logs in the data directory.
     pub logs: usize,
     pub is_offline: bool,
     /// The disk does not respond in time.
     pub is_stalled: bool,
-    /// An operator has closed the data dir for new logs.
+    /// An operator has closed the data directory for new logs.
     pub is_cordoned: bool,
 }
 
-/// Returns the data dir for a new log: the one with the most free space for each of its logs. Disks that do not respond
-/// or are too full come last. A cordoned one is chosen only if no other is online. `None`: all are offline.
+/// Returns the data directory for a new log: the one with the most free space for each of its logs. Disks that do not
+/// respond or are too full come last. A cordoned one is chosen only if no other is online. `None`: all are offline.
 pub(super) fn dir_for_new_log(dirs: &[DirState]) -> Option<usize> {
     // Free space counts in hundredths of the largest one, so that small differences do not matter.
     let hundredth = dirs.iter().map(|dir| dir.space.free_bytes / 100).max().unwrap_or(0).max(1);
@@ -29,8 +29,8 @@ pub(super) fn dir_for_new_log(dirs: &[DirState]) -> Option<usize> {
         .map(|(index, _)| index)
 }
 
-/// Returns a log that should leave a disk that is too full, and the data dir to which it should go. `logs` has each log
-/// with its data dir and its size.
+/// Returns a log that should leave a disk that is too full, and the data directory to which it should go. `logs` has
+/// each log with its data directory and its size.
 pub(super) fn log_to_move(dirs: &[DirState], logs: &[(TopicPartition, usize, u64)]) -> Option<(TopicPartition, usize)> {
     let usable = || (0..dirs.len()).filter(|index| !dirs[*index].is_offline && !dirs[*index].is_stalled);
     let to =

@@ -12,8 +12,8 @@ use crate::partition::{FilesToCheck, Partition};
 const PARTITIONS_PER_TURN: usize = 128;
 
 impl Partitions {
-    /// Returns the files to check in one data dir. `look` is the number of the round: each round covers another group
-    /// of partitions.
+    /// Returns the files to check in one data directory. `look` is the number of the round: each round covers another
+    /// group of partitions.
     pub(crate) fn files_to_check(&self, dir: &Arc<DataDir>, look: usize) -> Vec<(Arc<Partition>, FilesToCheck)> {
         let map = self.all();
         let turns = map.len().div_ceil(PARTITIONS_PER_TURN).max(1);
@@ -42,18 +42,19 @@ impl Partitions {
         match restored {
             Ok(restored) if restored.lost.is_empty() => tracing::warn!(
                 partition = %tp, segments = restored.copied,
-                "somebody removed files of this log; they were restored, and no record is lost"
+                "another process removed files of this log; they were restored, and no record is lost"
             ),
             Ok(restored) => tracing::error!(
                 partition = %tp, segments = restored.copied,
-                "somebody removed files of this log; they were restored, except for {}, which are fetched from \
+                "another process removed files of this log; they were restored, except for {}, which are fetched from \
                  another replica if one has them",
                 CorruptRange::describe_all(&restored.lost)
             ),
             Err(error) => {
                 tracing::error!(
                     partition = %tp, %error,
-                    "somebody removed files of this log, and they could not be restored; the next check tries again"
+                    "another process removed files of this log, and they could not be restored; the next check tries \
+                     again"
                 )
             }
         }

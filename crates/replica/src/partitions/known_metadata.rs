@@ -1,4 +1,4 @@
-//! Remembers in the data dirs which metadata this broker has applied.
+//! Remembers in the data directories which metadata this broker has applied.
 //!
 //! The next process registers with it. If the controllers do not have that history, their metadata was restored from
 //! an older copy, and does not know which replicas have the committed records (T53).
@@ -14,7 +14,7 @@ use super::Partitions;
 
 const FILE_NAME: &str = "known-metadata";
 
-/// The files that remember the metadata, one in each data dir.
+/// The files that remember the metadata, one in each data directory.
 pub(super) struct MetadataMemory {
     files: Mutex<Vec<(Arc<DataDir>, SlotFile)>>,
 }

@@ -1,4 +1,4 @@
-//! Reads from the data dirs how the previous run of this broker ended.
+//! Reads from the data directories how the previous run of this broker ended.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -8,34 +8,34 @@ use highwater_metadata::MetadataHistory;
 use highwater_storage::{DataDir, DataDirError, Disk, LockedDataDir, OpenedDataDir};
 use highwater_types::BrokerEpoch;
 
-/// Why the data dirs of a broker can't be opened.
+/// Why the data directories of a broker can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirsError {
     #[error("a broker starts only if it can use each directory in broker.data_dirs: {0}")]
     Unusable(#[from] DataDirError),
     #[error(
-        "the data dirs {first} and {second} are the same directory; remove one of them from broker.data_dirs",
+        "the data directories {first} and {second} are the same directory; remove one of them from broker.data_dirs",
         first = first.display(), second = second.display()
     )]
     ListedTwice { first: PathBuf, second: PathBuf },
-    #[error("the data dirs belong to different clusters: {0}")]
+    #[error("the data directories belong to different clusters: {0}")]
     MixedClusters(String),
     #[error(
-        "the data dir {copy} is a copy of {original}, and only {original} was shut down cleanly. So the copy may lack \
-         acknowledged records: remove {copy} from broker.data_dirs",
+        "the data directory {copy} is a copy of {original}, and only {original} was shut down cleanly. So the copy may \
+         be missing acknowledged records: remove {copy} from broker.data_dirs",
         copy = copy.display(), original = original.display()
     )]
     UncleanClone { copy: PathBuf, original: PathBuf },
     #[error(
-        "one of the data dirs {first} and {second} is a copy of the other, and neither was shut down cleanly. The copy \
-         may lack acknowledged records: keep the one that the broker last ran with, and remove the other from \
-         broker.data_dirs",
+        "one of the data directories {first} and {second} is a copy of the other, and neither was shut down cleanly. \
+         The copy may be missing acknowledged records: keep the one that the broker last ran with, and remove the \
+         other from broker.data_dirs",
         first = first.display(), second = second.display()
     )]
     UncleanClones { first: PathBuf, second: PathBuf },
 }
 
-/// Explains why one of the data dirs `paths` can't be opened. This process may hold its lock under another path.
+/// Explains why one of the data directories `paths` can't be opened. This process may hold its lock under another path.
 pub(super) fn open_error(disk: &dyn Disk, paths: &[PathBuf], error: DataDirError) -> DataDirsError {
     let DataDirError::Locked { path } = &error else { return error.into() };
     let id_of = |path: &PathBuf| disk.file_id(path).ok().flatten();
@@ -47,7 +47,7 @@ pub(super) fn open_error(disk: &dyn Disk, paths: &[PathBuf], error: DataDirError
     }
 }
 
-/// Fails if the data dirs belong to more than one cluster.
+/// Fails if the data directories belong to more than one cluster.
 pub(super) fn reject_mixed_clusters(dirs: &[LockedDataDir]) -> Result<(), DataDirsError> {
     let ids: BTreeSet<&str> = dirs.iter().filter_map(LockedDataDir::cluster_id).collect();
     if ids.len() > 1 {
@@ -56,8 +56,8 @@ pub(super) fn reject_mixed_clusters(dirs: &[LockedDataDir]) -> Result<(), DataDi
     Ok(())
 }
 
-/// Fails if two data dirs have the same id and the same last run, unless that run has closed both. Nothing else would
-/// tell a copy that was made while the broker ran from its original, which has more records.
+/// Fails if two data directories have the same id and the same last run, unless that run has closed both. Nothing else
+/// would tell a copy that was made while the broker ran from its original, which has more records.
 pub(super) fn reject_unclean_clones(dirs: &[LockedDataDir]) -> Result<(), DataDirsError> {
     let identity = |dir: &LockedDataDir| dir.id().zip(Some(dir.latest_run()).filter(|run| *run != BrokerEpoch::NONE));
     for (index, second) in dirs.iter().enumerate().filter(|(_, dir)| identity(dir).is_some()) {
@@ -75,25 +75,25 @@ pub(super) fn reject_unclean_clones(dirs: &[LockedDataDir]) -> Result<(), DataDi
     Ok(())
 }
 
-/// The previous run of this broker, as its data dirs show it.
+/// The previous run of this broker, as its data directories show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastRun {
-    /// The cluster that the data dirs belong to. `None` if they are new.
+    /// The cluster that the data directories belong to. `None` if they are new.
     pub cluster_id: Option<String>,
-    /// The broker epoch of the previous run, if it has closed all data dirs in order.
+    /// The broker epoch of the previous run, if it has closed all data directories in order.
     pub clean_shutdown: Option<BrokerEpoch>,
-    /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
-    /// has ended.
+    /// Identifies the lock on the first data directory. `None` if holding the lock does not prove that the previous
+    /// process has ended.
     pub data_dir_lock: Option<String>,
     /// The metadata that earlier runs have applied.
     pub known_metadata: Vec<MetadataHistory>,
 }
 
 impl LastRun {
-    /// Compares what the data dirs say of the previous run.
+    /// Compares what the data directories say of the previous run.
     pub(super) fn read(opened: &[(Arc<DataDir>, OpenedDataDir)]) -> Self {
-        // The run counts as clean only if all data dirs were closed in order, in the same run. New data dirs are left
-        // out: if records are missing there, they are reported as lost.
+        // The run counts as clean only if all data directories were closed in order, in the same run. New data
+        // directories are left out: if records are missing there, they are reported as lost.
         let mut runs = opened.iter().filter(|(_, found)| !found.created).map(|(_, found)| found.was_clean);
         let clean_shutdown = runs.next().flatten().filter(|first| runs.all(|other| other == Some(*first)));
         Self {
@@ -118,7 +118,7 @@ mod tests {
 
     const RUN: BrokerEpoch = BrokerEpoch::new(5);
 
-    /// Starts a broker with these data dirs, and kills it.
+    /// Starts a broker with these data directories, and kills it.
     async fn start(disk: &SimDisk, paths: &[&str]) -> Result<LastRun, DataDirsError> {
         let settings = BrokerSettings { data_dirs: paths.iter().map(PathBuf::from).collect(), ..settings(ME) };
         let opened = Replicas::open(&settings, &Default::default(), None, &Env::real(), &disk.mount()).await;
@@ -126,7 +126,7 @@ mod tests {
         opened.map(|(_, last_run, _)| last_run)
     }
 
-    /// Leaves a data dir of `cluster` as the run `broker_epoch` does. All such data dirs have the same id.
+    /// Leaves a data directory of `cluster` as the run `broker_epoch` does. All such data directories have the same id.
     fn leave_data_dir(disk: &SimDisk, path: &str, cluster: &str, broker_epoch: BrokerEpoch, is_clean: bool) {
         let (dir, _) = DataDir::open(disk.mount(), path.as_ref(), broker(ME), DataDirId::from_u128(7), 0).unwrap();
         dir.bind_cluster(cluster).unwrap();

@@ -69,9 +69,9 @@ pub(super) struct LocalReplica {
     /// Whether the log was missing or back at the broker's start. Reset once the metadata shows that.
     pub(super) presence: LogPresence,
     /// The log may lack records that it has acknowledged, and the controllers may still count it as a full copy.
-    pub(super) is_doubtful: bool,
-    /// A move between data dirs has failed half way, so either may have the log that counts. No log may be opened. The
-    /// next start of the broker keeps the one that was moved, and would delete a newer one.
+    pub(super) is_possibly_truncated: bool,
+    /// A move between data directories has failed halfway, so either may have the log that counts. No log may be
+    /// opened. The next start of the broker keeps the one that was moved, and would delete a newer one.
     pub(super) is_undecided: bool,
 }
 
@@ -108,7 +108,7 @@ impl LocalReplica {
             Work::FlushPlaceholder => self.placeholder_since().is_some(),
             Work::ReviewKept => self.kept().is_some(),
             Work::ReviewReplaced => !self.replaced.is_empty(),
-            Work::Report => self.presence != LogPresence::AsKnown || self.is_doubtful,
+            Work::Report => self.presence != LogPresence::AsKnown || self.is_possibly_truncated,
         }
     }
 
@@ -167,10 +167,10 @@ impl LocalReplica {
         }
     }
 
-    pub(super) fn on_opened(&mut self, origin: LogOrigin, is_doubtful: bool) {
+    pub(super) fn on_opened(&mut self, origin: LogOrigin, is_possibly_truncated: bool) {
         invariant!(!self.is_retired(), "a log was opened in the directory of a retired one");
         self.current = CurrentLog::Open { origin, needs_role: false, placeholder_since: None };
-        self.is_doubtful |= is_doubtful;
+        self.is_possibly_truncated |= is_possibly_truncated;
     }
 
     /// Notes that the log could not be opened. Without an `origin`, the known one stays.
@@ -349,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn a_doubt_and_an_undecided_move_outlast_their_log() {
+    fn a_possible_truncation_and_an_undecided_move_outlast_their_log() {
         let local = &mut LocalReplicas::default();
         local.update(partition(), |replica| {
             replica.on_opened(ORIGIN, true);
             replica.is_undecided = true;
         });
         assert_eq!(work_after(local, LocalReplica::release), [Work::Report]);
-        assert_eq!(work_after(local, |replica| replica.is_doubtful = false), []);
+        assert_eq!(work_after(local, |replica| replica.is_possibly_truncated = false), []);
         assert!(!local.read(partition(), LocalReplica::is_vacant));
     }
 }

@@ -1,5 +1,5 @@
-//! Moves logs between the data dirs of this broker. An operator can ask for a move, and a disk that is too full gives
-//! logs to one with room.
+//! Moves logs between the data directories of this broker. An operator can ask for a move, and a disk that is too full
+//! gives logs to one with room.
 //!
 //! The task `move_logs` copies the logs, one after the other. The storage crate's module `data_dir::copies` describes
 //! the steps by which a complete copy replaces the log.
@@ -21,7 +21,7 @@ use crate::partition::{PAUSE_MAX, Partition, ReplicaSize};
 
 /// The reason for which no log of a partition can be opened after a disk has failed in the last step of a move.
 pub(super) const UNDECIDED: &str =
-    "moving its log to another data dir failed half way, and the next start of the broker finishes it";
+    "moving its log to another data directory failed halfway, and the next start of the broker finishes it";
 
 /// The logs that wait to be moved, and the one that is being moved.
 #[derive(Default)]
@@ -37,20 +37,20 @@ struct LogMove {
     progress: Option<CopyProgress>,
 }
 
-/// A log in a data dir of this broker, or a copy that is on its way there.
+/// A log in a data directory of this broker, or a copy that is on its way there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogDirReplica {
     pub partition: TopicPartition,
     pub size_bytes: u64,
     /// Number of committed records that the replica lacks. For a copy, the number of the log's records that it lacks.
     pub offset_lag: u64,
-    /// The replica is being copied to this data dir, and is still used in another one of the same broker.
+    /// The replica is being copied to this data directory, and is still used in another one of the same broker.
     pub is_future: bool,
 }
 
 impl Partitions {
-    /// Starts to move a log to the data dir with this path. If the log is there already, it stays, and a move to
-    /// another data dir is given up.
+    /// Starts to move a log to the data directory with this path. If the log is there already, it stays, and a move to
+    /// another data directory is given up.
     pub fn request_log_move(&self, tp: TopicPartition, path: &str) -> Result<(), RequestError> {
         let Some(partition) = self.all().get(&tp).cloned() else {
             let why = format!("broker {} has no replica of this partition", self.me());
@@ -58,17 +58,17 @@ impl Partitions {
         };
         let Some(to) = self.data_dirs().find(|dir| dir.path() == Path::new(path)) else {
             let known: Vec<_> = self.data_dirs().map(|dir| dir.path().display().to_string()).collect();
-            let why = format!("broker {} has no data dir {path:?}; it has {}", self.me(), known.join(", "));
+            let why = format!("broker {} has no data directory {path:?}; it has {}", self.me(), known.join(", "));
             return Err(RequestError::invalid(why));
         };
         if let Some(why) = to.status().offline_reason() {
             return Err(RequestError::new(ErrorCode::StorageOffline, format!("{path} is offline: {why}")));
         }
         if self.is_cordoned(&self.image(), to) && !Arc::ptr_eq(to, &partition.dir()) {
-            let why = format!("{path} is cordoned; `highwater cluster uncordon {} {path}` ends that", self.me());
+            let why = format!("{path} is cordoned; `highwater cluster uncordon {} {path}` uncordons it", self.me());
             return Err(RequestError::new(ErrorCode::InvalidReplicaAssignment, why));
         }
-        // A log that is here may be in the last step of a move to another data dir. Then it has to come back.
+        // A log that is here may be in the last step of a move to another data directory. Then it has to come back.
         if !Arc::ptr_eq(to, &partition.dir()) || self.log_moves.moves.lock().contains_key(&tp) {
             self.add_log_move(tp, to);
         }
@@ -93,7 +93,7 @@ impl Partitions {
             let to = &self.dirs[index].data_dir;
             tracing::info!(
                 partition = %tp, to = %to.path().display(),
-                "a disk is too full: moving a log to another data dir of this broker"
+                "a disk is too full: moving a log to another data directory of this broker"
             );
             self.add_log_move(tp, to);
         }
@@ -112,11 +112,11 @@ impl Partitions {
         self.log_moves.added.notified().await;
     }
 
-    /// Returns the next log to move, and its new data dir.
+    /// Returns the next log to move, and its new data directory.
     pub(crate) fn next_log_move(&self) -> Option<(Arc<Partition>, Arc<DataDir>)> {
         let image = self.image();
         if image.version == MetadataVersion::ZERO {
-            // The data dirs are not in use yet, and there may be two copies of a partition to choose from.
+            // The data directories are not in use yet, and there may be two copies of a partition to choose from.
             return None;
         }
         let all = self.all();
@@ -147,10 +147,10 @@ impl Partitions {
         }
     }
 
-    /// Returns the open logs and the copies of moving logs, each with its data dir.
+    /// Returns the open logs and the copies of moving logs, each with its data directory.
     ///
-    /// A log is listed in at most one data dir. Until it is listed in the one to which it moves, its copy is listed
-    /// there. So a log that is listed in its old data dir and has no copy will not move.
+    /// A log is listed in at most one data directory. Until it is listed in the one to which it moves, its copy is
+    /// listed there. So a log that is listed in its old data directory and has no copy will not move.
     pub fn replica_locations(&self) -> Vec<(Arc<DataDir>, LogDirReplica)> {
         // The moves are read first, because a move is forgotten only after its log has arrived.
         let moves = self.log_moves.moves.lock().clone();
@@ -175,14 +175,14 @@ impl Partitions {
     }
 
     /// Returns the number of logs that are in `dir` or on their way to it, whether they are open or not. Logs that
-    /// were kept or set aside count too, because they may be the last ones of their partitions.
+    /// were kept or quarantined count too, because they may be the last ones of their partitions.
     pub fn count_logs(&self, dir: &Arc<DataDir>) -> usize {
         // The moves are read first. A log that arrives meanwhile is then in at least one of the two sets.
         let moves = self.log_moves.moves.lock().clone();
         let arriving = moves.iter().filter(|(_, log_move)| Arc::ptr_eq(&log_move.to, dir)).map(|(tp, _)| tp);
         let all = self.all();
         let current = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir)).map(|(tp, _)| tp);
-        arriving.chain(current).collect::<BTreeSet<_>>().len() + self.count_kept_logs(dir) + dir.count_set_aside()
+        arriving.chain(current).collect::<BTreeSet<_>>().len() + self.count_kept_logs(dir) + dir.count_quarantined()
     }
 
     /// Runs work that must end before the logs are closed.
@@ -234,7 +234,7 @@ impl Partitions {
         }
         self.put_log_back(partition, log);
         if has_moved {
-            tracing::info!(partition = %tp, from = %from.path().display(), to = %path, "moved a log to another data dir");
+            tracing::info!(partition = %tp, from = %from.path().display(), to = %path, "moved a log to another data directory");
             if let Err(error) = from.remove_deleted(tp).await {
                 tracing::warn!(partition = %tp, %error, "the next start of the broker removes the old files of a log");
             }

@@ -33,8 +33,8 @@ const DELETION_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disposal {
     Delete,
-    /// The directory is renamed, because it may have records that the leader lacks.
-    SetAside,
+    /// The directory is renamed, because it may have records that the leader does not have.
+    Quarantine,
     /// The directory is renamed, and deleted once the leader has confirmed that it has the records.
     Replace(RetiredLog),
 }
@@ -51,7 +51,7 @@ impl Disposal {
     pub(super) fn of(fate: Fate) -> Option<Self> {
         match fate {
             Fate::Keep | Fate::AskLeader => None,
-            Fate::SetAside => Some(Self::SetAside),
+            Fate::Quarantine => Some(Self::Quarantine),
             Fate::Delete => Some(Self::Delete),
         }
     }
@@ -94,7 +94,7 @@ impl Partitions {
         is_outdated && partition.violation().is_none()
     }
 
-    /// Opens or creates the log of a replica. An outdated log is set aside: its directory is only there because the
+    /// Opens or creates the log of a replica. An outdated log is quarantined: its directory is only there because the
     /// metadata never proved that nobody needs it.
     pub(super) async fn open_replica(
         &self,
@@ -112,17 +112,17 @@ impl Partitions {
         let disposal = if partition.extent().latest_epoch == LeaderEpoch::NONE && !partition.is_unopened() {
             Disposal::Delete
         } else {
-            Disposal::SetAside
+            Disposal::Quarantine
         };
         reach::mark(Mark::LeftoverLogReplaced);
         self.remove_logs(vec![(partition, disposal)]);
         open().await.partition
     }
 
-    /// Returns the logs that are set aside for good, of the partitions that have had an unclean election.
-    pub fn set_aside_after_elections(&self) -> Vec<(TopicPartition, PathBuf)> {
+    /// Returns the logs that are quarantined permanently, of the partitions that have had an unclean election.
+    pub fn quarantined_after_elections(&self) -> Vec<(TopicPartition, PathBuf)> {
         let image = self.image();
-        let mut logs: Vec<_> = self.data_dirs().flat_map(|dir| dir.set_aside_logs()).collect();
+        let mut logs: Vec<_> = self.data_dirs().flat_map(|dir| dir.quarantined_logs()).collect();
         logs.retain(|(tp, path)| {
             image.partition(*tp).is_some_and(|state| state.unclean.is_some())
                 && self.read_local(*tp, |replica| replica.replaced.iter().all(|old| old.path != *path))
@@ -130,7 +130,7 @@ impl Partitions {
         logs
     }
 
-    /// Deletes the renamed logs of deleted topics, also those that were set aside for good. Call it regularly.
+    /// Deletes the renamed logs of deleted topics, also those that were quarantined permanently. Call it regularly.
     pub(crate) fn delete_replaced_logs(&self) {
         let image = self.image();
         let mut unneeded = Vec::new();
@@ -139,7 +139,7 @@ impl Partitions {
         });
         self.delete_renamed_directories(unneeded);
         for dir in self.data_dirs().filter(|dir| dir.status().offline_reason().is_none()) {
-            for (tp, path) in dir.set_aside_logs().into_iter().filter(|(tp, _)| image.was_deleted(tp.topic)) {
+            for (tp, path) in dir.quarantined_logs().into_iter().filter(|(tp, _)| image.was_deleted(tp.topic)) {
                 self.delete_renamed_directory(tp, Arc::clone(dir), path);
             }
         }
@@ -153,9 +153,9 @@ impl Partitions {
 
     fn delete_renamed_directory(&self, partition: TopicPartition, dir: Arc<DataDir>, path: PathBuf) {
         self.directory_work.spawn(async move {
-            if let Err(error) = dir.delete_set_aside(path.clone()).await {
+            if let Err(error) = dir.delete_quarantined(path.clone()).await {
                 let path = path.display();
-                tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it by hand");
+                tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it manually");
             }
         });
     }
@@ -218,20 +218,21 @@ async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Resu
     if let Disposal::Replace(log) = disposal
         && dir.has_partition(tp)
     {
-        let path = dir.set_aside(tp).await?;
+        let path = dir.quarantine(tp).await?;
         tracing::info!(
             partition = %tp, path = %path.display(),
-            "an outdated log was set aside until the leader responds; this replica begins with an empty log"
+            "an outdated log was quarantined until the leader responds; this replica begins with an empty log"
         );
         reach::mark(Mark::OutdatedLogReplaced);
         return Ok(Some(ReplacedLog { log, dir, path }));
     }
-    if disposal == Disposal::SetAside && dir.has_partition(tp) {
-        reach::mark(Mark::LogSetAside);
-        let path = dir.set_aside(tp).await?;
+    if disposal == Disposal::Quarantine && dir.has_partition(tp) {
+        reach::mark(Mark::LogQuarantined);
+        let path = dir.quarantine(tp).await?;
         tracing::warn!(
             partition = %tp, path = %path.display(),
-            "a log was set aside, because it may have records that the leader lacks; remove it if nobody needs them"
+            "a log was quarantined, because it may have records that the leader does not have; remove it if nobody \
+             needs them"
         );
     } else {
         dir.delete_partition(tp).await?;
@@ -275,8 +276,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_better_log_is_set_aside_after_an_election_has_timed_out() {
-        for (elected_end, is_set_aside) in [(1, true), (2, false)] {
+    async fn only_a_better_log_is_quarantined_after_an_election_has_timed_out() {
+        for (elected_end, is_quarantined) in [(1, true), (2, false)] {
             let (mut test, tp) = unverified_replica().await;
             let before = test.partition(tp);
             let chosen = ReplicaLogEnd {
@@ -297,8 +298,8 @@ mod tests {
                 state.update_condition(broker(ME), |condition| condition.may_diverge = true);
             };
             test.change(tp, elect).await;
-            assert_ne!(Arc::ptr_eq(&before, &test.partition(tp)), is_set_aside);
-            eventually(|| test.partitions.set_aside_after_elections().len() == usize::from(is_set_aside)).await;
+            assert_ne!(Arc::ptr_eq(&before, &test.partition(tp)), is_quarantined);
+            eventually(|| test.partitions.quarantined_after_elections().len() == usize::from(is_quarantined)).await;
         }
     }
 }

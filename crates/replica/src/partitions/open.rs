@@ -31,7 +31,7 @@ pub(super) struct FoundLog {
 }
 
 impl Partitions {
-    /// Opens the logs in `found`, which has the index of each one's data dir.
+    /// Opens the logs in `found`, which has the index of each one's data directory.
     pub(super) async fn open_found(
         &self,
         found: BTreeMap<TopicPartition, usize>,
@@ -156,7 +156,7 @@ impl Partitions {
             return Partition::unusable(tp, context, data_dir, "the broker is shutting down");
         };
         let origin = log.origin().unwrap_or(LogOrigin::OLDEST);
-        self.update_local(tp, |replica| replica.on_opened(origin, log.doubt().is_some()));
+        self.update_local(tp, |replica| replica.on_opened(origin, log.possibly_truncated_at().is_some()));
         Partition::new(tp, context, log, data_dir, flusher)
     }
 }

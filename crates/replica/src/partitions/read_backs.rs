@@ -5,8 +5,8 @@
 //! 1. Broker 2 leads, and confirms that it has fsynced the records. Nobody has read them from its disk.
 //! 2. Broker 1 reads them back. Broker 2 finds the corruption in that read, and reports its replica as unusable.
 //! 3. If broker 2 restarts and forgets the corruption, it leads in a new epoch, and the read-back begins again.
-//! 4. If broker 2 gives up the corrupt records, the next read-back finds empty batches where broker 1 has records.
-//!    Broker 1 sets its log aside.
+//! 4. If broker 2 discards the corrupt records, the next read-back finds empty batches where broker 1 has records.
+//!    Broker 1 quarantines its log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -92,7 +92,7 @@ impl Partitions {
         dir.may_have_records(path, ranges).await.map_err(|error| format!("can't read this broker's log: {error}"))
     }
 
-    /// Returns the data dir and the directory of a retired log, unless its state has changed.
+    /// Returns the data directory and the directory of a retired log, unless its state has changed.
     fn locate_retired(&self, log: &RetiredLog) -> Option<(Arc<DataDir>, PathBuf)> {
         let tp = log.partition;
         let (kept, replaced) = self.read_local(tp, |replica| {
@@ -103,7 +103,7 @@ impl Partitions {
         kept.map(|partition| (partition.dir(), partition.dir().partition_path(tp))).or(replaced)
     }
 
-    /// Ends a read-back with its result. A log whose records the leader has given up is set aside for good.
+    /// Ends a read-back with its result. A log whose records the leader has discarded is quarantined permanently.
     pub(crate) fn end_read_back(&self, read_back: &ReadBack, found: LeaderCopy) {
         let tp = read_back.log.partition;
         let image = self.image();
@@ -113,18 +113,18 @@ impl Partitions {
             for replaced in replica.replaced.iter().filter(|replaced| is_incomplete && replaced.log == read_back.log) {
                 tracing::warn!(
                     partition = %tp, path = %replaced.path.display(),
-                    "an outdated log stays, because it may have records that the leader has given up; remove it if \
+                    "an outdated log stays, because it may have records that the leader has discarded; remove it if \
                      nobody needs them"
                 );
             }
             replica.retired_logs().filter(|log| **log == read_back.log).for_each(|log| log.leader_copy = found);
-            let kept = replica.kept().filter(|kept| kept.log.fate(&image, None) == Fate::SetAside)?;
+            let kept = replica.kept().filter(|kept| kept.log.fate(&image, None) == Fate::Quarantine)?;
             let partition = Arc::clone(&kept.partition);
             replica.begin_removal();
             Some(partition)
         });
         if let Some(partition) = kept {
-            self.spawn_removal(partition, Disposal::SetAside);
+            self.spawn_removal(partition, Disposal::Quarantine);
         }
     }
 }

@@ -12,8 +12,8 @@ pub(super) fn log_recovery_report(tp: TopicPartition, report: &RecoveryReport) {
     } else if report.good_after_cut {
         tracing::error!(
             partition = %tp, cut_bytes = report.cut_bytes, cut_because = ?report.cut_because,
-            "the log was truncated at a corrupt batch after an unclean stop, and sound batches followed it. Records \
-             that were synced may be missing, so this replica does not count as a complete replica until it has caught \
+            "the log was truncated at a corrupt batch after an unclean stop, and intact batches followed it. Records \
+             that were synced may be missing, so this replica is treated as possibly truncated until it has caught \
              up with the leader"
         );
     } else if report.cut_bytes > 0 {

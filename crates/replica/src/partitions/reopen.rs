@@ -38,7 +38,7 @@ impl Partitions {
             self.resume_role(partition, &image).await;
         }
         for tp in waiting {
-            // The data dir of a failed log may have gone offline since.
+            // The data directory of a failed log may have gone offline since.
             let Some(before) = self.all().get(&tp).filter(|one| one.is_unopened() || one.needs_recovery()).cloned()
             else {
                 self.update_local(tp, |replica| replica.on_failed(false));

@@ -1,4 +1,4 @@
-//! Describes the data dirs of this broker: their space, and when they were verified.
+//! Describes the data directories of this broker: their space, and when they were verified.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use super::Partitions;
 use super::dir_choice::DirState;
 
 impl Partitions {
-    /// Returns how full the disks are, and how much each replica takes. Data dirs that are offline are left out. So are
-    /// cordoned ones, because new replicas can't use their space, unless they are full and reject writes.
+    /// Returns how full the disks are, and how much each replica takes. Data directories that are offline are left out.
+    /// So are cordoned ones, because new replicas can't use their space, unless they are full and reject writes.
     pub fn disks(&self) -> BrokerDisks {
         let online = self.data_dirs().filter(|dir| dir.status().offline_reason().is_none());
         let image = self.image();
@@ -22,12 +22,12 @@ impl Partitions {
         BrokerDisks::new(space, sizes)
     }
 
-    /// Returns whether `image` has the data dir as cordoned, so that it gets no new logs.
+    /// Returns whether `image` has the data directory as cordoned, so that it gets no new logs.
     pub fn is_cordoned(&self, image: &ClusterImage, dir: &DataDir) -> bool {
         image.is_cordoned(self.me(), &dir.path().to_string_lossy())
     }
 
-    /// Returns the time since the scrubber has verified all logs in the data dir: see [`DataDir::scrub_age`].
+    /// Returns the time since the scrubber has verified all logs in the data directory: see [`DataDir::scrub_age`].
     pub fn scrub_age(&self, dir: &DataDir) -> Duration {
         dir.scrub_age(self.context.clock.cluster_timestamp())
     }

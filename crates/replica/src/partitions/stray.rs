@@ -184,7 +184,7 @@ fn warn_of_kept_logs(logs: &[&KeptLog]) {
 }
 
 async fn close_kept_log(partition: &Arc<Partition>) {
-    // While the log moves to another data dir, there is nothing to close.
+    // While the log moves to another data directory, there is nothing to close.
     let _files = partition.lock_files().await;
     close_in_order(partition).await;
 }

@@ -153,8 +153,8 @@ impl Fetcher {
                 tracing::warn!(
                     leader = %self.leader, partitions = self.followed.len(), since = ?since.elapsed(),
                     "this broker can't fetch from the leader of these partitions: the link between the two brokers is \
-                     cut, or its process hangs. The controllers are told, so that leadership can move to where the \
-                     others are"
+                     cut, or its process hangs. Reporting this to the controllers, so that they can move leadership to \
+                     a reachable replica"
                 );
                 (self.context.set_unreachable)(self.leader, true);
             });

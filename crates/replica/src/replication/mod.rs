@@ -5,7 +5,7 @@
 //!   tells followers the high watermark.
 //! - [`fetcher`] is the follower's end. It fetches, appends, and acknowledges what is on disk.
 //! - [`Throttles`](crate::Throttles) keep new replicas, and those that were away for long, from slowing down producers.
-//! - [`heal`] repairs corrupt records with those of other replicas.
+//! - [`repair`] repairs corrupt records with those of other replicas.
 //! - [`read_back`] verifies a leader's copy of records before this broker deletes its own.
 //!
 //! The crate `highwater-replication-core` decides, under the lock of each partition. This module carries records and
@@ -25,10 +25,10 @@ mod fetch_size;
 mod fetcher;
 mod fetchers;
 mod following;
-mod heal;
 mod open_fetches;
 mod peer_read;
 mod read_back;
+mod repair;
 mod response_builder;
 mod service;
 mod session;
@@ -49,6 +49,6 @@ use crate::tasks::Tasks;
 pub fn start_following(tasks: &Tasks, context: FollowerContext, following: mpsc::UnboundedReceiver<FollowChange>) {
     let context = Arc::new(context);
     tasks.spawn(fetchers::run(Arc::clone(&context), following, tasks.clone()));
-    tasks.spawn(heal::run(Arc::clone(&context)));
+    tasks.spawn(repair::run(Arc::clone(&context)));
     tasks.spawn(read_back::run(context));
 }

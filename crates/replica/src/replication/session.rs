@@ -217,7 +217,7 @@ async fn warn_if_missing(
     }
     tracing::warn!(
         %follower, partitions = missed, since = ?MISSED_AFTER,
-        "a follower does not fetch from this broker, though the controllers count it as online: the link between the \
+        "a follower does not fetch from this broker, though the controllers consider it online: the link between the \
          two brokers may be cut"
     );
     tokio::select! {

@@ -37,7 +37,8 @@ pub(crate) async fn run(partitions: Arc<Partitions>, metrics: Arc<ReplicaMetrics
                 if let Some(held_back) = failures.admit() {
                     tracing::warn!(
                         collector = %tracer.collector(), reason, held_back,
-                        "the collector (tracing.otlp_endpoint) has not taken the traces of slow requests: they are lost"
+                        "the collector (tracing.otlp_endpoint) has not accepted the traces of slow requests: they are \
+                         dropped"
                     );
                 }
             }

@@ -39,8 +39,8 @@ async fn flush(partitions: &Partitions, tp: TopicPartition, warnings: &LogLimite
         Ok(Ok(Some(sync_ended))) => _ = tokio::time::timeout(FLUSH_TIMEOUT, sync_ended).await,
         Ok(Err(error)) if warnings.admit().is_some() => tracing::warn!(
             partition = %tp, path = %dir.path().display(), %error,
-            "can't create the files of a new log, so it takes only a few more records; check the free space, the free \
-             inodes and the limit of open files"
+            "can't create the files of a new log, so it accepts only a few more records; check the free space, the \
+             free inodes and the limit of open files"
         ),
         Ok(_) | Err(_) => {}
     }

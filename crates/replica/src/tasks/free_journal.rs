@@ -1,4 +1,4 @@
-//! Flushes the logs that pin the older half of a data dir's journal, so that it does not become full. Erases old
+//! Flushes the logs that pin the older half of a data directory's journal, so that it does not become full. Erases old
 //! entries, so that a record which was deleted from its log does not stay in the journal.
 //!
 //! Each log is flushed every ten minutes by its checkpoint. So logs are overdue only if half of the journal is written

@@ -1,5 +1,5 @@
-//! Moves logs between the data dirs of this broker, one after the other. The copies have the same rate limit as those
-//! for other brokers, so that they do not slow producers down.
+//! Moves logs between the data directories of this broker, one after the other. The copies have the same rate limit as
+//! those for other brokers, so that they do not slow producers down.
 
 use std::io;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(crate) async fn run(mover: LogMover) {
             let moving =
                 mover.partitions.spawn_directory_work(async move { move_log(&owned, &partition, &new_dir).await });
             if let Err(error) = moving.await {
-                tracing::error!(partition = %tp, %error, "the move of a log to another data dir has failed");
+                tracing::error!(partition = %tp, %error, "the move of a log to another data directory has failed");
             }
             mover.partitions.forget_log_move(tp, &to);
         }
@@ -145,7 +145,7 @@ async fn acquire(mover: &LogMover) -> bool {
 fn log_failure(partition: &Partition, to: &DataDir, error: &io::Error) {
     tracing::error!(
         partition = %partition.tp(), to = %to.path().display(), %error,
-        "a log could not be copied to another data dir, and stays where it is"
+        "a log could not be copied to another data directory, and stays where it is"
     );
 }
 

@@ -1,8 +1,9 @@
-//! The scrubber reads all committed records of a data dir in the background, on leaders and followers. So corruption is
-//! found and [healed](crate::replication) while other replicas are still intact, even if no consumer reads that far back.
+//! The scrubber reads all committed records of a data directory in the background, on leaders and followers. So
+//! corruption is found and [repaired](crate::replication) while other replicas are still intact, even if no consumer
+//! reads that far back.
 //!
-//! **Example.** A data dir has 3 TB, and `broker.scrub_interval_ms` is a week. A pass reads at 10 MB/s, so that it
-//! takes half of the week. The next one begins a week after it began.
+//! **Example.** A data directory has 3 TB, and `broker.scrub_interval_ms` is a week. A pass reads at 10 MB/s, so that
+//! it takes half of the week. The next one begins a week after it began.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +26,14 @@ const PERIOD: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 1 << 20;
 /// A read counts with at least this size, because it costs a seek.
 const READ_BYTES_MIN: u64 = 64 << 10;
-/// A small data dir is not read more slowly than this.
+/// A small data directory is not read more slowly than this.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// The pause after a read that may succeed when it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The number of times that a file is not found before it is skipped.
 const RETRIES_MAX: u32 = 25;
 
-/// The scrubber of one data dir.
+/// The scrubber of one data directory.
 pub(crate) struct Scrubber {
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) dir: Arc<DataDir>,

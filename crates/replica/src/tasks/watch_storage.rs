@@ -1,5 +1,5 @@
-//! Watches the data dirs: free space (T46), I/O errors that took a data dir offline (T44), and log files that somebody
-//! removed.
+//! Watches the data directories: free space (T46), I/O errors that took a data directory offline (T44), and log files
+//! that somebody removed.
 //!
 //! **Invariant**: the checks never wait for the work on one log. Files are restored concurrently with them.
 
@@ -24,7 +24,7 @@ const SPACE_FOR: Duration = Duration::from_secs(10);
 /// Number of logs whose files are restored at the same time.
 const RESTORED_AT_ONCE_MAX: usize = 4;
 
-/// Calls `on_all_offline` with the reason once the last data dir has gone offline.
+/// Calls `on_all_offline` with the reason once the last data directory has gone offline.
 pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_offline: impl Fn(String)) {
     let mut interval = every(LOOK_PERIOD);
     let mut offline: FuturesUnordered<_> =
@@ -44,7 +44,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_
             Some(dir) = offline.next(), if !offline.is_empty() => {
                 tracing::error!(
                     path = %dir.path().display(),
-                    "this data dir is offline: its partitions can't be served here until the broker restarts"
+                    "this data directory is offline: its partitions can't be served here until the broker restarts"
                 );
                 partitions.unusable_changed().notify_one();
                 let reason = dir.status().offline_reason().unwrap_or_default();
@@ -71,12 +71,12 @@ pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_
     }
 }
 
-/// The time at which each data dir was last seen to be full.
+/// The time at which each data directory was last seen to be full.
 #[derive(Default)]
 struct Shortages(BTreeMap<PathBuf, Instant>);
 
 impl Shortages {
-    /// Returns whether the data dir is full, or was full less than [`SPACE_FOR`] ago.
+    /// Returns whether the data directory is full, or was full less than [`SPACE_FOR`] ago.
     fn update(&mut self, dir: &Path, is_full: bool, now: Instant) -> bool {
         if is_full {
             self.0.insert(dir.to_owned(), now);
@@ -85,16 +85,17 @@ impl Shortages {
     }
 }
 
-/// Resolves when the data dir goes offline.
+/// Resolves when the data directory goes offline.
 async fn wait_until_offline(dir: Arc<DataDir>) -> Arc<DataDir> {
     let mut status = dir.status().watch_offline();
-    // Can't fail: the sender is part of the data dir, which this function holds.
+    // Can't fail: the sender is part of the data directory, which this function holds.
     let _ = status.wait_for(Option::is_some).await;
     drop(status);
     dir
 }
 
-/// Updates the free space of a data dir, maintains its journal, and returns the partitions whose files are missing.
+/// Updates the free space of a data directory, maintains its journal, and returns the partitions whose files are
+/// missing.
 async fn check_data_dir(
     partitions: &Arc<Partitions>,
     dir: &Arc<DataDir>,
@@ -108,7 +109,7 @@ async fn check_data_dir(
     let looked = run_on(&**dir.disk(), move || {
         let refreshed = target.refresh_space().and_then(|()| target.check_place());
         if target.is_journal_removed().unwrap_or(false) {
-            // The data dir goes offline next, and the records of new logs are now only in memory.
+            // The data directory goes offline next, and the records of new logs are now only in memory.
             let new_logs = all.logs_with_placeholders(Duration::ZERO).into_iter().filter_map(|tp| all.find(tp).ok());
             new_logs.for_each(|partition| drop(partition.flush_new_log()));
         }
@@ -124,19 +125,19 @@ async fn check_data_dir(
         Ok(files.into_iter().filter(is_incomplete).map(|(partition, _)| partition).collect())
     });
     let incomplete = looked.await.flatten().unwrap_or_else(|error| {
-        tracing::warn!(path = %dir.path().display(), %error, "the data dir could not be checked");
+        tracing::warn!(path = %dir.path().display(), %error, "the data directory could not be checked");
         Vec::new()
     });
     match (was_full, dir.status().is_full()) {
         (false, true) => {
             tracing::error!(
                 path = %dir.path().display(),
-                "no space left in this data dir: writes are rejected, and reads continue. Leadership moves to other \
-                 replicas where they can take the writes"
+                "no space left in this data directory: writes are rejected, and reads continue. Leadership moves to \
+                 other replicas where they can accept the writes"
             )
         }
         (true, false) => {
-            tracing::info!(path = %dir.path().display(), "this data dir has free space again, and takes writes")
+            tracing::info!(path = %dir.path().display(), "this data directory has free space again, and accepts writes")
         }
         _ => {}
     }

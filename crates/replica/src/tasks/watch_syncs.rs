@@ -30,8 +30,8 @@ pub(crate) async fn run(partitions: Arc<Partitions>, bound: Duration) {
             match change {
                 Some(StallChange::Began { pending_for }) => tracing::error!(
                     %path, ?pending_for,
-                    "the disk does not respond: a sync is still running. Partitions of this data dir are left to other \
-                     replicas if enough of them are in sync. Writes to all other partitions wait for this disk"
+                    "the disk does not respond: a sync is still running. Partitions of this data directory are left to \
+                     other replicas if enough of them are in sync. Writes to all other partitions wait for this disk"
                 ),
                 Some(StallChange::Ended { lasted }) => {
                     tracing::warn!(

@@ -1,4 +1,4 @@
-//! Limits how fast logs move between the data dirs of this broker. Kafka's config
+//! Limits how fast logs move between the data directories of this broker. Kafka's config
 //! `replica.alter.log.dirs.io.max.bytes.per.second` sets the limit.
 
 use highwater_security::TokenBucket;

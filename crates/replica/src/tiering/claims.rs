@@ -70,7 +70,8 @@ impl Tiering {
         };
         let claim = ForeignClaim { key: key.clone(), seen_at: Instant::now() };
         if self.claims.lock().insert(topic, Some(claim)).flatten().is_none() {
-            tracing::warn!(%topic, claim = key, "another cluster has taken the objects of a topic over; deleting none");
+            tracing::warn!(%topic, claim = key, "another cluster has taken over the objects of a topic; this cluster \
+                deletes none of them");
         }
         Ok(false)
     }

@@ -39,7 +39,7 @@ impl TierTask {
     }
 
     async fn follow_start(&self, deletion: &mut Deletion) -> Result<(), StepError> {
-        let tier = self.partition.tier().filter(|(view, _)| !view.is_in_doubt).map(|(view, _)| view.state);
+        let tier = self.partition.tier().filter(|(view, _)| !view.is_unverified).map(|(view, _)| view.state);
         let Some(tier) = tier.filter(|tier| tier.start > Offset::ZERO) else { return Ok(()) };
         if self.has_replaced.swap(false, Ordering::Relaxed) {
             deletion.directories.clear();

@@ -12,7 +12,7 @@ use crate::partition::{Preparation, TierView};
 
 impl TierTask {
     pub(super) async fn prepare(&self, step: Preparation, view: TierView) -> Result<(), StepError> {
-        let was_restored = TierState::EMPTY.is_in_doubt(self.term.leader_epoch);
+        let was_restored = TierState::EMPTY.is_unverified(self.term.leader_epoch);
         match step {
             Preparation::Restart => {
                 let producers = self.read_producers(&view).await?;

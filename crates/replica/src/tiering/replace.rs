@@ -28,9 +28,9 @@ impl TierTask {
         let from = previous.as_ref().map_or(tier.start, |earlier| earlier.end());
         // Each attempt would leave the objects before the corruption in the bucket.
         if let Some(range) = self.partition.corruption_in(from..tier.end()) {
-            // Only the records of later objects can be healed from the bucket.
-            let can_heal = range.start >= key.end;
-            return Err(if can_heal {
+            // Only the records of later objects can be repaired from the bucket.
+            let can_repair = range.start >= key.end;
+            return Err(if can_repair {
                 PartitionError::from(ReadError::Corrupt(range)).into()
             } else {
                 lost.clone().into()

@@ -30,7 +30,7 @@ impl TierTask {
     }
 
     async fn check_retention(&self, checked: &mut Option<Checked>) -> Result<(), StepError> {
-        let Some((view, config)) = self.partition.tier().filter(|(view, _)| !view.is_in_doubt) else { return Ok(()) };
+        let Some((view, config)) = self.partition.tier().filter(|(view, _)| !view.is_unverified) else { return Ok(()) };
         let now = self.replicas.clock.expiry_time();
         let cutoff = config.retention_ms.map(|ms| TimestampMs::new(now.get().saturating_sub_unsigned(ms)));
         let beyond = self.partition.bytes_beyond(view.state.end());

@@ -164,7 +164,7 @@ impl TierTask {
             StepError::Upload(_) => None,
             // Other failures of the log and of the controllers are reported where they occur.
             StepError::Partition(_) | StepError::Outdated => {
-                tracing::debug!(%partition, ?activity, %error, "the work on a tier was interrupted; retrying");
+                tracing::debug!(%partition, ?activity, %error, "a tiered storage task was interrupted; retrying");
                 return None;
             }
         };
@@ -174,7 +174,7 @@ impl TierTask {
             Activity::Retention | Activity::Deletion | Activity::Scrub | Activity::Repair => {}
         }
         if let Some(suppressed) = self.tiering.warnings.admit(&(activity as u8, kind.map(|kind| kind as u8))) {
-            tracing::warn!(%topic, %partition, ?activity, %error, suppressed, "the work on a tier has failed; retrying");
+            tracing::warn!(%topic, %partition, ?activity, %error, suppressed, "a tiered storage task has failed; retrying");
         }
         kind
     }

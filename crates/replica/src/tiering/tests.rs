@@ -436,9 +436,9 @@ async fn an_untiered_topic_with_old_configs_loses_no_record_and_resets_no_consum
     let partition = tiered.partition();
     tiered.settle().await;
     assert_eq!(tiered.fetch(1, -1).await.unwrap(), 2);
-    assert!(matches!(tiered.fetch(0, -1).await, Err(PartitionError::StartInDoubt)));
+    assert!(matches!(tiered.fetch(0, -1).await, Err(PartitionError::StartUnverified)));
     let earliest = partition.find_offset(LeaderEpoch::NONE, OffsetAt::Earliest, IsolationLevel::ReadCommitted).await;
-    assert!(matches!(earliest, Err(PartitionError::StartInDoubt)));
+    assert!(matches!(earliest, Err(PartitionError::StartUnverified)));
 
     tiered.confirm_configs().await;
     partition.apply_retention(tiered.replicas.clock.expiry_time());

@@ -398,9 +398,9 @@ impl Leader {
     /// That is so if each of them has fetched after `since`, in this epoch, and stated a log end of at most `offset`.
     /// It is also so for those in `lacking`, which have responded that the record is corrupt or deleted in their logs.
     ///
-    /// A fetch says nothing about a data dir that is missing. With `waits_for_disks`, such a dir counts as a possible
-    /// copy. A broker is unfenced only after it has reported its missing logs, so the fetch must be from a process that
-    /// this leader knows as unfenced.
+    /// A fetch says nothing about a data directory that is missing. With `waits_for_disks`, such a dir counts as a
+    /// possible copy. A broker is unfenced only after it has reported its missing logs, so the fetch must be from a
+    /// process that this leader knows as unfenced.
     ///
     /// With `waits_for_disks`, a single replica is never certain. A broker from which the partition has moved may still
     /// have its log, and deletes it once this leader is usable.

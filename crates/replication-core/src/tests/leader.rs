@@ -91,7 +91,7 @@ fn an_empty_log_does_not_prove_that_a_missing_data_dir_has_no_copy() {
     let _ = test.at(ms(10)).fetch(2, 0);
     let _ = test.fetch(3, 0);
     let _ = test.on_view(&view(&[1], 8), &[1, 2]);
-    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], true), "3 may not have reported its data dirs yet");
+    assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], true), "3 may not have reported its data directories yet");
     let _ = test.on_view(&PartitionView { missing: vec![b(3)], ..view(&[1], 9) }, &[1, 2, 3]);
     assert!(!test.leader.is_only_copy_from(o(0), ms(0), &[], true), "the disk of 3 may be mounted again");
     assert!(test.leader.is_only_copy_from(o(0), ms(0), &[], false));

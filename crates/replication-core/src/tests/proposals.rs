@@ -301,7 +301,7 @@ fn a_rejected_proposal_is_repeated_after_a_pause() {
 }
 
 #[test]
-fn a_replica_with_a_corrupt_disk_does_not_keep_others_out_of_the_isr_and_joins_once_it_is_healed() {
+fn a_replica_with_a_corrupt_disk_does_not_keep_others_out_of_the_isr_and_joins_once_it_is_repaired() {
     let mut test = TestLeader::replicated(&[1], 2);
     let corrupt = PartitionView { unusable: vec![b(2)], ..view(&[1], 8) };
     let _ = test.on_view(&corrupt, &[1, 2, 3]);

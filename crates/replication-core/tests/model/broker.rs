@@ -1,4 +1,4 @@
-//! A modeled broker: its data dir, its process, and what it tells the controller of them.
+//! A modeled broker: its data directory, its process, and what it tells the controller of them.
 //!
 //! This file stands for `crates/storage/src/data_dir.rs`, and for `last_run.rs` and `copies.rs` in
 //! `crates/replica/src/partitions/`.
@@ -19,14 +19,14 @@ use crate::roles::Role;
 
 #[derive(Debug, Clone)]
 pub struct DataDir {
-    /// The partition's directory. Logs that were set aside are not modeled, because no broker reads them again.
+    /// The partition's directory. Logs that were quarantined are not modeled, because no broker reads them again.
     pub log: Option<Log>,
-    /// `None` until a process has opened the data dir.
+    /// `None` until a process has opened the data directory.
     id: Option<DataDirId>,
     has_cluster_id: bool,
-    /// The last run that began with this data dir.
+    /// The last run that began with this data directory.
     latest_run: BrokerEpoch,
-    /// The last run before `latest_run` in which the data dir was in use.
+    /// The last run before `latest_run` in which the data directory was in use.
     run_before: BrokerEpoch,
     pub clean_shutdown: Option<BrokerEpoch>,
     pub known_metadata: Option<MetadataHistory>,
@@ -45,7 +45,7 @@ impl DataDir {
         }
     }
 
-    /// Returns the data dir as it is after it was unmounted or copied: with all writes.
+    /// Returns the data directory as it is after it was unmounted or copied: with all writes.
     pub fn flushed(mut self) -> Self {
         self.log.iter_mut().for_each(Log::sync_all);
         self
@@ -66,7 +66,7 @@ pub struct Process {
     /// The report that the controller has from the current session.
     pub reported: Option<ReplicaReport>,
     pub wants_shutdown: bool,
-    /// Set while the data dir has a log, and the broker is not a replica.
+    /// Set while the data directory has a log, and the broker is not a replica.
     pub kept: Option<RetiredLog>,
     /// Outdated logs that were renamed, and wait for the leader's confirmation.
     pub replaced: Vec<ClosedLog>,
@@ -80,7 +80,7 @@ pub struct Broker {
     /// The broker's own disk, while an empty mount point takes its place.
     pub unmounted: Option<DataDir>,
     pub backup: Option<DataDir>,
-    /// Changes when the machine reboots or gets another disk. Then the lock on the data dir has another identity.
+    /// Changes when the machine reboots or gets another disk. Then the lock on the data directory has another identity.
     pub mounts: u32,
     starts: u32,
     /// The last run in which the broker has asked to be unfenced.
@@ -110,12 +110,13 @@ impl Broker {
         self.process.as_ref()?.metadata.as_ref()
     }
 
-    /// Returns whether the last run that began with the data dir has ended before the broker asked to be unfenced.
+    /// Returns whether the last run that began with the data directory has ended before the broker asked to be
+    /// unfenced.
     pub fn has_aborted_run(&self) -> bool {
         self.dir.latest_run > self.ready_in
     }
 
-    /// Opens the data dir for a new process, and returns its registration.
+    /// Opens the data directory for a new process, and returns its registration.
     pub fn registration(&mut self) -> Registration {
         self.starts += 1;
         let clean_shutdown = self.dir.clean_shutdown.take();
@@ -153,7 +154,7 @@ impl Broker {
         });
     }
 
-    /// Notes the first run in the data dir, as if it had begun before the topic was created.
+    /// Notes the first run in the data directory, as if it had begun before the topic was created.
     pub fn begin_first_run(&mut self, metadata: &Metadata) {
         let run = self.process.as_ref().unwrap().broker_epoch;
         self.dir.latest_run = run;
@@ -161,7 +162,7 @@ impl Broker {
         self.dir.log = metadata.view.replicas.contains(&self.id).then(|| Log::new(run, metadata.view.leader_epoch));
     }
 
-    /// Compares the log with the first metadata of the process, and notes the run in the data dir.
+    /// Compares the log with the first metadata of the process, and notes the run in the data directory.
     pub fn begin_run(&mut self, metadata: &Metadata) {
         let process = self.process.as_mut().unwrap();
         let me = metadata.image.broker(self.id).unwrap();
@@ -196,17 +197,18 @@ impl Broker {
             process.presence = LogPresence::AsKnown;
         }
         if let Some(log) = self.dir.log.as_mut().filter(|_| process.kept.is_none()) {
-            log.is_doubtful &= state.is_candidate(self.id) && !state.condition(self.id).doubtful;
+            log.is_possibly_truncated &= state.is_candidate(self.id) && !state.condition(self.id).possibly_truncated;
         }
     }
 
     /// Returns the report on the replica, if the controller does not have it from the current session.
     pub fn take_new_report(&mut self) -> Option<ReplicaReport> {
         let process = self.process.as_mut()?;
-        let doubtful = process.kept.is_none() && self.dir.log.as_ref().is_some_and(|log| log.is_doubtful);
-        let report = ReplicaReport { presence: process.presence, doubtful, ..ReplicaReport::default() };
+        let possibly_truncated =
+            process.kept.is_none() && self.dir.log.as_ref().is_some_and(|log| log.is_possibly_truncated);
+        let report = ReplicaReport { presence: process.presence, possibly_truncated, ..ReplicaReport::default() };
         let is_new = process.reported.replace(report) != Some(report);
-        self.coverage.count_if(is_new && doubtful, State::LogDoubtful);
+        self.coverage.count_if(is_new && possibly_truncated, State::LogPossiblyTruncated);
         is_new.then_some(report)
     }
 

@@ -11,7 +11,7 @@ use crate::log::{Log, Record};
 pub struct Committed {
     /// The records by offset. After an unclean election, a record is `None` if the new leader had deleted it.
     records: Vec<Option<Record>>,
-    /// The ids of all records that were ever committed, also of those that an unclean election gave up.
+    /// The ids of all records that were ever committed, also of those that an unclean election discarded.
     ids: BTreeSet<u32>,
     /// The ids of all records that a client has deleted. An unclean election can give their offsets to other records.
     deleted: BTreeSet<u32>,
@@ -93,8 +93,8 @@ impl Committed {
         self.start += self.records[self.start..].iter().take_while(is_deleted).count();
     }
 
-    /// Gives up the records from `end` on, because of the unclean election that begins `epoch`.
-    pub fn give_up(&mut self, end: usize, epoch: LeaderEpoch) {
+    /// Discards the records from `end` on, because of the unclean election that begins `epoch`.
+    pub fn discard(&mut self, end: usize, epoch: LeaderEpoch) {
         self.records.truncate(end);
         self.start = self.start.min(end);
         self.since = epoch;

@@ -23,7 +23,7 @@ states! {
     TimedOut = "an election stops waiting for a replica";
     EpochsAbandoned = "a leader needs the controller to commit the records of an earlier epoch";
     UncleanElection = "an unclean election is held";
-    LossExcused = "an unclean election gives up committed records, and the faults excuse it";
+    LossExcused = "an unclean election discards committed records, and the faults excuse it";
     OperatorNeeded = "a partition needs an operator after the faults, and the faults excuse it";
     JoinedIsr = "a replica joins the ISR";
     LeftIsr = "a leader removes a replica from the ISR";
@@ -40,11 +40,11 @@ states! {
     KeptLogUsed = "a broker becomes a replica again, and still has its log";
     LogDeleted = "a log with records is deleted";
     LogReplaced = "an outdated log is replaced";
-    LogSetAside = "a log is set aside";
+    LogQuarantined = "a log is quarantined";
     LogMissing = "a starting broker reports that its log is missing";
     LogGone = "a starting broker reports that its log is gone";
     LogReturned = "a starting broker reports that its log is back";
-    LogDoubtful = "a starting broker reports that its log may lack records";
+    LogPossiblyTruncated = "a starting broker reports that its log may lack records";
     MetadataRestored = "the metadata is restored from an older copy";
     LogFoundElsewhere = "a log is found outside the restored replicas";
 }

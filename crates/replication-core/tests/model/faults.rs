@@ -25,7 +25,7 @@ impl World {
             DiskFault::Corrupt { sixteenths } => {
                 let Some(log) = broker.dir.log.as_mut().filter(|log| !log.records().is_empty()) else { return };
                 log.truncate_to(log.start() + log.records().len() * sixteenths / 16);
-                log.is_doubtful = true;
+                log.is_possibly_truncated = true;
                 self.excuses.take_records(at, log.end());
             }
             DiskFault::FlipBit { records } => {
@@ -33,7 +33,7 @@ impl World {
                 let is_noticed = broker.dir.clean_shutdown.is_some();
                 let Some(log) = broker.dir.log.as_mut().filter(|log| !log.records().is_empty()) else { return };
                 log.truncate_to(log.end().saturating_sub(records).max(log.start()));
-                log.is_doubtful |= is_noticed;
+                log.is_possibly_truncated |= is_noticed;
                 self.excuses.take_records_silently(at, log.end());
             }
             DiskFault::PutBackBackup => {
@@ -114,7 +114,8 @@ impl World {
     /// elections do not wait, and with `durability=replicated` the broker can't prove that the disk has all writes.
     fn unmount(&mut self, at: usize) {
         if self.brokers[at].has_aborted_run() {
-            // A known limit: such a data dir names a later run than the controller does, and so counts as another disk.
+            // A known limit: such a data directory names a later run than the controller does, and so counts as another
+            // disk.
             self.excuses.take_proof(at);
         }
         self.brokers[at].unmounted = Some(self.replace_dir(at, DataDir::empty()).flushed());

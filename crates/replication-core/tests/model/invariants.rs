@@ -125,7 +125,7 @@ pub fn on_decision(before: &Metadata, after: &Metadata) {
     assert!(is_in_order && has_new_epoch, "an epoch does not grow: {:?} becomes {:?}", before.view, after.view);
 }
 
-/// An unclean election is held only if the faults excuse it. It gives up only records that the faults have taken (P1).
+/// An unclean election is held only if the faults excuse it. It discards only records that the faults have taken (P1).
 /// Returns the offset from which the elected log lacks committed records.
 ///
 /// Beyond the fault model, a log can also win by an abandoned leader epoch. Either restored metadata has forgotten it,

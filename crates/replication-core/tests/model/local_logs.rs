@@ -73,7 +73,7 @@ impl Broker {
                 self.remove_log(RetiredLog { cause: Retirement::Outdated, ..kept }, Fate::AskLeader);
             } else if self.must_begin_empty(metadata) {
                 let is_unused = kept.extent.latest_epoch == LeaderEpoch::NONE;
-                self.remove_log(kept, if is_unused { Fate::Delete } else { Fate::SetAside });
+                self.remove_log(kept, if is_unused { Fate::Delete } else { Fate::Quarantine });
             }
         } else if self.must_begin_empty(metadata) {
             let retired = self.retire_log(metadata, Retirement::Outdated);
@@ -93,7 +93,7 @@ impl Broker {
         let retired = self.running().kept.take().unwrap_or_else(|| self.retire_log(metadata, cause));
         match retired.fate(&metadata.image, None) {
             Fate::Keep | Fate::AskLeader => self.running().kept = Some(retired),
-            fate @ (Fate::SetAside | Fate::Delete) => self.remove_log(retired, fate),
+            fate @ (Fate::Quarantine | Fate::Delete) => self.remove_log(retired, fate),
         }
     }
 
@@ -126,7 +126,7 @@ impl Broker {
         let closed = ClosedLog { retired, log: self.dir.log.take().unwrap() };
         match fate {
             Fate::Delete => self.delete(closed),
-            Fate::SetAside => self.coverage.count(State::LogSetAside),
+            Fate::Quarantine => self.coverage.count(State::LogQuarantined),
             Fate::Keep | Fate::AskLeader => {
                 self.coverage.count(State::LogReplaced);
                 self.running().replaced.push(closed);

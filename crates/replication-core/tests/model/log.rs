@@ -26,7 +26,7 @@ pub struct Log {
     pub created_in_run: BrokerEpoch,
     pub created_in_epoch: LeaderEpoch,
     /// Recovery has truncated the log where fsynced records may have been (T43).
-    pub is_doubtful: bool,
+    pub is_possibly_truncated: bool,
     /// The last leader epoch in which the log was the leader's, or a prefix of it. Only the checks read this.
     pub matched_in: LeaderEpoch,
     /// The log has sent a fetch, which is enough to join the ISR of an empty partition. Only the excuses read this.
@@ -51,7 +51,7 @@ impl Log {
             checkpointed: 0,
             created_in_run: run,
             created_in_epoch: epoch,
-            is_doubtful: false,
+            is_possibly_truncated: false,
             matched_in: LeaderEpoch::NONE,
             has_fetched: false,
         }

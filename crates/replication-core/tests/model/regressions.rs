@@ -144,7 +144,7 @@ fn a_snapshot_with_a_record_of_an_abandoned_epoch_loses_the_comparison() {
 fn a_better_log_that_returns_after_the_timeout_is_kept() {
     let mut steps = vec![Step::Failover { broker: 2, count: 1 }, Step::CrashAll { last: 0 }];
     steps.extend([Step::Start { choice: 0, ready: true }, Step::Calm { rounds: 2 }, Step::TimeOut, Step::Recover]);
-    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogSetAside, 1);
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogQuarantined, 1);
 }
 
 /// Broker 1 is elected by the timeout twice, and writes in between. Its later epoch proves nothing about broker 3.
@@ -154,7 +154,7 @@ fn a_better_log_is_kept_after_a_second_timeout() {
     let alone =
         [Step::CrashAll { last: 0 }, start, Step::Calm { rounds: 2 }, Step::TimeOut, hear_metadata(0), append(1)];
     let steps = [&[Step::Failover { broker: 2, count: 1 }][..], &alone, &alone, &[Step::Recover]].concat();
-    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogSetAside, 1);
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogQuarantined, 1);
 }
 
 /// The only replica runs once without its disk. The next process reports that the disk is back, and stops before it is

@@ -46,7 +46,7 @@ pub enum DiskFault {
     Corrupt { sixteenths: usize },
     /// A bit flips in the last records of a broker that has crashed, and recovery takes that for a torn write.
     FlipBit { records: usize },
-    /// The last backup takes the place of the data dir.
+    /// The last backup takes the place of the data directory.
     PutBackBackup,
     /// An empty mount point takes the place of the disk. If that is so already, the disk is mounted again.
     ToggleMount,
@@ -132,7 +132,7 @@ pub enum Step {
         fault: DiskFault,
         restart: bool,
     },
-    /// Copies a data dir, also while its broker runs.
+    /// Copies a data directory, also while its broker runs.
     Backup(usize),
     /// All brokers crash and are fenced in turn, `last` after the others.
     CrashAll {

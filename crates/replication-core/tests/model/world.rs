@@ -213,7 +213,7 @@ impl World {
         let kept = invariants::on_unclean_election(self, elected.as_ref().unwrap());
         self.coverage.count(State::UncleanElection);
         self.coverage.count_if(kept < self.committed.end(), State::LossExcused);
-        self.committed.give_up(kept, new.leader_epoch);
+        self.committed.discard(kept, new.leader_epoch);
     }
 
     /// Returns whether the metadata was restored, and no broker has registered since. No broker acts on an election in

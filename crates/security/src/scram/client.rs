@@ -25,14 +25,14 @@ pub struct ScramClientFinal {
 pub enum ScramClientError {
     #[error("the server's SCRAM message is malformed: {0:?}")]
     Malformed(String),
-    #[error("the server's response does not belong to this login")]
+    #[error("the server's response does not belong to this authentication exchange")]
     OtherLogin,
     #[error(
         "the server asks for {0} iterations; {SCRAM_ITERATIONS_MIN} to {SCRAM_ITERATIONS_MAX} are accepted, because \
          fewer are not safe and more take too long"
     )]
     Iterations(u32),
-    #[error("the server rejected the login: {0}")]
+    #[error("the server rejected the authentication: {0}")]
     Rejected(String),
     #[error("the server does not know the user's credential; it may be an impostor")]
     WrongServer,

@@ -50,11 +50,11 @@ pub enum ScramError {
     Malformed(&'static str),
     #[error("the client asked for channel binding, which is not supported")]
     ChannelBinding,
-    #[error("the client asked to act as another user than the one that it logs in as")]
+    #[error("the client asked to act as a different user from the one that it authenticates as")]
     OtherUser,
-    #[error("the client asked to log in with a delegation token; these are not supported")]
+    #[error("the client asked to authenticate with a delegation token; these are not supported")]
     DelegationToken,
-    #[error("the client's last message does not belong to this login")]
+    #[error("the client's last message does not belong to this authentication exchange")]
     OtherLogin,
     #[error("the user does not exist, or the password is wrong")]
     WrongPassword,

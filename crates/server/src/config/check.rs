@@ -72,7 +72,7 @@ fn check_further_ports(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     for (setting, at) in further {
         let Some(at) = at else { continue };
         for (other_setting, other) in taken.iter().filter(|(_, other)| addresses_conflict(at, other)) {
-            mistakes.push((setting, format!("is {at}, which {other_setting} takes ({other})")));
+            mistakes.push((setting, format!("is {at}, which conflicts with {other_setting} ({other})")));
         }
         taken.push((setting, at));
     }
@@ -86,10 +86,10 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         wrong("security.certificate_key", "must be set together with security.certificate".to_owned());
     }
     if it.cluster_ca.is_some() && it.certificate.is_none() {
-        wrong("security.certificate", "must be set, as security.cluster_ca is".to_owned());
+        wrong("security.certificate", "must be set, because security.cluster_ca is".to_owned());
     }
     if config.node.metrics_tls && it.certificate.is_none() {
-        wrong("security.certificate", "must be set, as node.metrics_tls is".to_owned());
+        wrong("security.certificate", "must be set, because node.metrics_tls is".to_owned());
     }
     if let Some(keys) = &it.oauth_jwks {
         if let Err(what) = KeySource::parse(keys) {
@@ -100,7 +100,7 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
             [("security.oauth_issuer", &it.oauth_issuer), ("security.oauth_audience", &it.oauth_audience)]
         {
             if value.is_empty() || value.iter().any(String::is_empty) {
-                wrong(setting, "must be set, as security.oauth_jwks is".to_owned());
+                wrong(setting, "must be set, because security.oauth_jwks is".to_owned());
             }
         }
         if it.oauth_user_claim.is_empty() {
@@ -117,8 +117,8 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
             open_listeners(config).into_iter().filter(|at| !at.is_loopback()).map(|at| at.to_string()).collect();
         if !open.is_empty() {
             let what = format!(
-                "must be true to listen on {} without TLS: whoever reaches that can read and change everything. For TLS, \
-                 `highwater certificates` makes what is needed",
+                "must be true to listen on {} without TLS: anyone who can reach that address can read and change \
+                 everything. To use TLS, create certificates with `highwater certificates`",
                 open.join(", ")
             );
             wrong("security.insecure", what);
@@ -147,15 +147,15 @@ fn check_listener_tls(security: &SecuritySettings, mistakes: &mut Vec<SettingMis
     }
     for (name, protocol) in security.protocols.0.iter().filter(|(_, protocol)| protocol.is_encrypted()) {
         if security.certificate.is_none() && !certificates.contains_key(name) {
-            wrong("security.certificate", format!("must be set, as listener {name} uses {protocol}"));
+            wrong("security.certificate", format!("must be set, because listener {name} uses {protocol}"));
         }
         if security.client_auth_of(name) != ClientAuthMode::None && security.client_ca_of(name).is_none() {
-            wrong("security.client_ca", format!("must be set, as listener {name} asks clients for a certificate"));
+            wrong("security.client_ca", format!("must be set, because listener {name} asks clients for a certificate"));
         }
     }
     let asks_for_none = |name: &&String| security.client_auth_of(name) == ClientAuthMode::None;
     for name in security.listener_client_cas.0.keys().filter(asks_for_none) {
-        let what = format!("has {name}, which has no effect, as security.listener_client_auth has {name}:none");
+        let what = format!("has {name}, which has no effect, because security.listener_client_auth has {name}:none");
         wrong("security.listener_client_cas", what);
     }
     let has_client_ca = security.client_ca.is_some() || !security.listener_client_cas.0.is_empty();
@@ -163,7 +163,7 @@ fn check_listener_tls(security: &SecuritySettings, mistakes: &mut Vec<SettingMis
         && !security.protocols.0.values().any(|protocol| protocol.is_encrypted())
         && !has_client_ca
     {
-        wrong("security.client_ca", "must be set, as client_certificate_required is".to_owned());
+        wrong("security.client_ca", "must be set, because client_certificate_required is".to_owned());
     }
     if security.revocation_lists.is_some() && security.cluster_ca.is_none() && !has_client_ca {
         wrong(
@@ -187,7 +187,7 @@ fn check_metrics_access(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     };
     let what = format!(
         "is {at}, where anybody could read the names and rates of topics and groups. Set {missing} (`highwater \
-         certificates --metrics-token` makes a token), or listen on 127.0.0.1, or set security.insecure = true"
+         certificates --metrics-token` creates a token), or listen on 127.0.0.1, or set security.insecure = true"
     );
     mistakes.push(("node.metrics_listen", what));
 }
@@ -228,7 +228,7 @@ fn check_kafka(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     }
     for (name, at) in &it.listeners.0 {
         if let Some((other, there)) = taken.iter().find(|(_, there)| addresses_conflict(at, there)) {
-            wrong("kafka.listeners", format!("has {name} at {at}, which {other} takes ({there})"));
+            wrong("kafka.listeners", format!("has {name} at {at}, which conflicts with {other} ({there})"));
         }
         for (reserved, setting) in [(DEFAULT_LISTENER, "broker.listen"), (NODES_LISTENER, "broker.internal_listen")] {
             if name == reserved {
@@ -237,13 +237,13 @@ fn check_kafka(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         }
         taken.push((format!("listener {name}"), at));
         if at.is_unspecified() && it.advertised_listeners.get(name).is_none() {
-            let what = format!("must say where clients reach listener {name}, as it listens on {at}");
+            let what = format!("must say where clients reach listener {name}, because it listens on {at}");
             wrong("kafka.advertised_listeners", what);
         }
     }
     for (name, at) in &it.advertised_listeners.0 {
         if it.listeners.get(name).is_none() {
-            wrong("kafka.advertised_listeners", format!("has {name}, which kafka.listeners has not"));
+            wrong("kafka.advertised_listeners", format!("has {name}, which is not in kafka.listeners"));
         }
         if at.is_unspecified() || at.port == 0 {
             wrong("kafka.advertised_listeners", format!("has {name} at {at}, which nobody can connect to"));
@@ -254,7 +254,7 @@ fn check_kafka(config: &Config, mistakes: &mut Vec<SettingMistake>) {
 /// Checks the address of the bucket, without a call to it.
 fn check_tier(tier: &TierSettings, mistakes: &mut Vec<SettingMistake>) {
     if let Some(Err(invalid)) = tier.bucket.as_deref().map(str::parse::<BucketUrl>) {
-        mistakes.push(("tier.bucket", format!("is no valid bucket: {}", invalid.problem)));
+        mistakes.push(("tier.bucket", format!("is not a valid bucket: {}", invalid.problem)));
     }
     // Credentials in the URL would be shown in logs and reports.
     let is_plain_url = |url: hyper::Uri| {
@@ -273,7 +273,10 @@ fn check_controller(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     check_endpoint("controller.advertised", &it.listen, it.advertised.as_ref(), &mut wrong);
     let voters = &it.voters.0;
     if it.join && !voters.is_empty() && voters.contains_key(&it.id) {
-        wrong("controller.join", format!("is true, yet controller.voters names controller {} as a first one", it.id));
+        wrong(
+            "controller.join",
+            format!("is true, but controller.voters names controller {} as an initial voter", it.id),
+        );
     }
     if !it.join && !voters.is_empty() {
         match voters.get(&it.id) {
@@ -290,7 +293,7 @@ fn check_controller(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         if voters.len().is_multiple_of(2) {
             wrong(
                 "controller.voters",
-                format!("names {} controllers; an even number survives no more failures than one less", voters.len()),
+                format!("names {} controllers; an even number adds no fault tolerance", voters.len()),
             );
         }
     }
@@ -365,7 +368,7 @@ fn check_internal_listener(config: &Config, internal: &HostPort, wrong: &mut imp
     let controller = config.node.roles.controller().then_some(("controller.listen", &config.controller.listen));
     for (setting, other) in std::iter::once(("broker.listen", &it.listen)).chain(controller) {
         if addresses_conflict(internal, other) {
-            wrong("broker.internal_listen", format!("is {internal}, which {setting} takes ({other})"));
+            wrong("broker.internal_listen", format!("is {internal}, which conflicts with {setting} ({other})"));
         }
     }
     if let Some(at) = it.internal_advertised.as_ref().filter(|at| at.is_unspecified()) {
@@ -387,7 +390,7 @@ fn check_endpoint(
             wrong(advertised_setting, format!("is {at}, which nobody can connect to"));
         }
         None if listen.is_unspecified() => {
-            wrong(advertised_setting, format!("must say where others reach this node, as it listens on {listen}"));
+            wrong(advertised_setting, format!("must say where others reach this node, because it listens on {listen}"));
         }
         _ => {}
     }

@@ -133,7 +133,7 @@ impl Loader {
             Ok(table) => table,
             Err(error) => {
                 let what = error.message().lines().next().unwrap_or_default().to_owned();
-                return self.add_problem(at(error.span().unwrap_or_default()), format!("this is not TOML: {what}"));
+                return self.add_problem(at(error.span().unwrap_or_default()), format!("invalid TOML: {what}"));
             }
         };
         for (section, value) in table.get_ref() {
@@ -141,7 +141,7 @@ impl Loader {
             let Some(keys) = value.get_ref().as_table().filter(|_| SETTINGS.iter().any(|s| s.section == name)) else {
                 let sections = SECTIONS.iter().map(|(name, _)| format!("[{name}]"));
                 let known = sections.collect::<Vec<_>>().join(", ");
-                self.add_problem(at(section.span()), format!("there is no section {name:?}; known are {known}"));
+                self.add_problem(at(section.span()), format!("unknown section {name:?}; expected one of {known}"));
                 continue;
             };
             for (key, value) in keys {
@@ -203,7 +203,7 @@ fn raw_from_toml(value: &DeValue<'_>) -> Result<RawValue, String> {
                 _ => None,
             };
             let items: Option<Vec<String>> = items.iter().map(|item| text(item.get_ref())).collect();
-            items.map(RawValue::List).ok_or_else(|| "must be a list of text in quotes".to_owned())
+            items.map(RawValue::List).ok_or_else(|| "must be a list of quoted strings".to_owned())
         }
         other => Err(format!("can't be a {}", other.type_str())),
     }
@@ -215,10 +215,10 @@ fn unknown_key(section: &str, key: &str) -> String {
     let distance_max = 3.min(key.chars().count() / 2);
     let is_near = |known: &&str| levenshtein(known, key) <= distance_max;
     match of_section().min_by_key(|known| levenshtein(known, key)).filter(is_near) {
-        Some(near) => format!("there is no setting {section}.{key}; did you mean {near}?"),
+        Some(near) => format!("unknown setting {section}.{key}; did you mean {near}?"),
         None => {
             let known = of_section().collect::<Vec<_>>().join(", ");
-            format!("there is no setting {section}.{key}; [{section}] has {known}")
+            format!("unknown setting {section}.{key}; [{section}] has {known}")
         }
     }
 }
@@ -242,12 +242,12 @@ mod tests {
     #[test]
     fn unknown_keys_are_rejected_with_their_line_and_the_nearest_known() {
         let error = parse("[broker]\nid = 1\nrak = \"a\"\n").unwrap_err();
-        assert_eq!(error, "h.toml:3: there is no setting broker.rak; did you mean rack?");
+        assert_eq!(error, "h.toml:3: unknown setting broker.rak; did you mean rack?");
         let error = parse("[broker]\nfoo = 1\n").unwrap_err();
-        assert!(error.starts_with("h.toml:2: there is no setting broker.foo; [broker] has id, "), "{error}");
+        assert!(error.starts_with("h.toml:2: unknown setting broker.foo; [broker] has id, "), "{error}");
         let error = parse("\n[brokers]\nid = 1\n").unwrap_err();
-        assert!(error.starts_with("h.toml:2: there is no section \"brokers\"; known are [node]"), "{error}");
-        assert!(parse("id = 1\n").unwrap_err().starts_with("h.toml:1: there is no section"));
+        assert!(error.starts_with("h.toml:2: unknown section \"brokers\"; expected one of [node]"), "{error}");
+        assert!(parse("id = 1\n").unwrap_err().starts_with("h.toml:1: unknown section"));
     }
 
     #[test]
@@ -258,7 +258,7 @@ mod tests {
         };
         assert_eq!(
             find("HIGHWATER_BROKER_LISTN"),
-            "environment variable HIGHWATER_BROKER_LISTN: there is no setting broker.listn; did you mean listen?"
+            "environment variable HIGHWATER_BROKER_LISTN: unknown setting broker.listn; did you mean listen?"
         );
         assert!(find("HIGHWATER_NODE_NONSENSE").contains("[node] has roles"));
         let settings = SETTINGS.iter().map(|setting| setting.variable.as_str());
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn text_that_is_not_toml_names_the_line() {
         assert!(parse("[node]\nroles = [\n").unwrap_err().starts_with("h.toml:"));
-        assert!(parse("[node]\n\nroles ? 1\n").unwrap_err().starts_with("h.toml:3: this is not TOML"));
+        assert!(parse("[node]\n\nroles ? 1\n").unwrap_err().starts_with("h.toml:3: invalid TOML"));
     }
 
     #[test]

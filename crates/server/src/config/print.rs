@@ -11,7 +11,7 @@ pub fn print_default() -> String {
     let default = Config::default();
     let mut text = String::from(
         "# Configuration of a Highwater server: every setting, at its default.\n\
-         # Each can also be given by environment variable or flag, which go over this file: broker.id is\n\
+         # Each can also be given by environment variable or flag, which overrides this file: broker.id is\n\
          # HIGHWATER_BROKER_ID and --broker-id. `highwater config check --config FILE` says what is wrong with a \
          file.\n\
          # Times are in milliseconds, or text with a unit: \"500ms\", \"30s\", \"15m\", \"2h\", \"7d\". Sizes: \

@@ -192,7 +192,7 @@ impl Translation {
             let advice = format!("remove {} if this is the only broker", zookeeper.name);
             return Err(variable.error(&format!("it suggests several nodes, and --dev is one; {advice}")));
         }
-        self.warnings.push(format!("{} has no effect: this node is a cluster of its own", zookeeper.name));
+        self.warnings.push(format!("{} has no effect: this node is a single-node cluster", zookeeper.name));
         Ok(())
     }
 

@@ -75,7 +75,7 @@ impl DevNode {
     }
 
     pub(crate) fn log_warnings(&self) {
-        warn!("development mode has no security: whoever reaches this node can read and change everything");
+        warn!("development mode has no security: anyone who can reach this node can read and change everything");
         for warning in &self.warnings {
             warn!("{warning}");
         }

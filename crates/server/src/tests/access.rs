@@ -184,7 +184,7 @@ async fn a_publisher_needs_only_write_and_leaves_ids_for_other_users() {
 }
 
 #[tokio::test]
-async fn a_thin_client_is_not_told_the_name_of_a_similar_topic_that_it_may_not_see() {
+async fn a_grpc_client_is_not_told_the_name_of_a_similar_topic_that_it_may_not_see() {
     let fake = Fake::start(1).await;
     let node = start_secured(&fake).await;
     fake.create_topic("salaries", &[1], &[]);
@@ -194,7 +194,7 @@ async fn a_thin_client_is_not_told_the_name_of_a_similar_topic_that_it_may_not_s
         soon(RecordsClient::new(node.channel()).read(request)).await.unwrap_err().message().to_owned()
     };
     let message = read().await;
-    assert!(message.contains("no topic") && !message.contains("salaries"), "{message}");
+    assert!(message.contains("unknown topic") && !message.contains("salaries"), "{message}");
     allow(&fake, &node, Operation::Describe, ResourceType::Topic, "salaries").await;
     assert!(read().await.contains("did you mean \"salaries\""));
     node.stop().await;

@@ -61,7 +61,7 @@ async fn a_snapshot_that_starts_first_costs_no_record() {
 }
 
 #[tokio::test]
-async fn a_better_log_that_returns_after_the_timeout_is_set_aside() {
+async fn a_better_log_that_returns_after_the_timeout_is_quarantined() {
     let fake = Fake::start(1).await;
     let (tp, one, intact) = restart_from_snapshot(&fake).await;
     fake.run(&NodeCommand::TimeOutElections { partitions: fake.image().elections_awaiting_timeout() }).unwrap();

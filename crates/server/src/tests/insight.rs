@@ -124,14 +124,10 @@ async fn explaining_what_does_not_exist_fails_with_its_name_and_a_similar_one() 
     assert_eq!(explain(Subject::Topic("orders".into())).await, Ok(()));
     assert_eq!(explain(Subject::Broker(1)).await, Ok(()));
     for (subject, code, message) in [
-        (
-            Subject::Topic("order".into()),
-            ErrorCode::UnknownTopic,
-            "there is no topic \"order\"; did you mean \"orders\"?",
-        ),
-        (Subject::Topic("x".into()), ErrorCode::UnknownTopic, "there is no topic \"x\""),
-        (Subject::Group("billing".into()), ErrorCode::GroupIdNotFound, "there is no group \"billing\""),
-        (Subject::Broker(9), ErrorCode::UnknownBroker, "there is no broker 9; the cluster has the brokers 1"),
+        (Subject::Topic("order".into()), ErrorCode::UnknownTopic, "unknown topic \"order\"; did you mean \"orders\"?"),
+        (Subject::Topic("x".into()), ErrorCode::UnknownTopic, "unknown topic \"x\""),
+        (Subject::Group("billing".into()), ErrorCode::GroupIdNotFound, "unknown group \"billing\""),
+        (Subject::Broker(9), ErrorCode::UnknownBroker, "unknown broker 9; the cluster has the brokers 1"),
     ] {
         let error = explain(subject).await.unwrap_err();
         assert_eq!((error.error_code(), &*error.message), (code, message));

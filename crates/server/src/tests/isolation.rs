@@ -38,8 +38,8 @@ async fn a_broker_serves_without_controllers_and_sends_all_clients_away_once_it_
     let mut readiness = Readiness::default();
     readiness.set_broker(link.clone());
     let read = v1::ReadRequest { topic: "t".to_owned(), follow: true, ..Default::default() };
-    let mut thin = RecordsClient::new(node.channel());
-    let mut stream = soon(thin.read(read.clone())).await.unwrap().into_inner();
+    let mut grpc_client = RecordsClient::new(node.channel());
+    let mut stream = soon(grpc_client.read(read.clone())).await.unwrap().into_inner();
 
     fake.set_active(None);
     soon(link.wait_until_controller_lost(ISOLATION_GRACE * 3 / 2)).await;
@@ -57,11 +57,11 @@ async fn a_broker_serves_without_controllers_and_sends_all_clients_away_once_it_
         }
     };
     assert_eq!(ended.code(), Code::Unavailable);
-    assert_eq!(soon(thin.read(read.clone())).await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(soon(grpc_client.read(read.clone())).await.unwrap_err().code(), Code::Unavailable);
     wait_for_health(&node, ServingStatus::NotServing).await;
     assert!(readiness.check().is_err());
 
     fake.set_active(Some(0));
     wait_for_health(&node, ServingStatus::Serving).await;
-    assert!(connect_kafka(&node).await.is_some() && soon(thin.read(read)).await.is_ok());
+    assert!(connect_kafka(&node).await.is_some() && soon(grpc_client.read(read)).await.is_ok());
 }

@@ -1,4 +1,4 @@
-//! Logs that move between the data dirs of the broker.
+//! Logs that move between the data directories of the broker.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,13 +29,13 @@ async fn start(replicas: &[u32]) -> (TestBroker, TopicPartition) {
     (test, tp)
 }
 
-/// Returns the data dir that does not have the partition.
+/// Returns the data directory that does not have the partition.
 fn other_dir(test: &TestBroker, tp: TopicPartition) -> &'static str {
     let now = test.partition(tp).dir();
     DIRS.into_iter().find(|dir| now.path() != Path::new(dir)).unwrap()
 }
 
-/// Returns the data dirs that have files of the partition.
+/// Returns the data directories that have files of the partition.
 fn dirs_with_files(test: &TestBroker, tp: TopicPartition) -> Vec<&'static str> {
     let files = test.disk.files();
     let has_files = |dir: &str| {
@@ -202,7 +202,7 @@ async fn a_log_stays_in_use_if_the_disk_of_its_copy_fails() {
     assert!(test.partitions.unusable().is_empty());
 }
 
-/// Admin tools take a log in its old data dir without a copy for a move that has failed.
+/// Admin tools take a log in its old data directory without a copy for a move that has failed.
 #[tokio::test]
 async fn a_move_never_looks_as_if_it_had_been_given_up() {
     let (test, tp) = start(&[ME]).await;
@@ -217,7 +217,7 @@ async fn a_move_never_looks_as_if_it_had_been_given_up() {
             match listed[..] {
                 [(true, false)] => return,
                 [] | [(true, true)] | [(true, true), (false, false)] => {}
-                _ => panic!("(is in the new data dir, is a copy): {listed:?}"),
+                _ => panic!("(is in the new data directory, is a copy): {listed:?}"),
             }
         };
         soon(tokio::task::spawn_blocking(watch)).await.unwrap();
@@ -234,7 +234,7 @@ async fn after_a_failure_that_leaves_two_copies_no_new_log_of_the_partition_is_b
     test.partitions.request_log_move(tp, to).unwrap();
     eventually(|| test.partitions.unusable().contains(&tp)).await;
     test.change(tp, begin_return).await;
-    let is_rejected = || test.partition(tp).unusable_because().is_some_and(|why| why.contains("half way"));
+    let is_rejected = || test.partition(tp).unusable_because().is_some_and(|why| why.contains("halfway"));
     soon(async {
         while !is_rejected() {
             test.partitions.reopen().await;

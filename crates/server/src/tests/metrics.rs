@@ -68,7 +68,7 @@ async fn a_scrape_counts_produced_consumed_and_rejected_records_and_lost_replica
         ("partitions_led", 1.0),
         ("partitions_under_replicated", 0.0),
         ("isr_shrinks_total", 0.0),
-        ("leaderships_begun_total", 1.0),
+        ("leaderships_acquired_total", 1.0),
         ("replica_bytes_out_total", bytes),
         ("broker_registered", 1.0),
         ("broker_fenced", 0.0),

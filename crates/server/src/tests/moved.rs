@@ -108,7 +108,7 @@ async fn the_last_intact_copy_stays_while_the_leader_is_corrupt() {
     }
 }
 
-/// A leader that was unusable may have given up records, and its followers have copied the gap.
+/// A leader that was unusable may have discarded records, and its followers have copied the gap.
 #[tokio::test]
 async fn offsets_alone_confirm_only_two_in_sync_replicas_whose_leader_was_never_unusable() {
     let cases = [(2, Availability::Online, 0), (1, Availability::Online, 1), (2, Availability::Unusable, 1)];
@@ -384,7 +384,7 @@ async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_rep
     assert_eq!(reported, [end.read_in(epoch_of(tp)), PartitionLogEnd::without_log(other).read_in(epoch_of(other))]);
 }
 
-/// Starts a broker on a data dir from run 11, although it was last unfenced in run 20. It is outside the ISR of a
+/// Starts a broker on a data directory from run 11, although it was last unfenced in run 20. It is outside the ISR of a
 /// partition that broker 2 leads. `change` changes the partition before the start.
 async fn start_on_older_disk(change: impl FnOnce(&mut PartitionState)) -> (TestBroker, TopicPartition) {
     let (test, tp) = start().await;

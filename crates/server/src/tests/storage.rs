@@ -136,7 +136,7 @@ async fn a_failed_sync_acknowledges_nothing_and_takes_the_data_dir_offline() {
     assert_eq!(error_code(&result.error), ErrorCode::StorageOffline);
     assert_eq!(test.partitions.unusable(), [tp].into());
     assert_eq!(test.high_watermark(tp), 1);
-    // The broker has no other data dir, so it can't continue.
+    // The broker has no other data directory, so it can't continue.
     soon(test.parts.fatal.wait()).await;
 }
 
@@ -151,7 +151,7 @@ async fn a_failed_disk_affects_only_its_own_partitions() {
     let dir = |tp| test.partition(tp).dir().path().to_owned();
     let a = partition_of(topic, 0);
     let b = partition_of(topic, 1);
-    assert_ne!(dir(a), dir(b), "the partitions are spread over the data dirs");
+    assert_ne!(dir(a), dir(b), "the partitions are spread over the data directories");
     let (failing, healthy) = if dir(a).ends_with("one") { (a, b) } else { (b, a) };
     test.disk.fail_syncs(Some("/one"));
     let mut asked = produce_request(1, Acks::All, &[(failing, batch(&["x"]))]);
@@ -274,7 +274,7 @@ async fn a_loss_that_the_controllers_have_not_heard_is_reported_by_the_next_run(
 async fn an_older_copy_of_a_data_dir_does_not_pass_for_the_newest() {
     let (test, tp) = restarted_after(|_, _, image| served_since(image)).await;
     assert_eq!(test.partitions.lost(), [tp].into());
-    assert!(test.partitions.lost_may_return(), "the newer data dir may be put back");
+    assert!(test.partitions.lost_may_return(), "the newer data directory may be put back");
 }
 
 #[tokio::test]
@@ -328,9 +328,9 @@ async fn lost_replicas_return_although_the_broker_lacks_the_file_descriptors_to_
 }
 
 /// Creates a broker with two copies of a partition:
-/// 1. The broker runs with the data dir `/one`, and appends "a".
-/// 2. It runs with the data dir `/two` only, and appends "b" and "c" to a new log.
-/// 3. It starts with both data dirs, `first` first.
+/// 1. The broker runs with the data directory `/one`, and appends "a".
+/// 2. It runs with the data directory `/two` only, and appends "b" and "c" to a new log.
+/// 3. It starts with both data directories, `first` first.
 ///
 /// With `lost`, the metadata still lists the copy in `/one` as lost, because the copy in `/two` has not joined the
 /// ISR.
@@ -396,7 +396,7 @@ fn eligible_behind_another(test: &TestBroker, tp: TopicPartition) -> ClusterImag
 }
 
 #[tokio::test]
-async fn a_log_that_recovery_truncated_before_intact_batches_is_reported_as_doubtful() {
+async fn a_log_that_recovery_truncated_before_intact_batches_is_reported_as_possibly_truncated() {
     // A journal would repair the batch.
     let mut test = TestBroker::start_with(SimDisk::new(1), |config| config.settings.journal_bytes = 0).await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
@@ -408,16 +408,16 @@ async fn a_log_that_recovery_truncated_before_intact_batches_is_reported_as_doub
     let log = disk.files().into_iter().find(|path| path.extension().is_some_and(|ext| ext == "log")).unwrap();
     disk.flip_bit(&log, 65, 2).unwrap();
     let test = restart(disk, image.clone()).await;
-    assert_eq!((test.partitions.doubtful(), test.log_end(tp)), ([tp].into(), 0));
-    // The broker reports the doubt until the metadata has it, also after a restart.
+    assert_eq!((test.partitions.possibly_truncated(), test.log_end(tp)), ([tp].into(), 0));
+    // The broker reports the possible truncation until the metadata has it, also after a restart.
     let mut test = restart(test.kill().await, image).await;
-    assert_eq!(test.partitions.doubtful(), [tp].into());
+    assert_eq!(test.partitions.possibly_truncated(), [tp].into());
     test.change(tp, |state| {
         state.elr.clear();
-        state.update_condition(broker(ME), |condition| condition.doubtful = true);
+        state.update_condition(broker(ME), |condition| condition.possibly_truncated = true);
     })
     .await;
-    assert!(test.partitions.doubtful().is_empty(), "the metadata has the report");
+    assert!(test.partitions.possibly_truncated().is_empty(), "the metadata has the report");
 }
 
 #[tokio::test]
@@ -509,7 +509,11 @@ async fn the_data_dirs_remember_the_metadata_that_was_applied() {
     let two = PathBuf::from("/two");
     let test =
         TestBroker::start_with_image(disk, image.clone(), |config| config.settings.data_dirs = vec![one, two]).await;
-    assert_eq!(test.last_run.known_metadata, [image.history()], "both data dirs have it, and it is reported once");
+    assert_eq!(
+        test.last_run.known_metadata,
+        [image.history()],
+        "both data directories have it, and it is reported once"
+    );
 }
 
 /// A broker starts with the directory of a topic that its metadata lacks. It ignores the directory while the log in it

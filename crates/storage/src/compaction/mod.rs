@@ -97,7 +97,7 @@ pub struct Compacted {
 /// Why a pass has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompactionError {
-    #[error("{0} are corrupt on this replica, and must be healed first")]
+    #[error("{0} are corrupt on this replica, and must be repaired first")]
     Corrupt(CorruptRange),
     #[error("a batch of the segment can't be read: {0}")]
     Batch(#[from] highwater_record::BatchError),
@@ -107,6 +107,6 @@ pub enum CompactionError {
     #[error(transparent)]
     Log(#[from] crate::error::LogError),
     /// The disk may have any of the old and new files in the directory. So the log needs a recovery (T44).
-    #[error("replacing segments failed half way: {0}")]
+    #[error("replacing segments failed halfway: {0}")]
     Unsettled(std::io::Error),
 }

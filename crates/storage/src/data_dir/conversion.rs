@@ -1,6 +1,6 @@
-//! Converts a data dir that 0.6.0 has shut down cleanly. No other module of this crate knows that format.
+//! Converts a data directory that 0.6.0 has shut down cleanly. No other module of this crate knows that format.
 //!
-//! 1. `meta.json` gets the version [`CONVERTING`]. From now on 0.6.0 rejects the data dir.
+//! 1. `meta.json` gets the version [`CONVERTING`]. From now on 0.6.0 rejects the data directory.
 //! 2. The files `checkpoint` and `topic-id` of each log are replaced, each atomically. Segments do not change.
 //!    The [`OBSOLETE_FILES`] are removed.
 //! 3. `meta.json` gets the current version.
@@ -18,7 +18,7 @@ use highwater_types::{FormatHeader, FormatVersion, Offset, UnsupportedFormat};
 
 use super::copies::COPIED_SUFFIX;
 use super::meta::{DataDirMeta, read_meta, write_meta};
-use super::{ASIDE_SUFFIX, CLEAN_FILE, DataDirError, SMALL_FILE_BYTES_MAX};
+use super::{CLEAN_FILE, DataDirError, QUARANTINE_SUFFIX, SMALL_FILE_BYTES_MAX};
 use crate::checkpoint::{self, Checkpoint, CheckpointFile};
 use crate::disk::{self, Disk};
 use crate::journal::JournalId;
@@ -27,17 +27,17 @@ use crate::log_directory::{DirectoryOwner, TOPIC_ID_FILE, parse_partition};
 
 /// The version that a clean shutdown of 0.6.0 leaves. With 2 or 3, logs may have records in the journal.
 const PREVIOUS: FormatVersion = FormatVersion::new(1);
-/// The data dir may have files of both formats.
+/// The data directory may have files of both formats.
 const CONVERTING: FormatVersion = FormatVersion::new(4);
 
-/// The files of a data dir that only 0.6.0 uses.
+/// The files of a data directory that only 0.6.0 uses.
 const OBSOLETE_FILES: [&str; 2] = ["created-logs", "page-cache.json"];
 
 const OLD_SLOT_POSITIONS: [usize; 2] = [0, 4096];
 /// The length of the first part of an old checkpoint slot. The second part matters only with a journal.
 const OLD_SLOT_LEN: usize = 64;
 
-/// Fails unless the data dir `dir` is new, has the current format, or can be converted. Changes nothing. Blocks.
+/// Fails unless the data directory `dir` is new, has the current format, or can be converted. Changes nothing. Blocks.
 pub fn check_format(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     let unsupported = |format| DataDirError::Format { path: dir.to_owned(), format };
     let Some(header) = read_meta::<FormatHeader>(disk, dir)? else { return Ok(()) };
@@ -56,7 +56,7 @@ pub fn check_format(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Gives the data dir `dir` the current format, unless it has that. It must be locked, and must have passed
+/// Gives the data directory `dir` the current format, unless it has that. It must be locked, and must have passed
 /// [`check_format`]. Blocks.
 pub(super) fn convert(disk: &dyn Disk, dir: &Path, meta: &mut DataDirMeta) -> Result<(), DataDirError> {
     if meta.format_version == FormatVersion::CURRENT {
@@ -77,10 +77,10 @@ pub(super) fn convert(disk: &dyn Disk, dir: &Path, meta: &mut DataDirMeta) -> Re
     write_meta(disk, dir, &*meta)
 }
 
-/// Returns whether a directory has a log that may be opened again. An operator can put back one that was set aside.
+/// Returns whether a directory has a log that may be opened again. An operator can put back one that was quarantined.
 fn is_log(name: &str) -> bool {
-    let set_aside = name.split_once(ASIDE_SUFFIX).map(|(partition, _)| partition);
-    parse_partition(set_aside.or(name.strip_suffix(COPIED_SUFFIX)).unwrap_or(name)).is_some()
+    let quarantined = name.split_once(QUARANTINE_SUFFIX).map(|(partition, _)| partition);
+    parse_partition(quarantined.or(name.strip_suffix(COPIED_SUFFIX)).unwrap_or(name)).is_some()
 }
 
 fn convert_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
@@ -116,7 +116,7 @@ fn decode_old_slot(slot: &[u8]) -> Option<(u64, Checkpoint)> {
         recovery_point: offset(fields.get_i64())?,
         high_watermark: offset(fields.get_i64())?,
         closed_at: offset(fields.get_i64()),
-        doubt: offset(fields.get_i64()),
+        possibly_truncated_at: offset(fields.get_i64()),
         journal: NonZeroU64::new(fields.get_u64()).map(JournalId),
         ..Checkpoint::default()
     };

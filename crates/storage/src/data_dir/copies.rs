@@ -1,6 +1,6 @@
-//! Replaces the log of a partition by its copy in another data dir of the same broker.
+//! Replaces the log of a partition by its copy in another data directory of the same broker.
 //!
-//! Partition P moves from data dir A to data dir B. The name of a directory shows whether its files count:
+//! Partition P moves from data directory A to data directory B. The name of a directory shows whether its files count:
 //!
 //! 1. P's log is copied to `B/P.copying`, while clients use the log in `A/P`.
 //! 2. The log in `A/P` is closed in order. The rest is copied, and everything in `B/P.copying` is synced.
@@ -20,10 +20,10 @@
 //!
 //! The name of step 5 need not be durable before clients use the log, because the directory counts under both names.
 //!
-//! **If a data dir is missing after the crash**, the broker continues with the copy in the other one. When the data dir
-//! is back, the two copies may differ. The broker notices this because the two data dirs were not in use in the
-//! same last run. It then only renames `B/P.copied` to `B/P`, and chooses between the two copies as it does whenever a
-//! missing data dir is back.
+//! **If a data directory is missing after the crash**, the broker continues with the copy in the other one. When the
+//! data directory is back, the two copies may differ. The broker notices this because the two data directories were not
+//! in use in the same last run. It then only renames `B/P.copied` to `B/P`, and chooses between the two copies as it
+//! does whenever a missing data directory is back.
 //!
 //! **Invariant**: from step 3 on, the log in `A/P` is not written to. If a step after that fails, neither copy is used
 //! before the next start of the broker.
@@ -34,12 +34,12 @@ use std::sync::Arc;
 
 use highwater_types::TopicPartition;
 
-use super::{DELETED_SUFFIX, DataDir, DataDirError, OpenedDataDir, set_directory_aside};
+use super::{DELETED_SUFFIX, DataDir, DataDirError, OpenedDataDir, quarantine_directory};
 use crate::disk::{self, Disk};
 
-/// An incomplete copy of a partition from another data dir.
+/// An incomplete copy of a partition from another data directory.
 pub(super) const COPYING_SUFFIX: &str = ".copying";
-/// A complete copy of a partition from another data dir, which may still have the original.
+/// A complete copy of a partition from another data directory, which may still have the original.
 pub(super) const COPIED_SUFFIX: &str = ".copied";
 
 /// The reason for which a copy has not replaced the original.
@@ -61,8 +61,8 @@ impl DataDir {
         self.marked_path(partition, COPYING_SUFFIX)
     }
 
-    /// Replaces the original in `from` by the copy in this data dir: steps 3 to 5 of the [module](self). The log of the
-    /// original must be closed, and everything in the copy must be synced. Blocks.
+    /// Replaces the original in `from` by the copy in this data directory: steps 3 to 5 of the [module](self). The log
+    /// of the original must be closed, and everything in the copy must be synced. Blocks.
     pub(crate) fn adopt_copy(&self, partition: TopicPartition, from: &DataDir) -> Result<(), AdoptError> {
         let copied = self.marked_path(partition, COPIED_SUFFIX);
         let deleted = from.marked_path(partition, DELETED_SUFFIX);
@@ -99,8 +99,8 @@ pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Finishes the moves of partitions between the data dirs of a broker that a crash has interrupted. The module has
-/// the rules. Call it with all data dirs at the start of the broker, before a log is opened. Blocks.
+/// Finishes the moves of partitions between the data directories of a broker that a crash has interrupted. The module
+/// has the rules. Call it with all data directories at the start of the broker, before a log is opened. Blocks.
 pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> Result<(), DataDirError> {
     for index in 0..dirs.len() {
         let here = Arc::clone(&dirs[index].0);
@@ -115,8 +115,8 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
             let copy = here.marked_path(partition, COPIED_SUFFIX);
             if here.has_partition(partition) {
                 // A copy is only begun where the partition has no directory. So that directory is newer.
-                let aside = set_directory_aside(&*here.disk, &here.path, partition, &copy).map_err(io)?;
-                tracing::warn!(%partition, path = %aside.display(), "set an older copy of a partition aside");
+                let target = quarantine_directory(&*here.disk, &here.path, partition, &copy).map_err(io)?;
+                tracing::warn!(%partition, path = %target.display(), "quarantined an older copy of a partition");
                 continue;
             }
             let last_run = here.latest_run();
@@ -136,7 +136,7 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
                 .rename(&copy, &here.partition_path(partition))
                 .and_then(|()| here.disk.sync_dir_blocking(&here.path))
                 .map_err(io)?;
-            tracing::info!(%partition, path = %here.path.display(), "finished the move of a log to this data dir");
+            tracing::info!(%partition, path = %here.path.display(), "finished the move of a log to this data directory");
             dirs[index].1.partitions.push(partition);
         }
         dirs[index].1.partitions.sort_unstable();

@@ -1,4 +1,4 @@
-//! Finds the logs in a data dir when it is opened, and removes what a crash has left beside them.
+//! Finds the logs in a data directory when it is opened, and removes what a crash has left beside them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,26 +7,26 @@ use std::path::{Path, PathBuf};
 use highwater_types::TopicPartition;
 
 use super::copies::{COPIED_SUFFIX, COPYING_SUFFIX};
-use super::{ASIDE_SUFFIX, DELETED_SUFFIX, set_directory_aside};
+use super::{DELETED_SUFFIX, QUARANTINE_SUFFIX, quarantine_directory};
 use crate::disk::{self, Disk};
 use crate::log_directory::{self, DirectoryContent, LogOrigin, parse_partition};
 use crate::placeholder::Placeholder;
 
-/// The directories in a data dir.
+/// The directories in a data directory.
 #[derive(Default)]
 pub(super) struct Directories {
     pub(super) partitions: Vec<TopicPartition>,
     /// See [`OpenedDataDir::copied`](super::OpenedDataDir::copied).
     pub(super) copied: Vec<TopicPartition>,
-    pub(super) set_aside: BTreeSet<PathBuf>,
+    pub(super) quarantined: BTreeSet<PathBuf>,
     /// When the logs were created, as far as their directories say it.
     pub(super) origins: BTreeMap<TopicPartition, LogOrigin>,
     pub(super) placeholders: BTreeMap<TopicPartition, Placeholder>,
 }
 
 impl Directories {
-    /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies, and those
-    /// without a log.
+    /// Lists the directories in the data directory `path`, and removes those of interrupted deletions and copies, and
+    /// those without a log.
     pub(super) fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         let mut found = Self::default();
         let mut unneeded = Vec::new();
@@ -52,9 +52,9 @@ impl Directories {
                 match log_directory::content(disk, &directory) {
                     Ok(DirectoryContent::NoRecords) => unneeded.push(directory),
                     Ok(DirectoryContent::MaybeRecords) => {
-                        let aside = set_directory_aside(disk, path, partition, &directory)?;
-                        tracing::warn!(path = %aside.display(), "a partition's directory without a log was set aside");
-                        found.set_aside.insert(aside);
+                        let target = quarantine_directory(disk, path, partition, &directory)?;
+                        tracing::warn!(path = %target.display(), "a partition's directory without a log was quarantined");
+                        found.quarantined.insert(target);
                     }
                     Err(error) if disk::is_shortage(&error) => return Err(error),
                     // Opening the log reports why its directory can't be read.
@@ -63,10 +63,11 @@ impl Directories {
                         found.partitions.push(partition);
                     }
                 }
-            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
-                let aside = path.join(&entry.name);
-                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
-                found.set_aside.insert(aside);
+            } else if entry.name.split_once(QUARANTINE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some())
+            {
+                let target = path.join(&entry.name);
+                tracing::warn!(path = %target.display(), "a log was quarantined; remove it if nobody needs its records");
+                found.quarantined.insert(target);
             } else {
                 tracing::warn!(
                     path = %path.display(), directory = entry.name,
@@ -81,7 +82,7 @@ impl Directories {
         Ok(found)
     }
 
-    /// A copy from another data dir comes after the log of the same partition, which counts if there is one.
+    /// A copy from another data directory comes after the log of the same partition, which counts if there is one.
     fn read_origin(&mut self, disk: &dyn Disk, directory: &Path, partition: TopicPartition) -> io::Result<()> {
         match log_directory::origin(disk, directory, partition) {
             Err(error) if disk::is_shortage(&error) => return Err(error),
@@ -92,9 +93,9 @@ impl Directories {
     }
 }
 
-/// Removes directories that an earlier run has left in the data dir `path`. Their names must be durable.
+/// Removes directories that an earlier run has left in the data directory `path`. Their names must be durable.
 ///
-/// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data dir. The next one finds
+/// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data directory. The next one finds
 /// `P.deleted`, and removes it. Without a sync in between, a power loss after that could bring `P` back, with any part of its
 /// files.
 fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {

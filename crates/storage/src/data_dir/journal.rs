@@ -1,4 +1,4 @@
-//! The file of a data dir's journal: when it is read, created, emptied and removed.
+//! The file of a data directory's journal: when it is read, created, emptied and removed.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::log::remove_files;
 /// A journal takes at most this part of its disk: a twentieth.
 const DISK_PARTS: u64 = 20;
 
-/// Reads the journal that the previous run has left in the data dir `dir`, if any.
+/// Reads the journal that the previous run has left in the data directory `dir`, if any.
 pub(super) fn read_previous(disk: &dyn Disk, dir: &Path) -> io::Result<JournalContent> {
     match disk.open(&dir.join(JOURNAL_FILE), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(JournalContent::default()),
@@ -27,11 +27,11 @@ impl DataDir {
         &self.journal
     }
 
-    /// Starts the journal with a size of at most `bytes`, or checks the running one. With less than 64 KiB the data dir
-    /// has no journal. Call this once the logs are open, and then about once a second. Blocks.
+    /// Starts the journal with a size of at most `bytes`, or checks the running one. With less than 64 KiB the data
+    /// directory has no journal. Call this once the logs are open, and then about once a second. Blocks.
     ///
     /// The start is put off while a log is not recovered, and while disk space or file descriptors are short. Any other
-    /// error takes the data dir offline.
+    /// error takes the data directory offline.
     pub fn maintain_journal(&self, bytes: u64) {
         if self.check_online().is_err() {
             return;
@@ -44,7 +44,7 @@ impl DataDir {
     }
 
     /// Returns whether the file of the running journal was removed or replaced. [`DataDir::maintain_journal`] then takes
-    /// the data dir offline. Blocks.
+    /// the data directory offline. Blocks.
     pub fn is_journal_removed(&self) -> io::Result<bool> {
         let Some(file) = self.journal.file() else { return Ok(false) };
         Ok(self.disk.file_id(&self.path.join(JOURNAL_FILE))? != Some(file.file_id()?))

@@ -1,12 +1,13 @@
-//! The file `meta.json` of a data dir: its format version, its id (KIP-858), and the broker and cluster that own it.
+//! The file `meta.json` of a data directory: its format version, its id (KIP-858), and the broker and cluster that own
+//! it.
 //!
 //! The file has its content twice, each copy on a line of its own with a CRC, so it survives a flipped bit. Each new
 //! journal rewrites it. As a whole it is JSON with a `format_version`, by which other releases reject it.
 //!
-//! **Invariant**: no two data dirs of a running broker have the same id ([`give_clones_new_ids`]).
+//! **Invariant**: no two data directories of a running broker have the same id ([`give_clones_new_ids`]).
 //!
-//! A full disk can't store the new id of a clone. That data dir then counts as missing for one start, which costs no
-//! record, because an id never decides whether a log counts.
+//! A full disk can't store the new id of a clone. That data directory then counts as missing for one start, which costs
+//! no record, because an id never decides whether a log counts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -29,12 +30,13 @@ pub(super) struct DataDirMeta {
     /// The id of the cluster. It is known once the broker has registered for the first time.
     pub(super) cluster_id: Option<String>,
     pub(super) data_dir_id: DataDirId,
-    /// The number of journals that were started in the data dir.
+    /// The number of journals that were started in the data directory.
     pub(super) journals: u32,
 }
 
 impl DataDirMeta {
-    /// Returns `None` if the data dir `dir` has no such file. Fails if it has an unknown format, or is another broker's.
+    /// Returns `None` if the data directory `dir` has no such file. Fails if it has an unknown format, or is another
+    /// broker's.
     pub(super) fn load(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> Result<Option<Self>, DataDirError> {
         check_format(disk, dir)?;
         match read_meta::<Self>(disk, dir)? {
@@ -47,7 +49,7 @@ impl DataDirMeta {
         }
     }
 
-    /// Durably writes the file of a new data dir, after the path to that directory is durable. Blocks.
+    /// Durably writes the file of a new data directory, after the path to that directory is durable. Blocks.
     pub(super) fn create(disk: &dyn Disk, dir: &Path, broker: BrokerId, id: DataDirId) -> Result<Self, DataDirError> {
         disk::sync_ancestors(disk, dir).map_err(|source| DataDirError::Io { path: dir.to_owned(), source })?;
         let format_version = FormatVersion::CURRENT;
@@ -57,7 +59,7 @@ impl DataDirMeta {
     }
 }
 
-/// Durably replaces the file of the data dir `dir`. Blocks.
+/// Durably replaces the file of the data directory `dir`. Blocks.
 pub(super) fn write_meta(disk: &dyn Disk, dir: &Path, meta: &impl Serialize) -> Result<(), DataDirError> {
     let content = serde_json::to_value(meta).expect("the content of meta.json serializes");
     let copy = encode_copy(&content.to_string());
@@ -68,7 +70,7 @@ pub(super) fn write_meta(disk: &dyn Disk, dir: &Path, meta: &impl Serialize) -> 
 }
 
 /// Parses the first intact copy. A file without one is parsed as a whole, because it may have another format. Returns
-/// `None` if the data dir `dir` has no such file, if its block is unreadable, or if both copies are corrupt.
+/// `None` if the data directory `dir` has no such file, if its block is unreadable, or if both copies are corrupt.
 pub(super) fn read_meta<T: DeserializeOwned>(disk: &dyn Disk, dir: &Path) -> Result<Option<T>, DataDirError> {
     let path = dir.join(META_FILE);
     let bytes = match disk::read_small_file(disk, &path, SMALL_FILE_BYTES_MAX) {
@@ -109,13 +111,13 @@ fn decode_copy(line: &str) -> Option<&str> {
 }
 
 impl DataDir {
-    /// The id of the data dir (KIP-858). It stays the same under another path, and in a backup.
+    /// The id of the data directory (KIP-858). It stays the same under another path, and in a backup.
     pub fn id(&self) -> DataDirId {
         *self.id.lock()
     }
 
-    /// Gives the data dir another id. A broker has to start on a full disk too, so there the id is only stored with the
-    /// next change of the file. Blocks.
+    /// Gives the data directory another id. A broker has to start on a full disk too, so there the id is only stored
+    /// with the next change of the file. Blocks.
     fn set_id(&self, id: DataDirId) -> Result<(), DataDirError> {
         let mut meta = self.meta.lock();
         meta.data_dir_id = id;
@@ -126,13 +128,13 @@ impl DataDir {
         }
     }
 
-    /// The id of the cluster that the data dir belongs to, once it is known.
+    /// The id of the cluster that the data directory belongs to, once it is known.
     pub fn cluster_id(&self) -> Option<String> {
         self.meta.lock().cluster_id.clone()
     }
 
-    /// Notes the cluster that the data dir belongs to. Fails if it belongs to another one. Blocks when it is called for
-    /// the first time.
+    /// Notes the cluster that the data directory belongs to. Fails if it belongs to another one. Blocks when it is
+    /// called for the first time.
     pub fn bind_cluster(&self, cluster_id: &str) -> Result<(), DataDirError> {
         let mut meta = self.meta.lock();
         match &meta.cluster_id {
@@ -163,11 +165,11 @@ impl DataDir {
     }
 }
 
-/// Gives an id from `new_id` to each data dir that is a clone of another one in `dirs`. The one that was in use last keeps
-/// its id. Call this with all data dirs at the start of the broker, before it registers. Blocks.
+/// Gives an id from `new_id` to each data directory that is a clone of another one in `dirs`. The one that was in use
+/// last keeps its id. Call this with all data directories at the start of the broker, before it registers. Blocks.
 ///
-/// **Example**: an operator copies data dir A to a new disk, and starts the broker with both. From now on they get
-/// different logs. If both kept the id A, either of them could be missing unnoticed.
+/// **Example**: an operator copies data directory A to a new disk, and starts the broker with both. From now on they
+/// get different logs. If both kept the id A, either of them could be missing unnoticed.
 pub fn give_clones_new_ids(
     dirs: &[(Arc<DataDir>, OpenedDataDir)],
     mut new_id: impl FnMut() -> DataDirId,
@@ -181,7 +183,7 @@ pub fn give_clones_new_ids(
             dir.set_id(new_id())?;
             tracing::warn!(
                 path = %dir.path.display(), id = %dir.id(), %original,
-                "this data dir is a clone of another one of this broker, and has got a new id"
+                "this data directory is a clone of another one of this broker, and was given a new id"
             );
         }
     }

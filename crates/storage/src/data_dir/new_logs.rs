@@ -78,7 +78,7 @@ impl DataDir {
         let paths: Vec<_> = placeholders.iter().map(|placeholder| placeholder.path_in(&self.path)).collect();
         let created = paths.iter().try_for_each(|path| self.disk.open(path, OpenMode::Create).map(drop));
         if let Err(error) = created.and_then(|()| self.disk.sync_dir_blocking(&self.path)) {
-            // A log that is created in the usual way syncs the data dir before anything counts as durable.
+            // A log that is created in the usual way syncs the data directory before anything counts as durable.
             let source = remove_files(&*self.disk, &paths).map_or_else(io::Error::other, |()| error);
             return Err(DataDirError::Io { path: self.path.clone(), source });
         }

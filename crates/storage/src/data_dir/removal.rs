@@ -1,4 +1,4 @@
-//! Removes the log of a partition from a data dir: deletes it, or sets it aside under another name.
+//! Removes the log of a partition from a data directory: deletes it, or quarantines it under another name.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use highwater_types::TopicPartition;
 
-use super::{ASIDE_SUFFIX, DELETED_SUFFIX, DataDir, DataDirError, remove_directory};
+use super::{DELETED_SUFFIX, DataDir, DataDirError, QUARANTINE_SUFFIX, remove_directory};
 use crate::disk::{self, Disk};
 use crate::log_directory::parse_partition;
 
@@ -16,23 +16,23 @@ pub(super) const DELETED_AT_ONCE_MAX: usize = 4;
 impl DataDir {
     /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
     /// must not be in use.
-    pub async fn set_aside(self: &Arc<Self>, partition: TopicPartition) -> Result<PathBuf, DataDirError> {
+    pub async fn quarantine(self: &Arc<Self>, partition: TopicPartition) -> Result<PathBuf, DataDirError> {
         let this = Arc::clone(self);
         let done = disk::run_on(&*self.disk, move || {
             this.replace_placeholder(partition)?;
-            set_directory_aside(&*this.disk, &this.path, partition, &this.partition_path(partition))
+            quarantine_directory(&*this.disk, &this.path, partition, &this.partition_path(partition))
         });
         let done = done.await.and_then(|done| done);
-        let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
+        let target = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
         self.journal.remove_user(partition);
-        self.set_aside.lock().insert(aside.clone());
-        Ok(aside)
+        self.quarantined.lock().insert(target.clone());
+        Ok(target)
     }
 
-    /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned. Only the first call for a
+    /// Deletes the directory at `path`, which [`quarantine`](Self::quarantine) has returned. Only the first call for a
     /// path has an effect. After an error, the next start finds the directory again.
-    pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
-        if !self.set_aside.lock().remove(&path) {
+    pub async fn delete_quarantined(&self, path: PathBuf) -> io::Result<()> {
+        if !self.quarantined.lock().remove(&path) {
             return Ok(());
         }
         let _turn = self.deletions.acquire().await;
@@ -43,19 +43,19 @@ impl DataDir {
         }
     }
 
-    /// Returns the logs that were set aside, except those to which an operator has given another suffix.
-    pub fn set_aside_logs(&self) -> Vec<(TopicPartition, PathBuf)> {
+    /// Returns the logs that were quarantined, except those to which an operator has given another suffix.
+    pub fn quarantined_logs(&self) -> Vec<(TopicPartition, PathBuf)> {
         let parse = |path: &PathBuf| {
-            let (name, rest) = path.file_name()?.to_str()?.split_once(ASIDE_SUFFIX)?;
+            let (name, rest) = path.file_name()?.to_str()?.split_once(QUARANTINE_SUFFIX)?;
             let is_own = rest.is_empty() || rest.strip_prefix('-').is_some_and(|number| number.parse::<u16>().is_ok());
             Some((parse_partition(name).filter(|_| is_own)?, path.clone()))
         };
-        self.set_aside.lock().iter().filter_map(parse).collect()
+        self.quarantined.lock().iter().filter_map(parse).collect()
     }
 
-    /// Returns the number of logs that were set aside. One that is removed by hand counts until the next start.
-    pub fn count_set_aside(&self) -> usize {
-        self.set_aside.lock().len()
+    /// Returns the number of logs that were quarantined. One that is removed by hand counts until the next start.
+    pub fn count_quarantined(&self) -> usize {
+        self.quarantined.lock().len()
     }
 
     /// Deletes a partition's directory. It is durably gone when this returns. The partition's log must not be in use.
@@ -85,17 +85,17 @@ impl DataDir {
 }
 
 /// Renames a directory of a partition, so that it is not found any more, and returns its new path. `dir` is the data
-/// dir.
-pub(super) fn set_directory_aside(
+/// directory.
+pub(super) fn quarantine_directory(
     disk: &dyn Disk,
     dir: &Path,
     partition: TopicPartition,
     directory: &Path,
 ) -> io::Result<PathBuf> {
-    let first = dir.join(format!("{partition}{ASIDE_SUFFIX}"));
-    let later = (2..).map(|number| dir.join(format!("{partition}{ASIDE_SUFFIX}-{number}")));
-    let aside = std::iter::once(first).chain(later).find(|aside| !disk.exists(aside)).unwrap_or_default();
-    disk.rename(directory, &aside)?;
+    let first = dir.join(format!("{partition}{QUARANTINE_SUFFIX}"));
+    let later = (2..).map(|number| dir.join(format!("{partition}{QUARANTINE_SUFFIX}-{number}")));
+    let target = std::iter::once(first).chain(later).find(|target| !disk.exists(target)).unwrap_or_default();
+    disk.rename(directory, &target)?;
     disk.sync_dir_blocking(dir)?;
-    Ok(aside)
+    Ok(target)
 }

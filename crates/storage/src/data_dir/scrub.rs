@@ -1,4 +1,5 @@
-//! Remembers how far the scrubber has verified the logs of a data dir, so that a restart does not begin the pass again.
+//! Remembers how far the scrubber has verified the logs of a data directory, so that a restart does not begin the pass
+//! again.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +14,7 @@ use crate::slot_file::SlotFile;
 
 const FILE_NAME: &str = "scrub";
 
-/// The progress of the scrubber in one data dir. A *pass* verifies all logs, in the order of their partitions.
+/// The progress of the scrubber in one data directory. A *pass* verifies all logs, in the order of their partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubProgress {
     /// When the latest pass began.

@@ -1,19 +1,20 @@
-//! The runs of its broker in which a data dir was in use. A run is identified by its broker epoch.
+//! The runs of its broker in which a data directory was in use. A run is identified by its broker epoch.
 //!
-//! The controllers know the last run in which a broker was unfenced. A data dir that was in use in that run has
+//! The controllers know the last run in which a broker was unfenced. A data directory that was in use in that run has
 //! the newest copies of its partitions. Any other one is an older copy that was restored, or a directory that was not
 //! mounted for a while.
 //!
-//! **Example**: broker 1 is unfenced in runs 5 and 9. Its data dir says "9, before that 5". An administrator restores
-//! a backup that was made between the two runs. That one says "5", so none of its partitions counts as a full copy.
+//! **Example**: broker 1 is unfenced in runs 5 and 9. Its data directory says "9, before that 5". An administrator
+//! restores a backup that was made between the two runs. That one says "5", so none of its partitions counts as a full
+//! copy.
 
 use highwater_types::BrokerEpoch;
 use serde::{Deserialize, Serialize};
 
-/// A run of the broker in which the data dir was in use.
+/// A run of the broker in which the data directory was in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct ServiceRun {
-    /// [`BrokerEpoch::NONE`]: the data dir was never in use.
+    /// [`BrokerEpoch::NONE`]: the data directory was never in use.
     broker_epoch: BrokerEpoch,
 }
 
@@ -23,7 +24,7 @@ impl Default for ServiceRun {
     }
 }
 
-/// The content of a data dir's `runs` file.
+/// The content of a data directory's `runs` file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Runs {
     /// The latest run. It is written down before the broker is unfenced. Only the controllers know whether the
@@ -38,7 +39,7 @@ impl Runs {
         self.latest.broker_epoch
     }
 
-    /// Returns the last run in which the data dir was in use. `served` is the last run in which the broker itself
+    /// Returns the last run in which the data directory was in use. `served` is the last run in which the broker itself
     /// was unfenced.
     ///
     /// If the latest run is newer than `served`, it ended before the controllers let the broker lead or join anything.
@@ -75,7 +76,7 @@ mod tests {
     fn a_run_that_was_never_in_use_does_not_make_a_data_dir_newer() {
         let full = Runs::default().with_next_run(epoch(5), BrokerEpoch::NONE);
         assert_eq!(full.last_in_use(epoch(5)), epoch(5));
-        // An empty directory takes the place of the data dir, and the process dies before it is unfenced.
+        // An empty directory takes the place of the data directory, and the process dies before it is unfenced.
         let empty = Runs::default().with_next_run(epoch(6), epoch(5));
         assert_eq!(empty.last_in_use(epoch(5)), BrokerEpoch::NONE);
         // The same happens again and again.

@@ -51,9 +51,9 @@ fn a_clean_shutdown_marker_is_valid_for_one_start_only() {
     assert_eq!(open(&hardware).unwrap().1.was_clean, None, "the marker is gone before anything else happens");
 }
 
-/// A broker can restart in its process. Then it must find its data dirs free, even if somebody still refers to the
-/// old ones.
-/// Opens the data dir after `prepare`, syncs a record, and returns whether that survives a power loss.
+/// A broker can restart in its process. Then it must find its data directories free, even if somebody still refers to
+/// the old ones.
+/// Opens the data directory after `prepare`, syncs a record, and returns whether that survives a power loss.
 fn keeps_a_synced_record(prepare: impl FnOnce(&SimDisk)) -> bool {
     let hardware = SimDisk::new(1);
     prepare(&hardware);
@@ -148,7 +148,7 @@ fn meta_json_survives_any_flipped_bit_and_is_treated_as_missing_if_both_copies_a
     assert!(matches!(load(), Err(DataDirError::Corrupt { .. })));
 }
 
-/// Opens the data dir at `path`, which gets the id `new_id` if it has none.
+/// Opens the data directory at `path`, which gets the id `new_id` if it has none.
 fn open_at(hardware: &SimDisk, path: &str, new_id: u128) -> (Arc<DataDir>, OpenedDataDir) {
     DataDir::open(hardware.mount(), Path::new(path), BrokerId::new(1), DataDirId::from_u128(new_id), 0).unwrap()
 }

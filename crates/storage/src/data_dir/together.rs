@@ -50,7 +50,7 @@ impl DataDir {
         self.disk.sync_dir_blocking(&self.path).and(removed)
     }
 
-    /// Makes durable what recovery has found and written. A log whose sync fails takes no more writes. Blocks.
+    /// Makes durable what recovery has found and written. A log whose sync fails accepts no more writes. Blocks.
     pub fn finish_opening(&self, logs: &mut [Log]) {
         self.synced.lock().clear();
         // A log with a placeholder has no files, and gets them later.

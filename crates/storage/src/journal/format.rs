@@ -17,12 +17,12 @@ const PAGE_HEADER_BYTES: usize = 40;
 const PAGE_PAYLOAD_BYTES: usize = PAGE_BYTES - PAGE_HEADER_BYTES;
 pub(super) const ENTRY_HEADER_BYTES: usize = 48;
 
-/// Tells the journal of one run in one data dir from all others that a log may meet.
+/// Tells the journal of one run in one data directory from all others that a log may meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournalId(pub(crate) NonZeroU64);
 
 impl JournalId {
-    /// Returns the id of the journal with this number, counted in the data dir at `path`.
+    /// Returns the id of the journal with this number, counted in the data directory at `path`.
     pub(crate) fn new(path: &Path, number: u32) -> Self {
         let of_path = u64::from(crc32c::crc32c(path.as_os_str().as_encoded_bytes()));
         Self(NonZeroU64::new(of_path << 32 | u64::from(number)).unwrap_or(NonZeroU64::MAX))

@@ -1,4 +1,4 @@
-//! The journal of a data dir: small appends to any number of logs become durable by one synchronous write.
+//! The journal of a data directory: small appends to any number of logs become durable by one synchronous write.
 //!
 //! An append goes to its segment's page cache. To make it durable, the log copies it into the journal as an *entry*, and
 //! leaves the segment unsynced. The entries that gather during one such write are written together, as a *group*. A log
@@ -18,15 +18,16 @@
 //!   new segment or a truncation is synced in the log's own files before the next entry.
 //! - J3. A recovery point never passes the flushed offset, unless it is the log's start.
 //! - J4. Only the newest group can be torn, and nobody was told about that one. It counts if all its pages are intact. If an
-//!   older page is corrupt that a log pinned, any log that uses the journal may lack records, and is in doubt. It still gets
-//!   back all entries before that page.
-//! - J5. After a failed write or fdatasync the journal takes nothing more, and the data dir goes offline. While the
-//!   journal is full or not started, logs sync their own files.
+//!   older page is corrupt that a log pinned, any log that uses the journal may lack records, and is possibly
+//!   truncated. It still gets back all entries before that page.
+//! - J5. After a failed write or fdatasync the journal takes nothing more, and the data directory goes offline. While
+//!   the journal is full or not started, logs sync their own files.
 //! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
 //!   batch of the leader epoch that preceded it, where no later segment begins. So whatever a crash interrupts, the log is
 //!   one that the replica once had.
 //! - J7. A log's synced checkpoint or placeholder names the journal before the log's first entry, and until the log is closed
-//!   or recovered. So a log that meets another journal or none is in doubt: its directory was moved, or the file was replaced.
+//!   or recovered. So a log that meets another journal or none is possibly truncated: its directory was moved, or the
+//!   file was replaced.
 //! - J8. Expired pages are overwritten with zeroes, so that no copy of a deleted record stays in a quiet journal. A
 //!   page is erased only after a synced group has said that no log needs it. Recovery would take it for corrupt before.
 //!
@@ -58,7 +59,7 @@ pub use read::{JournalContent, JournaledRun};
 pub(crate) use ring::{GroupId, PAGES_MIN};
 use ring::{Ring, SealedGroup};
 
-/// The name of the journal in its data dir.
+/// The name of the journal in its data directory.
 pub const JOURNAL_FILE: &str = "journal";
 /// The most bytes of batches in one entry. With more, writing them twice costs as much as an fsync of the segment.
 pub(crate) const ENTRY_BYTES_MAX: u64 = 64 << 10;
@@ -67,7 +68,7 @@ pub(crate) const ENTRY_BYTES_MAX: u64 = 64 << 10;
 /// write of a page more expensive.
 static ZEROES: [u8; 32 << 10] = [0; _];
 
-/// The journal of one data dir; see the module. The default takes no entries.
+/// The journal of one data directory; see the module. The default takes no entries.
 #[derive(Default)]
 pub struct Journal {
     status: Arc<DirStatus>,
@@ -110,7 +111,8 @@ pub struct JournalCounters {
 }
 
 impl Journal {
-    /// Creates a journal that is not started. `found` is that of the previous run, and `logs` are those of the data dir.
+    /// Creates a journal that is not started. `found` is that of the previous run, and `logs` are those of the data
+    /// directory.
     pub(crate) fn new(
         status: Arc<DirStatus>,
         found: JournalContent,
@@ -162,7 +164,7 @@ impl Journal {
     }
 
     /// Durably erases some of the expired entries that no log pins (J8), and returns whether there were any. An error
-    /// takes the data dir offline. Do not cancel this: an interrupted group counts as a failed one (J5).
+    /// takes the data directory offline. Do not cancel this: an interrupted group counts as a failed one (J5).
     pub async fn erase_expired(&self) -> bool {
         if self.status.offline_reason().is_some() {
             return false;
@@ -315,7 +317,7 @@ impl Journal {
         self.extend(&*file)
     }
 
-    /// Writes zeroes ahead of the groups, until the file has its full size. So a group never fails for want of space,
+    /// Writes zeroes ahead of the groups, until the file has its full size. So a group never fails without space,
     /// and it does not wait for the file system's own journal.
     fn extend(&self, file: &dyn DiskFile) -> io::Result<()> {
         let Some(pages) = self.with_ring(|ring| ring.pages_to_allocate()).flatten() else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! Tests of the journal of a data dir, with one behaviour in each test. `tests/journal_crash.rs` has random crashes.
+//! Tests of the journal of a data directory, with one behaviour in each test. `tests/journal_crash.rs` has random
+//! crashes.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ use crate::{DataDir, Log, LogConfig};
 const JOURNAL: &str = "/data/journal";
 const NOW: TimestampMs = TimestampMs::new(0);
 
-/// A data dir with a journal and some logs.
+/// A data directory with a journal and some logs.
 struct Fixture {
     hardware: SimDisk,
     journal_bytes: u64,
@@ -96,8 +97,8 @@ impl Fixture {
         self.logs.iter().map(|log| log.end_offset().get()).collect()
     }
 
-    fn doubts(&self) -> Vec<bool> {
-        self.logs.iter().map(|log| log.doubt().is_some()).collect()
+    fn possible_truncations(&self) -> Vec<bool> {
+        self.logs.iter().map(|log| log.possibly_truncated_at().is_some()).collect()
     }
 
     fn flush_overdue(&mut self) {
@@ -139,7 +140,7 @@ fn a_thousand_logs_with_one_append_each_cost_one_sync_and_survive_a_power_loss()
     assert_eq!(f.hardware.sync_count(), before + 1);
     let ends = f.ends();
     let f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (ends, vec![false; 1000]));
+    assert_eq!((f.ends(), f.possible_truncations()), (ends, vec![false; 1000]));
 }
 
 #[test]
@@ -192,7 +193,7 @@ fn a_full_journal_overwrites_nothing_that_is_pinned_and_continues_after_the_flus
     assert!(f.counters().overflows.get() > 0);
     assert_eq!(f.dir.journal().overdue(), [partition(0)]);
     let mut f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (vec![1, 40], vec![false; 2]));
+    assert_eq!((f.ends(), f.possible_truncations()), (vec![1, 40], vec![false; 2]));
 
     f.write(0, 1);
     f.write(1, 40);
@@ -215,11 +216,11 @@ fn expired_entries_are_erased_once_their_log_is_flushed_and_newer_ones_stay() {
     f.flush_overdue();
     assert_eq!(f.erase(), 2);
     let f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (vec![300, 2], vec![false; 2]));
+    assert_eq!((f.ends(), f.possible_truncations()), (vec![300, 2], vec![false; 2]));
 }
 
 #[test]
-fn a_power_loss_at_any_call_of_an_erasure_leaves_no_log_in_doubt() {
+fn a_power_loss_at_any_call_of_an_erasure_leaves_no_log_possibly_truncated() {
     for calls in 0.. {
         let mut f = Fixture::open(SimDisk::new(calls), 2, 1 << 20);
         f.write(0, 20);
@@ -231,7 +232,7 @@ fn a_power_loss_at_any_call_of_an_erasure_leaves_no_log_in_doubt() {
         while block_on(f.dir.journal().erase_expired()) {}
         let is_interrupted = f.dir.status().offline_reason().is_some();
         let f = f.restart(Crash::Power);
-        assert_eq!((f.ends(), f.doubts()), (vec![20, 2], vec![false; 2]), "after {calls} calls");
+        assert_eq!((f.ends(), f.possible_truncations()), (vec![20, 2], vec![false; 2]), "after {calls} calls");
         if !is_interrupted {
             return assert!(calls > 2);
         }
@@ -255,7 +256,7 @@ fn a_journal_that_has_wrapped_is_erased_and_then_left_alone() {
     assert_eq!(records, 0);
     assert_eq!([pass_period(&mut f), pass_period(&mut f)], [(0, syncs); 2]);
     let f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (vec![37], vec![false]));
+    assert_eq!((f.ends(), f.possible_truncations()), (vec![37], vec![false]));
 }
 
 #[test]
@@ -339,7 +340,7 @@ fn truncated_records_stay_away_once_the_truncation_is_synced() {
     f.logs[0].truncate_to(Offset::new(2)).unwrap();
     sync(&mut f.logs[0]);
     let f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (vec![2], vec![false]));
+    assert_eq!((f.ends(), f.possible_truncations()), (vec![2], vec![false]));
 }
 
 #[test]
@@ -384,7 +385,7 @@ fn truncated_records_that_were_not_voided_do_not_displace_a_later_segment() {
     without_second.logs[0].roll().unwrap();
     without_second.write(0, 4);
     let f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (vec![6, 1], vec![false; 2]));
+    assert_eq!((f.ends(), f.possible_truncations()), (vec![6, 1], vec![false; 2]));
 }
 
 #[test]
@@ -443,7 +444,7 @@ fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
     f.dir.begin_run(BrokerEpoch::new(5), BrokerEpoch::NONE).unwrap();
     f.logs[0] = open_log(&f.dir, 0);
     let f = f.restart(Crash::PowerLosingAll);
-    assert_eq!((f.ends(), f.doubts()), (vec![0], vec![false]));
+    assert_eq!((f.ends(), f.possible_truncations()), (vec![0], vec![false]));
 }
 
 #[test]
@@ -470,14 +471,14 @@ fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
 }
 
 #[test]
-fn a_corrupt_group_leaves_all_logs_in_doubt_unless_it_is_the_newest() {
-    for (page, ends, is_in_doubt) in [(1, [0, 0], true), (2, [1, 0], true), (3, [2, 0], true), (4, [3, 0], false)] {
+fn a_corrupt_group_leaves_all_logs_possibly_truncated_unless_it_is_the_newest() {
+    for (page, ends, is_truncated) in [(1, [0, 0], true), (2, [1, 0], true), (3, [2, 0], true), (4, [3, 0], false)] {
         let mut f = Fixture::new(2, 1 << 20);
         f.write(0, 4);
         f.hardware.flip_bit(Path::new(JOURNAL), page * PAGE_BYTES as u64 + 100, 0).unwrap();
         // The second restart finds an empty journal.
         let f = f.restart(Crash::PowerLosingAll).restart(Crash::PowerLosingAll);
-        assert_eq!((f.ends(), f.doubts()), (ends.to_vec(), vec![is_in_doubt; 2]), "page {page}");
+        assert_eq!((f.ends(), f.possible_truncations()), (ends.to_vec(), vec![is_truncated; 2]), "page {page}");
     }
 }
 
@@ -508,14 +509,14 @@ fn the_entries_after_a_corrupt_page_are_recovered_if_the_segment_has_the_others(
 }
 
 #[test]
-fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
+fn a_missing_journal_or_segment_leaves_the_log_possibly_truncated() {
     for is_journal in [true, false] {
         let mut f = Fixture::new(1, 1 << 20);
         f.write(0, 3);
         f.logs[0].note_positions(Offset::new(3)).unwrap();
         let path = if is_journal { JOURNAL.into() } else { f.segment(0) };
         f.hardware.mount().remove_file(&path).unwrap();
-        assert_eq!(f.restart(Crash::Process).doubts(), [true], "{path:?}");
+        assert_eq!(f.restart(Crash::Process).possible_truncations(), [true], "{path:?}");
     }
 }
 
@@ -537,21 +538,21 @@ fn a_flipped_bit_in_the_origin_of_a_log_loses_no_journaled_record() {
         let path = f.dir.partition_path(partition(0)).join("topic-id");
         f.hardware.flip_bit(&path, first + bit / 8, (bit % 8) as u8).unwrap();
         let mut f = f.restart(Crash::Process);
-        assert_eq!((f.ends(), f.doubts()), (vec![3], vec![false]), "bit {bit}");
+        assert_eq!((f.ends(), f.possible_truncations()), (vec![3], vec![false]), "bit {bit}");
         f.write(0, 2);
         assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [5], "bit {bit}");
     }
 }
 
 #[test]
-fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
+fn a_log_that_has_lost_its_origin_is_possibly_truncated_if_it_lacks_journaled_records() {
     let f = crashed_with_origin();
     // The first checkpoint of a log that had a placeholder has no origin.
     let disk = f.hardware.mount();
     let (mut file, found) = CheckpointFile::open(&*disk, f.logs[0].dir()).unwrap();
     file.write_durably(&*disk, Checkpoint { entry_origin: None, ..found.unwrap() }).unwrap();
     f.hardware.mount().remove_file(&f.dir.partition_path(partition(0)).join("topic-id")).unwrap();
-    assert_eq!(f.restart(Crash::Process).doubts(), [true]);
+    assert_eq!(f.restart(Crash::Process).possible_truncations(), [true]);
 }
 
 #[test]
@@ -564,7 +565,7 @@ fn the_journal_is_read_although_the_file_with_the_format_version_is_missing() {
 }
 
 #[test]
-fn a_log_that_meets_another_journal_than_its_own_is_in_doubt() {
+fn a_log_that_meets_another_journal_than_its_own_is_possibly_truncated() {
     let read =
         |f: &Fixture| crate::read_small_file(&*f.hardware.mount(), Path::new(JOURNAL), 1 << 20).unwrap().unwrap();
     let earlier_run = read(&Fixture::new(1, 1 << 20));
@@ -573,12 +574,12 @@ fn a_log_that_meets_another_journal_than_its_own_is_in_doubt() {
         f.write(0, 3);
         f.hardware.crash(Crash::PowerLosingAll);
         crate::replace_file(&*f.hardware.mount(), Path::new(JOURNAL), &other).unwrap();
-        assert_eq!(f.restart(Crash::Process).restart(Crash::PowerLosingAll).doubts(), [true]);
+        assert_eq!(f.restart(Crash::Process).restart(Crash::PowerLosingAll).possible_truncations(), [true]);
     }
 }
 
 #[test]
-fn a_log_that_was_away_when_its_journal_was_replaced_is_in_doubt() {
+fn a_log_that_was_away_when_its_journal_was_replaced_is_possibly_truncated() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);
@@ -587,7 +588,7 @@ fn a_log_that_was_away_when_its_journal_was_replaced_is_in_doubt() {
     f.hardware.mount().rename(&place, away).unwrap();
     drop(Fixture::open(f.hardware.clone(), 0, 1 << 20));
     f.hardware.mount().rename(away, &place).unwrap();
-    assert_eq!(f.restart(Crash::Process).doubts(), [true]);
+    assert_eq!(f.restart(Crash::Process).possible_truncations(), [true]);
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Log {
             recovery_point: self.sync.flushed().min(committed).max(start),
             high_watermark: self.high_watermark,
             closed_at: needs_no_scan.then_some(self.active.end),
-            doubt: self.doubt,
+            possibly_truncated_at: self.possibly_truncated_at,
             journal: self.sync.journal(),
             entry_origin: self.sync.journal().and(self.origin),
             has_lost_state: self.has_lost_state(),

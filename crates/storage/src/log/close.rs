@@ -9,8 +9,8 @@ use crate::disk;
 use crate::error::LogError;
 
 impl Log {
-    /// Syncs everything, and marks the log as closed cleanly. It takes no more writes after that. Blocks, so call it at
-    /// shutdown or inside `Disk::execute`. No sync job may be running.
+    /// Syncs everything, and marks the log as closed cleanly. It accepts no more writes after that. Blocks, so call it
+    /// at shutdown or inside `Disk::execute`. No sync job may be running.
     pub fn flush_and_close(&mut self, high_watermark: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.note_high_watermark(high_watermark);
@@ -34,8 +34,8 @@ impl Log {
         self.check_retriable_io(settled)?;
         if self.sync.flushed() < self.end_offset() {
             if !self.is_syncing() {
-                // The disk has not failed, so the data dir stays in use.
-                let why = "its leader epochs can't be written for want of disk space or a file descriptor";
+                // The disk has not failed, so the data directory stays in use.
+                let why = "its leader epochs can't be written without disk space or a file descriptor";
                 return Err(LogError::Io(io::Error::other(why)));
             }
             self.fail("a sync was still running when the log was closed");
@@ -59,7 +59,7 @@ impl Log {
     }
 
     /// Lets the log take writes again after [`flush_and_close`](Self::flush_and_close). Until the next sync, its
-    /// checkpoint still says that it is closed. That does not matter, because a data dir that is in use has no
+    /// checkpoint still says that it is closed. That does not matter, because a data directory that is in use has no
     /// clean-shutdown marker.
     pub(super) fn undo_close(&mut self) {
         if self.state == LogState::Closed {

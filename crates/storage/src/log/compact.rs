@@ -35,7 +35,7 @@ pub(super) struct CompactionState {
     /// Segments below this offset may have been rewritten. So no recovery point may be written down that is lower: a
     /// rewritten batch could reach across it.
     rewritten_to: Offset,
-    /// The lowest offset from which on the log was truncated or healed since the current pass began.
+    /// The lowest offset from which on the log was truncated or repaired since the current pass began.
     changed_from: Option<Offset>,
     /// A pass is running as long as this can be upgraded.
     running: Weak<()>,
@@ -65,7 +65,7 @@ impl CompactionState {
         })
     }
 
-    /// The log was truncated to `end`, or healed from there on.
+    /// The log was truncated to `end`, or repaired from there on.
     fn mark_dirty_from(&mut self, end: Offset) {
         self.cleaned_to = self.cleaned_to.min(end);
         self.changed_from = Some(self.changed_from.map_or(end, |cut| cut.min(end)));
@@ -116,11 +116,11 @@ impl Log {
     }
 
     /// Returns the segments that a pass may clean, from the log's first one on. [`crate::compaction`] has the rules.
-    /// `None` if there is no such segment, or if corruption, a heal job or another pass is in the way.
+    /// `None` if there is no such segment, or if corruption, a repair job or another pass is in the way.
     fn compactable_segments(&self, limits: &CompactionLimits) -> Option<Vec<SealedSegment>> {
         let config = self.config.compaction?;
         let usable = self.check_open().is_ok() && !self.config.status.is_full();
-        if !usable || !self.corruption.is_empty() || self.producers.has_gaps() || self.running_heal.is_some() {
+        if !usable || !self.corruption.is_empty() || self.producers.has_gaps() || self.running_repair.is_some() {
             return None;
         }
         if self.compaction.running.upgrade().is_some() {
@@ -208,7 +208,7 @@ impl Log {
         let end = rewritten.new.end;
         let range = CorruptRange { start: first.base(), end };
         let is_corrupt = self.corruption.iter().any(|known| known.start < range.end && range.start < known.end);
-        if is_corrupt || self.running_heal.is_some() {
+        if is_corrupt || self.running_repair.is_some() {
             return None;
         }
         let place = self.sealed.iter().position(|sealed| Arc::ptr_eq(&sealed.segment, &first.segment))?;
@@ -220,9 +220,9 @@ impl Log {
         same.then_some(place)
     }
 
-    /// Takes the result of a pass. Corruption that the pass found is noted, so that it gets healed. If a swap failed
-    /// half way, it is not known which files the disk has, so the data dir goes offline (T44). If it only lacked a file
-    /// descriptor, the device is not at fault, and this log has to be opened again.
+    /// Takes the result of a pass. Corruption that the pass found is noted, so that it gets repaired. If a swap failed
+    /// halfway, it is not known which files the disk has, so the data directory goes offline (T44). If it only lacked a
+    /// file descriptor, the device is not at fault, and this log has to be opened again.
     pub fn finish_compaction(&mut self, result: &Result<Compacted, CompactionError>) {
         self.checked(|log| {
             log.replace_outdated_snapshots();
@@ -280,8 +280,8 @@ impl Log {
         Ok(())
     }
 
-    /// Notes that the log was healed from `start` on. A running pass may have read the corrupt bytes.
-    pub(super) fn note_healed_from(&mut self, start: Offset) {
+    /// Notes that the log was repaired from `start` on. A running pass may have read the corrupt bytes.
+    pub(super) fn note_repaired_from(&mut self, start: Offset) {
         self.compaction.mark_dirty_from(start);
         self.note_replaced_from(start);
     }

@@ -1,4 +1,4 @@
-//! Copies a log to another data dir of the broker while it is in use (KIP-113).
+//! Copies a log to another data directory of the broker while it is in use (KIP-113).
 //!
 //! [`LogCopy::copy_piece`] copies the log piece by piece, the oldest segments first. Records that are appended
 //! meanwhile are at the end, and are copied last. Once little is left, [`LogCopy::finish`] closes the log, copies the
@@ -6,7 +6,7 @@
 //! again. If the last step fails before the copy has replaced the original, the log goes on where it is.
 //!
 //! **Invariant**: the copy is opened only with everything that the log had when it was closed. A segment that was truncated,
-//! healed or compacted after it was copied is copied again.
+//! repaired or compacted after it was copied is copied again.
 //!
 //! The module `data_dir::copies` describes the steps by which the copy replaces the original, and what happens if the
 //! broker crashes between them.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use highwater_types::{Offset, TimestampMs, TopicPartition};
 
-use super::heal::copy_range;
+use super::repair::copy_range;
 use super::{Log, remove_files};
 use crate::data_dir::{AdoptError, DataDir, DataDirError, remove_directory};
 use crate::disk::{self, Disk, DiskFile, OpenMode};
@@ -76,16 +76,16 @@ pub struct CopyProgress {
 
 /// The end of a copy.
 pub enum CopyEnd {
-    /// The log is in the new data dir. The files in the old one are left to [`DataDir::remove_deleted`].
+    /// The log is in the new data directory. The files in the old one are left to [`DataDir::remove_deleted`].
     Moved(Result<Box<Log>, OpenError>),
-    /// The log stays in the old data dir, for this reason, and is as it was.
+    /// The log stays in the old data directory, for this reason, and is as it was.
     Stayed(Box<Log>, io::Error),
     /// A disk failed at a moment at which either copy may be the one that counts. The next start of the broker decides.
     Undecided(DataDirError),
 }
 
-/// A copy of a log in another data dir, which is being made. If it is dropped, its directory stays until the next start
-/// of the broker: prefer [`LogCopy::discard`].
+/// A copy of a log in another data directory, which is being made. If it is dropped, its directory stays until the next
+/// start of the broker: prefer [`LogCopy::discard`].
 pub struct LogCopy {
     partition: TopicPartition,
     to: Arc<DataDir>,
@@ -115,7 +115,7 @@ struct Piece {
 }
 
 impl LogCopy {
-    /// Begins to copy a partition to the data dir `to`. Fails if that has a directory of the partition.
+    /// Begins to copy a partition to the data directory `to`. Fails if that has a directory of the partition.
     pub async fn begin(partition: TopicPartition, to: Arc<DataDir>) -> io::Result<Self> {
         if to.has_partition(partition) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -214,14 +214,14 @@ impl LogCopy {
         self.copied.insert(segment.base(), copied);
     }
 
-    /// Fails if the new data dir has gone offline, because nothing may be written there any more (T44).
+    /// Fails if the new data directory has gone offline, because nothing may be written there any more (T44).
     fn check_target(&self) -> io::Result<()> {
         let offline = self.to.status().offline_reason();
-        offline.map_or(Ok(()), |why| Err(io::Error::other(format!("the new data dir is offline: {why}"))))
+        offline.map_or(Ok(()), |why| Err(io::Error::other(format!("the new data directory is offline: {why}"))))
     }
 
-    /// Closes the log, copies the rest, replaces the original by the copy, and opens the copy. `from` is the data dir
-    /// of the log. No sync may be running, and no other task may change the log's files. Blocks.
+    /// Closes the log, copies the rest, replaces the original by the copy, and opens the copy. `from` is the data
+    /// directory of the log. No sync may be running, and no other task may change the log's files. Blocks.
     pub fn finish(mut self, from: &DataDir, mut log: Box<Log>, high_watermark: Offset, now: TimestampMs) -> CopyEnd {
         let partition = self.partition;
         let copied = self.close_and_copy(&mut log, high_watermark);

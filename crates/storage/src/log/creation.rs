@@ -66,7 +66,7 @@ impl Log {
             epoch_file: EpochFile::empty(&dir),
             checkpoint: CheckpointFile::synced(&dir, placeholder.checkpoint()),
             corruption: Vec::new(),
-            doubt: None,
+            possibly_truncated_at: None,
         };
         config.journal.add_user(placeholder.partition);
         let owner = DirectoryOwner { partition: placeholder.partition, origin: Some(placeholder.origin) };
@@ -118,7 +118,8 @@ impl Log {
     }
 
     /// Returns what the last attempt to create the log's files has run out of, so that the log takes hardly any more
-    /// records. A full disk does not count, because the whole data dir rejects appends then, and still serves reads.
+    /// records. A full disk does not count, because the whole data directory rejects appends then, and still serves
+    /// reads.
     pub fn lacks_for_files(&self) -> Option<&'static str> {
         if let DirectoryState::Absent { lacks, .. } = self.directory { lacks } else { None }
     }

@@ -1,4 +1,4 @@
-//! Decides which errors end writing to a log, and which of them take its data dir offline.
+//! Decides which errors end writing to a log, and which of them take its data directory offline.
 
 use std::io;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ impl Log {
         }
     }
 
-    /// Ends all writing to this log, and takes its whole data dir offline. After a failed write or sync the page cache
-    /// may differ from the disk, and a later sync would not show it (T44).
+    /// Ends all writing to this log, and takes its whole data directory offline. After a failed write or sync the page
+    /// cache may differ from the disk, and a later sync would not show it (T44).
     pub fn fail(&mut self, why: &str) {
         self.checked(|log| {
             if !log.is_failed() {
@@ -37,8 +37,8 @@ impl Log {
         });
     }
 
-    /// Ends writing to this log after `error`. The data dir goes offline too ([`fail`](Self::fail)), unless the other
-    /// logs are safe: the process ran out of file descriptors, a read failed, or somebody removed a file.
+    /// Ends writing to this log after `error`. The data directory goes offline too ([`fail`](Self::fail)), unless the
+    /// other logs are safe: the process ran out of file descriptors, a read failed, or somebody removed a file.
     pub(super) fn fail_after(&mut self, doing: &str, error: &io::Error) {
         let why = format!("{doing} {} failed: {error}", self.dir.display());
         if error.kind() == io::ErrorKind::NotFound {
@@ -51,13 +51,13 @@ impl Log {
             tracing::error!(
                 partition = %self.partition,
                 why,
-                "a log takes no more writes until it is opened again"
+                "a log accepts no more writes until it is opened again"
             );
             self.state = LogState::Failed(why.into());
         }
     }
 
-    /// Returns why the log takes no more writes, if a write or a sync has failed.
+    /// Returns why the log accepts no more writes, if a write or a sync has failed.
     pub fn failure(&self) -> Option<Arc<str>> {
         match &self.state {
             LogState::Failed(why) => Some(why.clone()),

@@ -18,7 +18,7 @@ impl Log {
 
     /// Checks the positions, and both ends of each list: the middle of a list changes only by compaction.
     pub(super) fn check_invariants(&self) {
-        // A failed write may have interrupted a change. Such a log takes no more writes.
+        // A failed write may have interrupted a change. Such a log accepts no more writes.
         if !invariant::are_checked() || self.is_failed() {
             return;
         }

@@ -1,4 +1,4 @@
-//! The log's use of its data dir's [journal](crate::Journal).
+//! The log's use of its data directory's [journal](crate::Journal).
 
 use highwater_types::LeaderEpoch;
 

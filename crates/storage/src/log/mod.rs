@@ -18,15 +18,15 @@ mod close;
 mod compact;
 mod copy;
 mod creation;
+mod discard;
 mod failure;
-mod give_up;
-mod heal;
 mod invariants;
 mod journaling;
 mod lost_bytes;
 mod newest;
 mod producers;
 mod read;
+mod repair;
 mod restore;
 mod retention;
 mod salvage;
@@ -39,11 +39,11 @@ mod walk;
 
 pub use append::Appended;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
-pub use give_up::{GiveUpJob, Replacement};
-pub(crate) use heal::copy_range;
-pub use heal::{HealJob, Healed};
+pub use discard::{DiscardJob, Replacement};
 pub use newest::NewestSearch;
 pub use read::{FileRead, ReadPlan, TimestampFound, TimestampSearch, find_in_batch};
+pub(crate) use repair::copy_range;
+pub use repair::{RepairJob, Repaired};
 pub use restore::{LogFiles, RestoredFiles};
 pub use retention::{DeletedSegment, DeletionReason};
 pub use salvage::{SalvageJob, Salvaged};
@@ -76,8 +76,8 @@ use sync_state::SyncState;
 /// Options for opening a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogOpenOptions {
-    /// The data dir was shut down cleanly. If the log's checkpoint also says that the log was closed, the log is opened
-    /// without a scan.
+    /// The data directory was shut down cleanly. If the log's checkpoint also says that the log was closed, the log is
+    /// opened without a scan.
     pub clean: bool,
     /// The origin that the log stores if it is created now. `None`: not known yet.
     pub origin: Option<LogOrigin>,
@@ -119,16 +119,16 @@ pub struct Log {
     cache: AppendCache,
     page_cache: PageCacheUse,
     corruption: Vec<CorruptRange>,
-    /// Recovery truncated the log here although intact batches followed: see [`Log::doubt`].
-    doubt: Option<Offset>,
+    /// Recovery truncated the log here although intact batches followed: see [`Log::possibly_truncated_at`].
+    possibly_truncated_at: Option<Offset>,
     producers: LogProducers,
     compaction: CompactionState,
     /// Bytes that were appended since the last [`Log::checkpoint`].
     bytes_since_checkpoint: u64,
     directory: DirectoryState,
     removals: PendingRemovals,
-    /// The heal job that is running.
-    running_heal: Option<heal::RunningHeal>,
+    /// The repair job that is running.
+    running_repair: Option<repair::RunningRepair>,
     /// The lowest offset from which on records were truncated or replaced since the last [`Log::copy_source`].
     replaced_from: Option<Offset>,
     state: LogState,
@@ -146,7 +146,7 @@ pub(crate) struct RecoveredLog {
     pub(crate) has_unsynced_epochs: bool,
     pub(crate) checkpoint: CheckpointFile,
     pub(crate) corruption: Vec<CorruptRange>,
-    pub(crate) doubt: Option<Offset>,
+    pub(crate) possibly_truncated_at: Option<Offset>,
 }
 
 impl Log {
@@ -222,13 +222,13 @@ impl Log {
             epoch_file: recovered.epoch_file,
             checkpoint: recovered.checkpoint,
             corruption: recovered.corruption,
-            doubt: recovered.doubt,
+            possibly_truncated_at: recovered.possibly_truncated_at,
             producers: LogProducers::default(),
             compaction: CompactionState::default(),
             bytes_since_checkpoint: 0,
             directory,
             removals: PendingRemovals::default(),
-            running_heal: None,
+            running_repair: None,
             replaced_from: None,
             state: LogState::Open,
         }
@@ -279,7 +279,7 @@ impl Log {
     pub fn segment_count(&self) -> usize {
         self.sealed.len() + 1
     }
-    /// The first corrupt range, if there is any. Healing, truncation and retention remove ranges from the list.
+    /// The first corrupt range, if there is any. Repairing, truncation and retention remove ranges from the list.
     pub fn corruption(&self) -> Option<CorruptRange> {
         self.corruption.first().copied()
     }
@@ -291,26 +291,28 @@ impl Log {
     /// followed, or has found files missing. `None` if that has not happened.
     ///
     /// Such a truncation may be harmless: writes that were never synced can reach the disk in any order. Or the log has
-    /// lost records that were synced and acknowledged. Nothing on the disk tells which (T43). So a log in doubt must
-    /// not count as a full copy before it is known to have all committed records.
+    /// lost records that were synced and acknowledged. Nothing on the disk tells which (T43). So a possibly truncated
+    /// log must not count as a full copy before it is known to have all committed records.
     ///
-    /// The doubt outlives restarts, until [`Log::doubt_is_known`] is called. The module `recovery` has an example.
-    pub fn doubt(&self) -> Option<Offset> {
-        self.doubt
+    /// This mark outlives restarts, until [`Log::clear_possible_truncation`] is called. The module `recovery` has an
+    /// example.
+    pub fn possibly_truncated_at(&self) -> Option<Offset> {
+        self.possibly_truncated_at
     }
 
-    /// Forgets the doubt. Call this once the controller knows that the log may lack committed records.
-    pub fn doubt_is_known(&mut self) {
-        self.checked(|log| log.doubt = None);
+    /// Clears the mark of a possible truncation. Call this once the controller knows that the log may lack committed
+    /// records.
+    pub fn clear_possible_truncation(&mut self) {
+        self.checked(|log| log.possibly_truncated_at = None);
     }
 
-    /// Returns whether the log takes no more writes, because a write or a sync failed or because files were lost.
+    /// Returns whether the log accepts no more writes, because a write or a sync failed or because files were lost.
     pub fn is_failed(&self) -> bool {
         matches!(self.state, LogState::Failed(_) | LogState::FilesLost(_))
     }
 
     /// Notes a corrupt range that a read from the disk has found ([`crate::ReadError::Corrupt`]), so that it gets
-    /// healed. Logs the range unless it is known, so that several reads of it cause one line.
+    /// repaired. Logs the range unless it is known, so that several reads of it cause one line.
     pub fn note_corruption(&mut self, range: CorruptRange) {
         self.checked(|log| {
             let range = CorruptRange { start: range.start.max(log.start), end: range.end.min(log.end_offset()) };
@@ -320,10 +322,10 @@ impl Log {
             if !log.corruption.iter().any(|known| known.start <= range.start && range.end <= known.end) {
                 tracing::warn!(
                     directory = %log.dir.display(), %range,
-                    "found corruption in a segment; it is to be healed from another replica"
+                    "found corruption in a segment; it will be repaired from another replica"
                 );
             }
-            // Ranges that touch become one, but only within a segment: a heal job works on one segment.
+            // Ranges that touch become one, but only within a segment: a repair job works on one segment.
             let segment_of = |offset: Offset| log.sealed.partition_point(|sealed| sealed.end <= offset);
             let segment = segment_of(range.start);
             let mut joined = range;

@@ -30,7 +30,7 @@ pub(super) struct LogProducers {
     pub(super) bytes_since_snapshot: u64,
     pub(super) undo: UndoList,
     /// The batches that could not be read because they are corrupt. While there are any, the states are not written to
-    /// snapshots. They are rebuilt once the corruption is healed.
+    /// snapshots. They are rebuilt once the corruption is repaired.
     pub(super) gaps: Vec<Gap>,
     /// The log was truncated, and the states could not be rebuilt since, because files were removed.
     pub(super) is_outdated: bool,
@@ -182,7 +182,7 @@ impl Log {
                 );
             }
             if log.has_lost_state() {
-                // A failed write takes the data dir offline, which the next call reports.
+                // A failed write takes the data directory offline, which the next call reports.
                 let _ = log.accept_lost_state();
             }
         });
@@ -337,9 +337,9 @@ impl Log {
         self.note_lost_producers()
     }
 
-    /// Updates the producer states after offsets `start..end` were healed. Batches that the corruption had hidden are
+    /// Updates the producer states after offsets `start..end` were repaired. Batches that the corruption had hidden are
     /// there again. They can show that compaction has removed a transaction marker.
-    pub(super) fn update_healed_producers(&mut self, start: Offset, end: Offset) -> io::Result<()> {
+    pub(super) fn update_repaired_producers(&mut self, start: Offset, end: Offset) -> io::Result<()> {
         if self.producers.has_gaps() {
             return self.rebuild_producers();
         }
@@ -469,7 +469,7 @@ fn missing_markers(
                     }
                     break;
                 }
-                // This region is corrupt. It is checked again once it is healed.
+                // This region is corrupt. It is checked again once it is repaired.
                 Scanned::End | Scanned::Bad(_) => break,
             }
         }

@@ -6,7 +6,7 @@
 //!
 //! Example: a log has segments with the base offsets 0, 100 and 200. The last one is the active one. Somebody removes
 //! all three files. The file of the active segment is still open, so it is copied, with everything that was appended
-//! since. The other two are lost. Offsets 0 to 199 count as corrupt, and are healed from a peer. The log's end offset
+//! since. The other two are lost. Offsets 0 to 199 count as corrupt, and are repaired from a peer. The log's end offset
 //! stays the same.
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use highwater_types::reach::{self, Mark};
 
-use super::heal::copy_range;
+use super::repair::copy_range;
 use super::{Log, LogState};
 use crate::checkpoint::{self, Checkpoint, CheckpointFile};
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -62,7 +62,7 @@ impl LogFiles {
 pub struct RestoredFiles {
     /// The number of segments that were copied from open files. Nothing of them is lost.
     pub copied: usize,
-    /// Offsets whose records are lost on this replica, to be healed from a peer.
+    /// Offsets whose records are lost on this replica, to be repaired from a peer.
     pub lost: Vec<CorruptRange>,
 }
 
@@ -89,7 +89,7 @@ impl Log {
             .collect()
     }
 
-    /// Checks all files under the log's lock. If some are missing, the log takes no more writes, and nothing more
+    /// Checks all files under the log's lock. If some are missing, the log accepts no more writes, and nothing more
     /// becomes durable, before [`Log::restore_files`] has succeeded.
     pub fn has_lost_files(&mut self) -> bool {
         self.checked(|log| {
@@ -114,7 +114,7 @@ impl Log {
                 partition = %self.partition,
                 dir = %self.dir.display(),
                 why,
-                "files of a log were removed; it takes no writes until they are restored"
+                "files of a log were removed; it accepts no writes until they are restored"
             );
             self.state = LogState::FilesLost(why.into());
         }
@@ -127,7 +127,7 @@ impl Log {
             if log.is_syncing() {
                 return Err(LogError::Io(io::Error::other("a sync is still running")));
             }
-            log.abandon_heal();
+            log.abandon_repair();
             let restored = log.make_missing_files().map_err(LogError::Io)?;
             if log.producers.is_outdated {
                 log.rebuild_producers().map_err(LogError::Io)?;
@@ -142,8 +142,8 @@ impl Log {
         })
     }
 
-    /// Writes the checkpoint first, with a doubt that lasts until all files are back. If the process crashes in between,
-    /// the missing records show as corruption or by that doubt, and not as a log that ends earlier than it did.
+    /// Writes the checkpoint first, marked as possibly truncated until all files are back. If the process crashes in
+    /// between, the missing records show as corruption or by that mark, and not as a log that ends earlier than it did.
     fn make_missing_files(&mut self) -> io::Result<RestoredFiles> {
         self.write_first_files()?;
         let disk = self.disk.clone();
@@ -152,12 +152,13 @@ impl Log {
         // Segments below the start are not restored, so the checkpoint must not count on them.
         self.checkpoint_start = self.current_start();
         let state = self.state_to_checkpoint();
-        let in_doubt = Checkpoint { doubt: state.doubt.or(Some(state.recovery_point)), ..state };
+        let marked =
+            Checkpoint { possibly_truncated_at: state.possibly_truncated_at.or(Some(state.recovery_point)), ..state };
         if disk.file_id(self.checkpoint.path())?.is_none() {
-            CheckpointFile::create_durably(&*disk, &dir, in_doubt)?;
+            CheckpointFile::create_durably(&*disk, &dir, marked)?;
         }
         self.checkpoint = CheckpointFile::open(&*disk, &dir)?.0;
-        self.checkpoint.write_durably(&*disk, in_doubt)?;
+        self.checkpoint.write_durably(&*disk, marked)?;
         restore_owner(&*disk, &dir, DirectoryOwner { partition: self.partition, origin: self.origin })?;
         self.epoch_file = EpochFile::open(&*disk, &dir)?.0.rewrite(&*disk, &self.epochs)?;
         sync_directory_and_parent(&*disk, &dir)?;

@@ -1,4 +1,4 @@
-//! Turns a segment that the device can't read into a corrupt one, which [healing](super::heal) then repairs.
+//! Turns a segment that the device can't read into a corrupt one, which [repairing](super::repair) then repairs.
 //!
 //! A bad sector, or a wrong checksum on Btrfs or ZFS, fails a read with `EIO`. The reader marks the segment as
 //! unreadable, so that the replica stops leading. A salvage job then reads the segment again:
@@ -15,7 +15,7 @@ use std::path::Path;
 use highwater_types::reach::{self, Mark};
 
 use super::walk::{Walked, walk_segment};
-use super::{HealJob, Log};
+use super::{Log, RepairJob};
 use crate::disk::{self, OpenMode, read_with_filler};
 use crate::error::{CorruptRange, LogError};
 use crate::segment::{SealedSegment, Segment};
@@ -23,7 +23,7 @@ use crate::segment::{SealedSegment, Segment};
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A job that makes an unreadable segment readable. Run it outside the log's lock.
-pub struct SalvageJob(HealJob);
+pub struct SalvageJob(RepairJob);
 
 /// The result of a [`SalvageJob`], for [`Log::finish_salvage`].
 pub struct Salvaged {
@@ -44,7 +44,7 @@ impl SalvageJob {
     }
 
     fn scan(&self) -> io::Result<Salvaged> {
-        let HealJob { disk, sealed, .. } = &self.0;
+        let RepairJob { disk, sealed, .. } = &self.0;
         let mut corruption = Vec::new();
         walk_segment(&**disk, sealed, |walked| {
             if let Walked::Corrupt { range, .. } = walked {
@@ -57,7 +57,7 @@ impl SalvageJob {
     }
 
     fn replace_file(&self) -> io::Result<()> {
-        let HealJob { disk, sealed, .. } = &self.0;
+        let RepairJob { disk, sealed, .. } = &self.0;
         let path = sealed.segment.log_path();
         let temporary = path.with_extension("tmp");
         let copied = self.copy(&path, &temporary);
@@ -100,7 +100,7 @@ impl Log {
     }
 
     /// Begins to salvage the first [unreadable](Self::unreadable) segment, if there is one. The job takes the place of
-    /// a heal job: pass its result to [`Log::finish_salvage`], or call [`Log::abandon_heal`] if it fails.
+    /// a repair job: pass its result to [`Log::finish_salvage`], or call [`Log::abandon_repair`] if it fails.
     pub fn begin_salvage(&mut self) -> Result<Option<SalvageJob>, LogError> {
         self.checked(|log| {
             log.check_open()?;
@@ -112,8 +112,8 @@ impl Log {
     /// truncated or deleted meanwhile.
     pub fn finish_salvage(&mut self, Salvaged { sealed, corruption }: Salvaged) {
         self.checked(|log| {
-            let is_current = log.may_heal_job_write();
-            log.abandon_heal();
+            let is_current = log.may_repair_job_write();
+            log.abandon_repair();
             if is_current && let Some(old) = log.sealed.iter_mut().find(|old| old.base() == sealed.base()) {
                 old.segment.mark_replaced();
                 *old = sealed;

@@ -49,7 +49,7 @@ impl Log {
         self.sync.is_deferred() && self.needs_sync()
     }
 
-    /// Returns whether anything is left undone for want of disk space or a file descriptor, even if a sync is running.
+    /// Returns whether anything is left undone without disk space or a file descriptor, even if a sync is running.
     pub fn has_deferred_work(&self) -> bool {
         self.sync.is_deferred() || self.lacks_for_files().is_some()
     }
@@ -65,7 +65,7 @@ impl Log {
 
     /// Returns everything that is not synced yet as one job. Returns `None` if there is nothing to sync, if a job is
     /// running, or if a failure has ended all writing. Also returns `None` if the leader epochs, which belong to it,
-    /// can't be written for want of disk space or a file descriptor.
+    /// can't be written without disk space or a file descriptor.
     pub fn begin_sync(&mut self) -> Option<SyncJob> {
         self.checked(|log| {
             log.begin_journal_sync().or_else(|| {
@@ -200,8 +200,8 @@ impl Log {
         })
     }
 
-    /// Takes back a job that has failed. Nothing more is written to this log and to its whole data dir (T44). If the
-    /// reason is that files were removed, only this log stops, until [`Log::restore_files`] has succeeded.
+    /// Takes back a job that has failed. Nothing more is written to this log and to its whole data directory (T44). If
+    /// the reason is that files were removed, only this log stops, until [`Log::restore_files`] has succeeded.
     pub fn fail_sync(&mut self, job: SyncJob, error: &io::Error) {
         self.checked(|log| {
             reach::mark(Mark::SyncFailed);

@@ -21,8 +21,8 @@ use crate::segment::SealedSegment;
 
 /// Number of files that a sync opens at a time.
 const OPENED_AT_ONCE_MAX: usize = 16;
-/// Interval at which a sync tries again to open a file while no file descriptor is free. It never gives up, because a
-/// failed sync would end the log. Replicas on other disks take over meanwhile (T58).
+/// Interval at which a sync tries again to open a file while no file descriptor is free. It never stops trying, because
+/// a failed sync would end the log. Replicas on other disks take over meanwhile (T58).
 const DESCRIPTOR_RETRY_PERIOD: Duration = Duration::from_millis(20);
 /// One sync removes segments of about this size, and leaves the others to the following ones. The log's appends wait
 /// meanwhile, and a sync that takes seconds counts as a stalled disk.
@@ -219,7 +219,7 @@ impl FileSync {
     }
 }
 
-/// Repeats `step` as long as it fails for want of a file descriptor.
+/// Repeats `step` as long as it fails without a file descriptor.
 async fn with_descriptor<T, F: Future<Output = io::Result<T>>>(step: impl Fn() -> F) -> io::Result<T> {
     loop {
         match step().await {

@@ -196,7 +196,7 @@ impl SyncState {
         self.unsynced.appends = UnsyncedAppends::None;
     }
 
-    /// Notes that a sync could not begin for want of disk space or a file descriptor.
+    /// Notes that a sync could not begin without disk space or a file descriptor.
     pub(super) fn defer(&mut self) {
         self.unsynced.is_deferred = true;
     }
@@ -269,7 +269,7 @@ pub(super) struct Unsynced {
     closed_files: Vec<PathBuf>,
     /// Files were created, renamed or removed in the log's directory.
     file_names: bool,
-    /// The log's directory is new, so that its name in the data dir must be synced.
+    /// The log's directory is new, so that its name in the data directory must be synced.
     directory_name: bool,
     epochs: bool,
     checkpoint: bool,

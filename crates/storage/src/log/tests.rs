@@ -1,15 +1,15 @@
 //! Tests of a log on a simulated disk, with one behaviour in each test.
 
 mod append;
-mod compacted_healing;
+mod compacted_repair;
 mod compaction;
 mod corruption;
 mod deleted_producers;
 mod descriptors;
-mod doubt;
+mod discarding;
 mod flipped_bits;
-mod giving_up;
 mod large;
+mod possible_truncation;
 mod producers;
 mod reading;
 mod recovery;
@@ -29,7 +29,7 @@ use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampTy
 
 use crate::disk::sim::{Crash, SimDisk};
 use crate::{
-    AppendError, CorruptRange, HealError, Log, LogConfig, LogOpenOptions, ReadError, ReadPlan, RecoveryReport,
+    AppendError, CorruptRange, Log, LogConfig, LogOpenOptions, ReadError, ReadPlan, RecoveryReport, RepairError,
 };
 
 pub(super) const DIR: &str = "/data/p";
@@ -62,7 +62,7 @@ fn compressed(records: usize, bytes: usize, time: i64, compression: Compression)
     split(builder.build().unwrap()).unwrap().remove(0)
 }
 
-/// Returns a disk that has a data dir.
+/// Returns a disk that has a data directory.
 fn hardware(seed: u64) -> SimDisk {
     let hardware = SimDisk::new(seed);
     let disk = hardware.mount();
@@ -209,17 +209,17 @@ impl Fixture {
         self.log.age_cache();
     }
 
-    fn heal_all(&mut self, source: &[Batch]) {
+    fn repair_all(&mut self, source: &[Batch]) {
         while let Some(corruption) = self.log.corruption() {
-            let job = self.log.begin_heal(corruption).unwrap();
+            let job = self.log.begin_repair(corruption).unwrap();
             let wanted = job.range();
             let inside =
                 |batch: &&Batch| batch.header().base_offset < wanted.end && batch.header().next_offset() > wanted.start;
             let batches = source.iter().filter(inside).cloned().collect();
             match block_on(job.run(batches)) {
-                Ok(healed) => assert!(self.log.finish_heal(healed)),
-                Err(HealError::BeginsEarlier { range, at }) => {
-                    self.log.abandon_heal();
+                Ok(repaired) => assert!(self.log.finish_repair(repaired)),
+                Err(RepairError::BeginsEarlier { range, at }) => {
+                    self.log.abandon_repair();
                     assert!(at < range.start, "{at} {range}");
                     self.log.note_corruption(CorruptRange { start: at, end: range.start });
                 }

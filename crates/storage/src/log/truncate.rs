@@ -17,7 +17,8 @@ use crate::indexer::Indexer;
 use crate::producers::{ProducerStates, Snapshots};
 use crate::segment::{ActiveSegment, SealedSegment, Segment, locate_batch};
 
-/// The extension of a restarted log's first segment, until it replaces the old ones. A heal job may still write to `tmp`.
+/// The extension of a restarted log's first segment, until it replaces the old ones. A repair job may still write to
+/// `tmp`.
 const EMPTY_SEGMENT: &str = "empty.tmp";
 
 impl Log {
@@ -57,7 +58,7 @@ impl Log {
             let settled = log.settle_compaction();
             log.check_retriable_io(settled)?;
             let target = log.segment_at(offset);
-            log.cancel_heal_from(target.base());
+            log.cancel_repair_from(target.base());
             let file = if target.base() == log.active.base() {
                 Ok(log.active.file.clone())
             } else {
@@ -183,7 +184,7 @@ impl Log {
             // A snapshot without producers is needed too. It hides older ones, whose open transactions would never end.
             let written = Snapshots::write_for_start(&*log.disk, &log.dir, offset, &states);
             log.check_retriable_io(written)?;
-            log.cancel_heal_from(Offset::ZERO);
+            log.cancel_repair_from(Offset::ZERO);
             let settled = log.prepare_truncation(Offset::ZERO);
             log.check_io(settled)?;
             // From here on the files and the log in memory may disagree, so any error ends all writing.
@@ -205,7 +206,7 @@ impl Log {
             recovery_point: offset,
             high_watermark: offset,
             closed_at: None,
-            doubt: self.doubt,
+            possibly_truncated_at: self.possibly_truncated_at,
             journal: self.sync.journal(),
             entry_origin: self.sync.journal().and(self.origin),
             has_lost_state: false,

@@ -2,7 +2,7 @@
 //!
 //! **Example**: producer 7 writes offset 10, and its abort marker at offset 11 is corrupt. Its next transaction has a
 //! record at 12 and a commit marker at 13. The rebuilt states show one committed transaction from 10 to 13. So that
-//! transaction is *in doubt*: the last stable offset stays at 10 until offset 11 is healed or given up.
+//! transaction is *in doubt*: the last stable offset stays at 10 until offset 11 is repaired or discarded.
 
 use std::collections::BTreeMap;
 

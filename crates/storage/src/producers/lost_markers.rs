@@ -1,4 +1,4 @@
-//! Decides which transaction markers replace those in a corrupt range that is given up.
+//! Decides which transaction markers replace those in a corrupt range that is discarded.
 //!
 //! Followers, consumers and a rebuild of the producer states see only the batches. For them, a transaction without its
 //! marker ends with its producer's next marker, or never. So the range gets a marker for each transaction that would
@@ -18,7 +18,7 @@ use highwater_record::{BatchHeader, EndTransactionMarker, TransactionResult};
 use highwater_types::{Offset, ProducerId};
 
 use super::{Gap, ProducerStates};
-use crate::error::{CorruptRange, GiveUpError};
+use crate::error::{CorruptRange, DiscardError};
 
 /// The markers for a corrupt range, by offset.
 pub(crate) type Markers = BTreeMap<Offset, (ProducerId, TransactionResult)>;
@@ -47,7 +47,7 @@ pub(crate) struct LostMarkers {
 
 impl LostMarkers {
     /// Places the abort markers. Fails if the range has fewer offsets than transactions in doubt need.
-    pub(crate) fn new(range: CorruptRange, states: &ProducerStates, gaps: &[Gap]) -> Result<Self, GiveUpError> {
+    pub(crate) fn new(range: CorruptRange, states: &ProducerStates, gaps: &[Gap]) -> Result<Self, DiscardError> {
         let aborts = states.abort_markers(range.start, range.end);
         // Retention may have deleted all records of a transaction. Its producer is then known by its last marker alone.
         let ended = states.producers.iter().filter(|(_, state)| state.last_marker.is_some_and(|at| range.contains(at)));
@@ -70,7 +70,7 @@ impl LostMarkers {
         Ok(lost)
     }
 
-    fn abort_doubts(&mut self, gap: &Gap) -> Result<(), GiveUpError> {
+    fn abort_doubts(&mut self, gap: &Gap) -> Result<(), DiscardError> {
         let from = gap.range.start.max(self.range.start);
         let end = gap.range.end.min(self.range.end);
         for (producer_id, doubt) in gap.doubts() {
@@ -81,7 +81,7 @@ impl LostMarkers {
             }
             self.aborted_in_doubt.push((producer_id, first_offset));
             if doubt.next_marker != Some(TransactionResult::Abort) {
-                let offset = self.free_offset(from, end).ok_or(GiveUpError::TooManyInDoubt(self.range))?;
+                let offset = self.free_offset(from, end).ok_or(DiscardError::TooManyInDoubt(self.range))?;
                 self.markers.insert(offset, (producer_id, TransactionResult::Abort));
             }
         }

@@ -140,7 +140,7 @@ impl Snapshots {
         states: &ProducerStates,
     ) -> io::Result<()> {
         let path = Self::path(dir, start);
-        // `disk::replace_file` would use the temporary name of a segment that is being healed.
+        // `disk::replace_file` would use the temporary name of a segment that is being repaired.
         let temporary = path.with_extension("producers.tmp");
         disk::write_file(disk, &temporary, &encode(LeaderEpoch::NONE, states))?.sync_blocking()?;
         disk.rename(&temporary, &path)?;

@@ -14,11 +14,12 @@ use crate::{index, segment};
 /// log has had one. Without one, all segments are scanned.
 ///
 /// The first segment does not tell the log start offset, because earlier ones may have been removed with the checkpoint.
-/// So their offsets count as synced and missing. They are corrupt until they are healed, or the log start passes them.
+/// So their offsets count as synced and missing. They are corrupt until they are repaired, or the log start passes
+/// them.
 ///
 /// The file is created before the first segment. So a log with segments and without the file has lost files, perhaps
-/// also its last segments. It is in doubt. So is a log with records and no valid slot after a clean shutdown: that
-/// spares it the comparison with other replicas, and nothing says where it ended.
+/// also its last segments. It is possibly truncated. So is a log with records and no valid slot after a clean shutdown:
+/// that spares it the comparison with other replicas, and nothing says where it ended.
 pub(super) fn open_checkpoint(
     disk: &dyn Disk,
     dir: &Path,
@@ -31,11 +32,12 @@ pub(super) fn open_checkpoint(
     if was_removed {
         tracing::error!(
             path = %dir.display(),
-            "the checkpoint of this log was removed, and perhaps other files. So the log may lack its newest records: \
-             it does not lead while a complete replica may return, and fetches what it lacks"
+            "the checkpoint of this log was removed, and perhaps other files. The log may be missing its newest \
+             records. This replica fetches them from the leader, and does not lead while a complete replica could \
+             still return"
         );
-        // The file must not exist without the doubt, because its absence is the only evidence.
-        CheckpointFile::create_durably(disk, dir, Checkpoint { doubt: Some(first), ..substitute })?;
+        // The file must not exist without the mark of a possible truncation, because its absence is the only evidence.
+        CheckpointFile::create_durably(disk, dir, Checkpoint { possibly_truncated_at: Some(first), ..substitute })?;
     }
     let (mut file, found) = CheckpointFile::open_with(disk, dir, options.is_synced)?;
     if found.is_none() {
@@ -45,10 +47,10 @@ pub(super) fn open_checkpoint(
         } else if options.clean && (first > Offset::ZERO || !disk.open(&first_segment, OpenMode::Read)?.is_empty()?) {
             tracing::error!(
                 path = %dir.display(),
-                "the checkpoint of this log is corrupt. So the log may lack its newest records: it does not lead while \
-                 a complete replica may return, and fetches what it lacks"
+                "the checkpoint of this log is corrupt. The log may be missing its newest records. This replica \
+                 fetches them from the leader, and does not lead while a complete replica could still return"
             );
-            substitute.doubt = Some(first);
+            substitute.possibly_truncated_at = Some(first);
             file.write_durably(disk, substitute)?;
         } else if first > Offset::ZERO {
             // The scan creates an empty first segment, after which the files no longer show what is missing.

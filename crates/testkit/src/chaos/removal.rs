@@ -77,7 +77,7 @@ async fn move_replicas_away(admin: &Admin, broker: BrokerId) -> Result<usize, Ad
     Ok(plan.moves.len() + plan.impossible.len() + moving)
 }
 
-/// Undrains the broker that has returned with its old data dir, and begins the moves that even out the cluster.
+/// Undrains the broker that has returned with its old data directory, and begins the moves that even out the cluster.
 async fn begin_balancing(admin: &Admin, returned: BrokerId) -> Result<(), AdminError> {
     admin.set_broker_drained(returned, false).await?;
     let plan = admin.plan_balance().await?;

@@ -238,7 +238,7 @@ pub enum Event {
     /// A writer starts, and asks for these guarantees. For a writer without this event,
     /// [`Expectations`](crate::oracle::Expectations) say what it asks for.
     Writer { writer: u32, acks: AckedBy, idempotent: bool },
-    /// The writer is a thin client with a publisher id. Brokers store each of its requests in a transaction, and the
+    /// The writer is a gRPC client with a publisher id. Brokers store each of its requests in a transaction, and the
     /// request's sequence number in a group.
     Publisher { writer: u32, transactional_id: Arc<str>, group: Arc<str> },
     /// A topic exists. `synced`: its replicas fsync a record before they acknowledge it. `dense`: every offset holds

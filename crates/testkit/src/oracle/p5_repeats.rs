@@ -1,6 +1,6 @@
-//! P5 for thin subscribers: without a fault, a group whose members commit what they read is given each record once.
+//! P5 for gRPC subscribers: without a fault, a group whose members commit what they read is given each record once.
 //!
-//! A thin client hears of a change of its assignment only behind its deliveries. So its own view can't show two owners,
+//! A gRPC client hears of a change of its assignment only behind its deliveries. So its own view can't show two owners,
 //! but the records that both have processed do.
 
 use std::collections::BTreeMap;

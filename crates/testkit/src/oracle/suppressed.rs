@@ -27,7 +27,7 @@ pub enum Excuse {
     BeyondFaultModel,
     /// A check of the disks meets a bad replica that its broker can't have noticed. This excuses no loss.
     UnnoticedFault,
-    /// A partition waits for the operator, because a broker that it needs is gone for good.
+    /// A partition waits for the operator, because a broker that it needs is permanently gone.
     BrokerGone,
     /// The operator aborts a transaction, because its partition or a coordinator has lost records.
     HangingTransaction,

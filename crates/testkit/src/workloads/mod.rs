@@ -3,6 +3,8 @@
 
 pub mod appends;
 pub mod front;
+pub mod grpc_publisher;
+pub mod grpc_reader;
 pub mod impostor;
 pub mod leavers;
 pub mod members;
@@ -16,8 +18,6 @@ pub mod retention;
 pub mod shape;
 pub mod subscribers;
 pub mod table;
-pub mod thin;
-pub mod thin_reader;
 pub mod transactors;
 pub mod trims;
 pub mod zombies;

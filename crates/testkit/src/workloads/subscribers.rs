@@ -1,4 +1,4 @@
-//! Thin clients that subscribe: a broker keeps their membership of a group for them. They know only the addresses of
+//! gRPC clients that subscribe: a broker keeps their membership of a group for them. They know only the addresses of
 //! some brokers, and go to the next one when the stream or the connection fails. A quiet stream is no reason to
 //! leave, because an application can't tell it from a topic without new records.
 
@@ -20,7 +20,7 @@ use highwater_types::Offset;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::thin_reader::thin_read_event;
+use super::grpc_reader::grpc_read_event;
 use super::{PAUSE, sleep_unless_stopped};
 use crate::history::{Event, History, PartitionName};
 use crate::rng::Rng;
@@ -77,7 +77,7 @@ impl Habits {
     }
 }
 
-/// A thin client that subscribes to topics.
+/// A gRPC client that subscribes to topics.
 pub struct Subscriber {
     pub net: Arc<dyn Net>,
     /// Only for reading and resetting the group's offsets, as its administrator would.
@@ -192,7 +192,7 @@ impl Subscriber {
             match response {
                 Response::Delivery(delivery) => {
                     for record in &delivery.records {
-                        self.history.record(thin_read_event(reader, &record.topic, record));
+                        self.history.record(grpc_read_event(reader, &record.topic, record));
                     }
                     let work = habits.work + habits.record_work * delivery.records.len() as u32;
                     sleep_unless_stopped(&mut self.is_load_over.clone(), work).await;

@@ -31,7 +31,7 @@ async fn check_object(bucket: &dyn Bucket, directory: &str, key: &str) -> Result
         Err(BucketError { operation, target: key.to_owned(), kind: BucketErrorKind::Failed, message: message.into() })
     };
     if bucket.get(key, 1..9).await? != CONTENT[1..9] {
-        return wrong(Operation::GetObject, "the response has other bytes than were written");
+        return wrong(Operation::GetObject, "the response differs from the bytes that were written");
     }
     if !bucket.list(directory).await?.iter().any(|listed| listed.key == key) {
         return wrong(Operation::ListObjects, "a new object is not listed; the store must be strongly consistent");

@@ -64,7 +64,7 @@ impl Section {
     pub fn check(&self, bytes: &[u8], object: &ObjectKey) -> Result<(), TierError> {
         if crc32c::crc32c(bytes) != self.crc {
             let range = self.position..self.position + self.bytes;
-            return Err(TierError::corrupt(object, format_args!("the bytes {range:?} do not have their CRC")));
+            return Err(TierError::corrupt(object, format_args!("the bytes {range:?} do not match their CRC")));
         }
         Ok(())
     }

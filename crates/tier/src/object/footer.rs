@@ -109,7 +109,7 @@ impl Footer {
         let encoded_bytes = (length + TRAILER_BYTES) as u64;
         let json = &before[before.len().checked_sub(length).ok_or(FooterError::Incomplete(encoded_bytes))?..];
         if crc32c::crc32c_append(crc32c::crc32c(json), &version.to_be_bytes()) != crc {
-            return Err(invalid("its footer does not have its CRC"));
+            return Err(invalid("the CRC of its footer does not match"));
         }
         if version != VERSION {
             return Err(FooterError::NewerFormat(version));

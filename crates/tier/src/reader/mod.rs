@@ -52,7 +52,7 @@ pub struct TierReader {
 }
 
 fn lacks(object: &ObjectKey, offset: Offset) -> TierError {
-    TierError::corrupt(object, format_args!("it lacks offset {offset}"))
+    TierError::corrupt(object, format_args!("offset {offset} is missing from it"))
 }
 
 impl TierReader {

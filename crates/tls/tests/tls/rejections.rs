@@ -86,8 +86,8 @@ async fn a_client_without_a_certificate_is_rejected_where_one_is_required() {
     let ca = Ca::new();
     let errors = rejected(&server(ca.node(1), required(&ca)), CLIENTS, &client(&ca, None)).await;
     let expected = [
-        "localhost:PORT asks for a certificate, and was shown none",
-        "the client at 127.0.0.1 shows no certificate, and one is required here",
+        "localhost:PORT requires a client certificate, but none was presented",
+        "the client at 127.0.0.1 presented no certificate, but one is required",
     ];
     assert_eq!(errors, expected);
     let node = node(&ca, ca.node(1), ClusterTlsMode::Require);
@@ -113,7 +113,7 @@ async fn a_rejection_after_the_handshake_of_the_client_is_known_as_one_and_a_bro
     let watched = RejectionWatch::new(Arc::new(client(&ca, None)));
     rejected(&server(ca.node(1), required(&ca)), CLIENTS, &watched).await;
     let rejection = watched.rejection().expect("a rejection").to_string();
-    assert!(rejection.ends_with("asks for a certificate, and was shown none"), "{rejection}");
+    assert!(rejection.ends_with("requires a client certificate, but none was presented"), "{rejection}");
 
     let watched = RejectionWatch::new(Arc::new(client(&ca, None)));
     let mut listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();

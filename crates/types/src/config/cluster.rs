@@ -51,16 +51,16 @@ pub fn keys() -> impl Iterator<Item = &'static str> {
         .chain(defaults)
 }
 
-/// Fails, with a message for the user, if there is no cluster config `key`.
+/// Fails, with a message for the user, if unknown cluster config `key`.
 pub fn check_key(key: &str) -> Result<(), String> {
     if keys().any(|known| known == key) {
         return Ok(());
     }
     let its_default = TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).find(|(_, of)| *of == key).map(|(known, _)| *known);
     Err(match its_default.or_else(|| crate::words::find_similar(key, keys())) {
-        Some(known) => format!("there is no cluster config {key:?}; did you mean {known}?"),
+        Some(known) => format!("unknown cluster config {key:?}; did you mean {known}?"),
         None => format!(
-            "there is no cluster config {key:?}; `highwater cluster config get` lists them. All other settings are in \
+            "unknown cluster config {key:?}; `highwater cluster config get` lists them. All other settings are in \
              the configuration file, and need a restart"
         ),
     })
@@ -79,7 +79,7 @@ pub fn normalize(key: &str, value: &str) -> Result<String, String> {
     }
     if key == PARTITIONS_KEY || key == REPLICATION_FACTOR_KEY {
         let count = value.trim().parse::<i32>().ok().filter(|count| *count > 0).map(|count| count.to_string());
-        return count.ok_or_else(|| format!("{key} must be a whole number from 1 on, not {value:?}"));
+        return count.ok_or_else(|| format!("{key} must be a positive whole number, not {value:?}"));
     }
     let allowed: &[&str] =
         if key == LOG_LEVEL_KEY { &["error", "warn", "info", "debug", "trace"] } else { &["true", "false"] };
@@ -102,7 +102,7 @@ pub fn topic_defaults(set: &Configs) -> Configs {
 pub struct OverriddenSettings<'a> {
     pub auto_create: bool,
     pub log_level: &'a str,
-    /// `None` until a controller has told the broker. The same holds for `replication_factor`.
+    /// `None` until a controller has told the broker. The same applies to `replication_factor`.
     pub partitions: Option<u32>,
     pub replication_factor: Option<u32>,
 }

@@ -85,8 +85,8 @@ const fn noted(
     KafkaConfigInfo { key, config_type, support: ConfigSupport::Noted { default, why } }
 }
 
-const FLUSH: &str = "no effect: with durability=sync, every record is fsynced before it counts";
-const THROTTLE: &str = "no effect: a throttle holds for all replicas that a move adds";
+const FLUSH: &str = "no effect: with durability=sync, every record is fsynced before it is acknowledged";
+const THROTTLE: &str = "no effect: a throttle applies to all replicas that a move adds";
 const COMPRESSED: &str = "no effect: brokers store batches as the producer compressed them";
 const FORMAT: &str = "no effect: all batches have format v2";
 
@@ -167,7 +167,7 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
 /// The reason why a config from a Kafka client was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KafkaConfigError {
-    #[error("there is no topic config {key:?}; known are {}", known_keys())]
+    #[error("unknown topic config {key:?}; expected one of {}", known_keys())]
     UnknownKey { key: String },
     #[error(
         "topic configs {one} and {other} are two names of the same config, and state different values: set only one \

@@ -103,14 +103,14 @@ group_config_keys! {
 /// The reason why a group config was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GroupConfigError {
-    #[error("there is no group config {key:?}; known are {}", known_keys())]
+    #[error("unknown group config {key:?}; expected one of {}", known_keys())]
     UnknownKey { key: String },
     #[error(
         "group config {key:?} is not supported: only share groups have configs; for consumer groups, set \
          broker.group_session_timeout_ms and broker.group_heartbeat_interval_ms on the brokers"
     )]
     OtherKindOfGroup { key: String },
-    #[error("group config {key} can't be {value:?}; allowed is {allowed}")]
+    #[error("group config {key} can't be {value:?}; expected {allowed}")]
     BadValue { key: &'static str, value: String, allowed: &'static str },
     #[error("group config {key}={value} must be {relation} {other}={other_value}; change one of them")]
     Conflict { key: &'static str, value: String, relation: &'static str, other: &'static str, other_value: String },

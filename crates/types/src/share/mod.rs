@@ -63,7 +63,7 @@ pub enum AcknowledgeType {
     Gap,
     /// The record is processed, and is not delivered again.
     Accept,
-    /// The record is delivered again after the group's back-off, unless it has used up its deliveries.
+    /// The record is delivered again after the group's back-off, unless it has reached the delivery limit.
     Release,
     /// The same as `Release`, with this delay instead of the back-off. At most [`RELEASE_DELAY_MAX`].
     ReleaseAfter(Duration),

@@ -49,7 +49,7 @@ pub struct QueueCounters {
     pub released: u64,
     pub rejected: u64,
     pub expired_locks: u64,
-    /// Records that have used up their deliveries.
+    /// Records that have reached the delivery limit.
     pub exhausted: u64,
     pub dead_letters: u64,
     /// Unfinished records that retention, compaction or delete-records has removed from the log.

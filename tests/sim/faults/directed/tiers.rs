@@ -59,7 +59,7 @@ impl Scenario<'_> {
     }
 
     /// A leader dies with many uncommitted records. Its successors upload other records at these offsets, and then lose
-    /// their disks. The first leader wins the unclean election, and must give up its log for the tier (T73).
+    /// their disks. The first leader wins the unclean election, and must discard its log for the tier (T73).
     pub(super) fn diverged_from_tier(&mut self) {
         let [leader, one, other] = self.shuffled_brokers();
         let leader = [leader];

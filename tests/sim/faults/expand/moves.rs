@@ -1,4 +1,4 @@
-//! The operator moves replicas between brokers and between data dirs, and cancels moves.
+//! The operator moves replicas between brokers and between data directories, and cancels moves.
 
 use highwater_metadata::PartitionState;
 use highwater_types::{BrokerId, TopicPartition};
@@ -67,7 +67,7 @@ impl Script<'_> {
         brokers
     }
 
-    /// Moves logs between the data dirs of their brokers. A broker may die while it copies or replaces one.
+    /// Moves logs between the data directories of their brokers. A broker may die while it copies or replaces one.
     pub(super) fn move_logs(&mut self) {
         self.inject(Fault::MoveLogs { draw: self.rng.seed() });
         if self.rng.chance(50) {

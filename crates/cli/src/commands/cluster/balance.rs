@@ -210,9 +210,9 @@ impl RemoveBroker {
 fn describe_remaining_logs(broker: BrokerId, count: u64) -> String {
     format!(
         "broker {broker} still has {count} log(s), which may be the last intact copies of their records. It deletes \
-         each one once it has verified the new copy. It never deletes a log that it has set aside, or whose new copy is \
-         corrupt: its warnings and `highwater explain` name those. Stop it earlier only if you keep its disks, or if \
-         these logs are not needed"
+         each one once it has verified the new copy. It never deletes a log that it has quarantined, or whose new copy \
+         is corrupt: its warnings and `highwater explain` name those. Stop it earlier only if you keep its disks, or \
+         if these logs are not needed"
     )
 }
 

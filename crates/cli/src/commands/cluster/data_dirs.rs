@@ -124,7 +124,7 @@ async fn move_all_logs(admin: &Admin, broker: BrokerId, path: &Path) -> Outcome 
         } else if progress.1.elapsed() >= timeout {
             return Err(Failure::failed(format!(
                 "{} log(s) are left in {}, and nothing was copied in {}. The log of broker {broker} names those that \
-                 it can't open or copy, and those that it has kept or set aside, which are never moved. Run the \
+                 it can't open or copy, and those that it has kept or quarantined, which are never moved. Run the \
                  command again, move these replicas to other brokers with `highwater topic move`, or remove unneeded \
                  logs while the broker is stopped",
                 source.log_count,
@@ -183,8 +183,8 @@ fn plan_log_moves<'a>(
         let fitting = destinations.iter_mut().filter(|dir| dir.free_bytes > *bytes);
         let Some(to) = fitting.max_by_key(|dir| (dir.free_bytes - bytes) / (dir.logs + 1)) else {
             return Err(Failure::failed(format!(
-                "the other data directories of the broker lack the space for the {} in {}; free some space, or move \
-                 replicas to other brokers with `highwater topic move`",
+                "the other data directories of the broker have insufficient space for the {} in {}; free some space, \
+                 or move replicas to other brokers with `highwater topic move`",
                 format_bytes(source.logs.values().sum()),
                 source.state.path
             )));
@@ -236,6 +236,6 @@ mod tests {
         };
         assert_eq!(plan(&others, &[]).unwrap(), [(partition(1), "/b"), (partition(0), "/c"), (partition(2), "/b")]);
         assert_eq!(plan(&others, &[0, 1]).unwrap(), [(partition(2), "/b")]);
-        assert!(plan(&others[1..], &[]).unwrap_err().to_string().contains("lack the space for the 320 B in /a"));
+        assert!(plan(&others[1..], &[]).unwrap_err().to_string().contains("insufficient space for the 320 B in /a"));
     }
 }

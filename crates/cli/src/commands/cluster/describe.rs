@@ -190,7 +190,7 @@ impl ClusterOut {
     }
 }
 
-/// Formats the free space of each data dir, as in `3.1 GiB of 50.0 GiB`.
+/// Formats the free space of each data directory, as in `3.1 GiB of 50.0 GiB`.
 fn disks_text(dirs: &[DataDirCheck]) -> String {
     let one = |dir: &DataDirCheck| {
         let space = format!("{} of {}", format_bytes(dir.free_bytes), format_bytes(dir.total_bytes));

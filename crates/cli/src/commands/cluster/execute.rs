@@ -31,7 +31,7 @@ const PLANS_WITHOUT_PROGRESS_MAX: usize = 10;
 pub struct ConcurrencyArgs {
     /// Maximum concurrent partition reassignments. Lower values reduce the impact on clients.
     #[arg(long, default_value = "20", value_parser = clap::value_parser!(u16).range(1..), value_name = "COUNT")]
-    at_once: u16,
+    max_concurrent: u16,
 }
 
 /// The purpose of a command's moves.
@@ -55,7 +55,7 @@ pub async fn execute_moves(
     let mut executor = PlanExecutor {
         admin,
         goal,
-        at_once: limit.at_once.into(),
+        max_concurrent: limit.max_concurrent.into(),
         begun: PendingMoves::default(),
         stalls: StallDetector::default(),
         sizes_read_at: Instant::now(),
@@ -72,7 +72,7 @@ pub async fn execute_moves(
 struct PlanExecutor<'a> {
     admin: &'a Admin,
     goal: MoveGoal,
-    at_once: usize,
+    max_concurrent: usize,
     begun: PendingMoves,
     stalls: StallDetector,
     sizes_read_at: Instant,
@@ -150,7 +150,7 @@ impl PlanExecutor<'_> {
         let mut meter = if bar.is_hidden() { None } else { Some(CopyMeter::start(self.admin, &moves).await) };
         let mut waiting = moves.into_iter();
         while waiting.len() + self.begun.partitions().len() > 0 {
-            let free = self.at_once.saturating_sub(self.begun.partitions().len());
+            let free = self.max_concurrent.saturating_sub(self.begun.partitions().len());
             self.begin(&waiting.by_ref().take(free).collect::<Vec<_>>()).await?;
             let moving = self.begun.update(self.admin).await?;
             self.give_up_stalled(&moving).await;

@@ -37,7 +37,7 @@ fn find_lacks_of_space(moves: &[ReplicaMove], sizes: &ReplicaSizes, brokers: &[B
         let dirs = &brokers.iter().find(|check| check.id == broker)?.data_dirs;
         let usable = dirs.iter().filter(|dir| dir.takes_logs());
         let free: u64 = usable.map(|dir| dir.free_bytes).sum();
-        // A broker without a usable data dir can't take an empty replica either.
+        // A broker without a usable data directory can't take an empty replica either.
         let has_space = dirs.is_empty() || free > needed;
         let needed = format_bytes(needed);
         let free = format_bytes(free);

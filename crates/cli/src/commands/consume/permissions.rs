@@ -49,7 +49,7 @@ pub async fn explain_denial(args: &Consume, client: &Client, failure: Failure) -
     let flags: String = missing.iter().map(|(kind, name)| format!(" --{kind} {}", quote(name))).collect();
     let condition = if code == ErrorCode::UnknownTopic { "if the name is right, " } else { "" };
     Failure::failed(reason).with_note(&format!(
-        "{condition}this consumer lacks {needs}; an administrator can grant that: highwater acl create --allow \
+        "{condition}this consumer needs {needs}; an administrator can grant that: highwater acl create --allow \
          {principal} --operation read{flags}"
     ))
 }

@@ -26,7 +26,7 @@ const DAY_MS: i64 = 24 * 3600 * 1000;
 /// Issue or renew the certificate of all brokers, or of all controllers, in a Secret.
 ///
 /// A new one is issued after two thirds of its lifetime, if the arguments or the trusted CAs have changed, and if the
-/// Secret lacks the annotation highwater/renew-at.
+/// Secret does not have the annotation highwater/renew-at.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

@@ -1,4 +1,4 @@
-//! Shows which records of each log the journal of a data dir keeps.
+//! Shows which records of each log the journal of a data directory keeps.
 
 use std::io::Write;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(super) fn dump(path: &Path, is_json: bool, out: &mut impl Write) -> Outcome 
     if content.is_corrupt || content.id.is_none() {
         return Err(Failure::verification(
             "pages of the journal are corrupt, unless a running broker has overwritten them meanwhile; after a crash \
-             its logs may lack their newest records, and fetch them from other replicas",
+             its logs may be missing their newest records, which the broker then fetches from other replicas",
         ));
     }
     Ok(())

@@ -17,7 +17,7 @@ use crate::prompt;
 /// Copy the source's ACLs for the mirrored topics and groups, and for transactional IDs.
 ///
 /// Only adds ACLs, so it can be repeated. The mirror's fences and permissions to administer the source are left out. This cluster needs
-/// security.super_users. Users must be created again, because the source does not give out passwords.
+/// security.super_users. Users must be created again, because the source does not reveal passwords.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater mirror copy-acls old --dry-run

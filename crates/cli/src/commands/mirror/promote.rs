@@ -48,7 +48,7 @@ pub struct CutOver {
     accept_loss: bool,
     /// Time after which the cut-over fails, and the topics follow the source again. At most 1h.
     #[arg(long, default_value = "60s", value_parser = parse_seconds, value_name = "TIME")]
-    give_up_after: Duration,
+    abort_after: Duration,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -88,7 +88,7 @@ impl CutOver {
             .skip_fence(self.no_fence)
             .force(self.force)
             .accept_loss(self.accept_loss)
-            .timeout(Some(self.give_up_after));
+            .timeout(Some(self.abort_after));
         let accepted = before.losses_of(MirrorStep::CutOver, &self.topics);
         if self.accept_loss && !accepted.is_empty() {
             print_message(join_lines(describe_losses("accepted", &accepted)));
@@ -96,7 +96,8 @@ impl CutOver {
         let began = Instant::now();
         let cut_over = async { Ok(admin.cut_over_mirror(&self.name, options).await?) };
         let after =
-            wait_unless_interrupted(cut_over, "the cut-over goes on, and the same command waits for it again").await?;
+            wait_unless_interrupted(cut_over, "the cut-over continues, and the same command waits for it again")
+                .await?;
         let elapsed = began.elapsed();
         let was_promoted = |name: &str| before.topics.iter().any(|topic| topic.topic == name && is_promoted(topic));
         let mut promoted = select_topics(&after, &self.topics)?;
@@ -118,7 +119,7 @@ impl FailOver {
             print_message(format_loss(&promoted, &losses));
         }
         let effect = format!(
-            "This promotes {} of mirror {name}, and loses all that was not copied.",
+            "This promotes {} of mirror {name}, and loses everything that was not copied.",
             count(promoted.len(), "topic")
         );
         if losses.is_empty() {

@@ -21,7 +21,7 @@ const CONCURRENT_PARTITIONS: usize = 4;
 
 /// Compare the records of mirrored topics, and the offsets of all mirrored groups, with the source's.
 ///
-/// The brokers read each partition on both sides, as a consumer with read_committed does. They keep the mirror's
+/// The brokers read each partition on both sides, as a consumer with read_committed does. They respect the mirror's
 /// rate limit. Records that arrive during the comparison or belong to open transactions are skipped. The exit code is 4
 /// if there is a difference, if older records are not copied yet, or if a cut-over would lose something else.
 #[derive(Debug, Args)]
@@ -115,7 +115,7 @@ impl Verify {
         if out.has_difference() {
             failures.insert(
                 0,
-                Failure::verification(format!("mirror {name} does not have all that its source has, or can't tell")),
+                Failure::verification(format!("mirror {name} is missing data of its source, or could not be verified")),
             );
         }
         Failure::join_similar(failures)

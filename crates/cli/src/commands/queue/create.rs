@@ -24,7 +24,7 @@ use crate::output::{OutputArgs, print_message};
 /// By default, a failed record is redelivered after 1, 2, 4 and 8 s, and then goes to the topic dlq.QUEUE.
 ///
 /// The command is idempotent: a queue that exists with these configs keeps its progress, and only gets the topics that
-/// it lacks.
+/// it does not read yet.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -50,7 +50,7 @@ impl TakeOver {
         for (topic, result) in topics.iter().zip(results.collect::<Vec<_>>().await) {
             match result {
                 Ok(false) if !self.topics.is_empty() => failures.push(Failure::failed(format!(
-                    "there is no topic {topic:?} whose records were restored from a topic in `highwater restore list`"
+                    "unknown topic {topic:?} whose records were restored from a topic in `highwater restore list`"
                 ))),
                 Ok(is_owner) => rows.push((topic, if is_owner { "owner" } else { "not restored" })),
                 Err(error) => failures.push(error.into()),

@@ -20,8 +20,8 @@ const STALLED_TIMEOUTS: u32 = 3;
 
 /// Upload all committed records and the catalog now, and wait until they are in the bucket.
 ///
-/// A restore then has all that was committed when the command began. Fails if all remaining uploads are stalled for three
-/// times --timeout, as by an open transaction or a store that is down. Needs permission to alter the cluster.
+/// A restore then has everything that was committed when the command began. Fails if all remaining uploads are stalled
+/// for three times --timeout, as by an open transaction or a store that is down. Needs permission to alter the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater tier flush                                # before decommissioning a cluster

@@ -1,4 +1,4 @@
-//! `highwater topic move-dir`: moves a replica to another data dir of its broker.
+//! `highwater topic move-dir`: moves a replica to another data directory of its broker.
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub struct MoveDir {
     connect: ConnectArgs,
 }
 
-/// The progress of a replica that moves to another data dir.
+/// The progress of a replica that moves to another data directory.
 #[derive(Debug, PartialEq, Eq)]
 enum MoveProgress {
     Arrived,

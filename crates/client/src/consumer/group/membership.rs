@@ -267,7 +267,7 @@ impl Membership {
             member = self.identity.member,
             timeout = ?self.session_timeout,
             partitions = self.owned.len(),
-            "the group's coordinator has not responded within the session timeout: this member gives up its \
+            "the group's coordinator has not responded within the session timeout: this member releases its \
              partitions, because others may get them"
         );
         self.session_ends_at = None;

@@ -248,7 +248,7 @@ impl Fetcher {
     /// Handles the end of the stream: all requests in flight are repeated later. If the broker has rejected the user,
     /// their partitions fail instead.
     fn on_stream_end(&mut self, status: &Status) {
-        tracing::debug!(broker = %self.broker, %status, "the fetch stream failed; its requests are repeated");
+        tracing::debug!(broker = %self.broker, %status, "the fetch stream failed; retrying its requests");
         self.stream = None;
         let at = Instant::now() + self.backoff.next(&*self.shared.client.env.entropy);
         self.reconnect_at = Some(at);

@@ -25,7 +25,7 @@ const COMMITS_MIN: f64 = 5.0;
 
 pub(super) fn describe_falling(report: &ClusterReport, group: &GroupReport) -> Finding {
     let more = match group.catch_up_rate.map_or(0, |closing| (-closing).ceil() as u64) {
-        0 => "Their number does not shrink.".to_owned(),
+        0 => "The lag does not shrink.".to_owned(),
         growth => format!("The lag grows by {} a second.", count(growth, "record")),
     };
     let finding = Finding {

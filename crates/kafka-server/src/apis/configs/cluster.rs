@@ -67,7 +67,8 @@ impl BrokerChange {
             // librdkafka can only name one broker. That is enough if the cluster has no other.
             if self.broker.is_some_and(|named| api.link.image().brokers.keys().any(|id| *id != named)) {
                 return Err(ItemError::invalid(format!(
-                    "{key} holds for all brokers: use an empty resource name (--entity-default), or `highwater cluster config`"
+                    "{key} applies to all brokers: use an empty resource name (--entity-default), or `highwater \
+                     cluster config`"
                 )));
             }
             // The protocol has no way to confirm a deletion.
@@ -83,7 +84,7 @@ impl BrokerChange {
 
 fn parse_rate(key: &str, value: &str) -> Result<u64, ItemError> {
     value.parse().ok().filter(|rate| *rate > 0).ok_or_else(|| {
-        let message = format!("{key} must be a number of bytes per second from 1 on, not {value:?}");
+        let message = format!("{key} must be a number of bytes per second, at least 1, not {value:?}");
         ItemError::new(ResponseError::InvalidConfig, message)
     })
 }

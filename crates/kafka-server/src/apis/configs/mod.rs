@@ -58,8 +58,8 @@ const fn type_code(config_type: ConfigType) -> i8 {
 /// Returns the error for a type of resource that has no configs.
 fn unsupported_resource_type(resource_type: i8) -> ItemError {
     ItemError::invalid(format!(
-        "resource type {resource_type} has no configs; supported are topics ({TOPIC}), brokers ({BROKER}) and groups \
-         ({GROUP})"
+        "resource type {resource_type} has no configs; the supported types are topics ({TOPIC}), brokers ({BROKER}) \
+         and groups ({GROUP})"
     ))
 }
 

@@ -40,7 +40,11 @@ fn leaders_are_spread_by_another_order_of_the_replicas() {
     assert!(moves.iter().all(
         |replica_move| replica_move.planned.reason == MoveReason::Leaders && !replica_move.planned.copies_records()
     ));
-    assert!(moves[0].reason.starts_with("broker 1 was to lead 9 partitions, and broker "), "{}", moves[0].reason);
+    assert!(
+        moves[0].reason.starts_with("broker 1 was the preferred leader of 9 partitions, and broker "),
+        "{}",
+        moves[0].reason
+    );
     moves.iter().for_each(|replica_move| carry_out(&mut cluster.image, &replica_move.planned, NOW));
     assert_eq!(leaders(&cluster.image), [3, 3, 3], "all at the same time, because nothing is copied");
 }

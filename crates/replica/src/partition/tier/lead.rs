@@ -24,7 +24,7 @@ pub(crate) struct TierTerm {
 /// The step that a leader needs before it can upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Preparation {
-    /// The tier is in doubt: list the bucket.
+    /// The tier is unverified: list the bucket.
     List,
     /// The log starts at this offset, after the tier's end.
     CloseGap(Offset),
@@ -47,7 +47,7 @@ impl LockedState {
             // The metadata record with the tier follows the one with the topic's configs.
             return self.config.tier.is_enabled;
         };
-        tier.postponed = (tier.view.is_in_doubt || !tier.view.is_continued_by(log)).then(|| assignment.clone());
+        tier.postponed = (tier.view.is_unverified || !tier.view.is_continued_by(log)).then(|| assignment.clone());
         tier.postponed.is_some()
     }
 
@@ -73,7 +73,7 @@ impl LockedState {
         let step = if log.epochs().latest() > Some(term.leader_epoch) {
             // The metadata is from an older copy, and the controllers have yet to notice that.
             return None;
-        } else if tier.view.is_in_doubt {
+        } else if tier.view.is_unverified {
             Preparation::List
         } else if tier.postponed.is_some() {
             Preparation::Restart

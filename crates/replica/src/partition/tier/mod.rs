@@ -42,8 +42,8 @@ pub(crate) struct TierView {
     pub state: TierState,
     /// See [`highwater_metadata::TopicTiers::since`].
     pub since: MetadataVersion,
-    /// See [`TierState::is_in_doubt`].
-    pub is_in_doubt: bool,
+    /// See [`TierState::is_unverified`].
+    pub is_unverified: bool,
 }
 
 /// The access of a tier's task to its partition, for one term. The task can't append records or serve clients with it.
@@ -70,8 +70,8 @@ impl TierView {
     /// Returns `None` if the partition is not tiered.
     pub fn new(image: &ClusterImage, tp: TopicPartition) -> Option<Self> {
         let state = image.tier(tp)?.clone();
-        let is_in_doubt = state.is_in_doubt(image.partition(tp)?.leader_epoch);
-        Some(Self { state, since: image.tiers.topics.get(&tp.topic)?.since, is_in_doubt })
+        let is_unverified = state.is_unverified(image.partition(tp)?.leader_epoch);
+        Some(Self { state, since: image.tiers.topics.get(&tp.topic)?.since, is_unverified })
     }
 
     /// Returns the tier for a reader. `None` if it has no records.
@@ -171,8 +171,8 @@ impl LockedState {
     /// Fails if a reader wants the records from `offset` on, and the bucket may have some of them that restored metadata
     /// does not name yet. "Out of range" would make a consumer skip them.
     pub(super) fn check_start_is_known(&self, offset: Offset) -> Result<(), PartitionError> {
-        let is_in_doubt = self.tier.as_ref().map_or(self.may_have_lost_tier, |tier| tier.view.is_in_doubt);
-        if is_in_doubt && offset < self.log_start() { Err(PartitionError::StartInDoubt) } else { Ok(()) }
+        let is_unverified = self.tier.as_ref().map_or(self.may_have_lost_tier, |tier| tier.view.is_unverified);
+        if is_unverified && offset < self.log_start() { Err(PartitionError::StartUnverified) } else { Ok(()) }
     }
 
     /// Returns the offset below which retention may delete this replica's segments. `None`: it deletes none.
@@ -182,13 +182,13 @@ impl LockedState {
             return None;
         }
         // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.
-        let is_empty = |tier: &ReplicaTier| !tier.view.is_in_doubt && tier.view.state.newest.is_none();
+        let is_empty = |tier: &ReplicaTier| !tier.view.is_unverified && tier.view.state.newest.is_none();
         let has_expired = self.config.tier.is_paused && self.tier.as_deref().is_some_and(is_empty);
         if !self.config.tier.is_enabled || has_expired {
             return self.role.leader().map(|leader| leader.high_watermark());
         }
         let view = &self.tier.as_ref()?.view;
-        let is_uploaded = partition.context.tiering.is_some() && !view.is_in_doubt && view.is_continued_by(log);
+        let is_uploaded = partition.context.tiering.is_some() && !view.is_unverified && view.is_continued_by(log);
         self.role.high_watermark().filter(|_| is_uploaded).map(|committed| committed.min(view.state.end()))
     }
 

@@ -23,7 +23,7 @@ impl TierHandle {
         let has_local_retention = config.local_retention_ms.or(config.local_retention_bytes).is_some();
         let start = log.start_offset();
         let end = if has_local_retention { log.segment_end_after(start, log.size_bytes() / 4) } else { start };
-        (!view.is_in_doubt && view.state.end() <= stable).then(|| (view.clone(), start..end))
+        (!view.is_unverified && view.state.end() <= stable).then(|| (view.clone(), start..end))
     }
 
     /// Returns the in-sync followers whose logs have `offset`, and start before this leader's. The longest log comes first.

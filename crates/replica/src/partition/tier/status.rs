@@ -91,7 +91,7 @@ impl Partition {
         }
         let no_bucket = self.context.tiering.is_none().then(|| TierProblem {
             kind: TierProblemKind::NoBucket,
-            message: format!("broker {} lacks the setting tier.bucket", self.context.me),
+            message: format!("broker {} has no tier.bucket setting", self.context.me),
             lasted: now,
         });
         Some(TierStatus {

@@ -48,7 +48,7 @@ impl TierHandle {
         let tiering = self.partition.tiering().ok().filter(|tiering| !tiering.settings.read_only)?;
         let settings = &tiering.settings;
         let state = &mut *self.partition.lock();
-        state.tier_in(self.term).filter(|tier| !tier.view.is_in_doubt)?;
+        state.tier_in(self.term).filter(|tier| !tier.view.is_unverified)?;
         let start = state.log_start();
         let committed = state.role.leader()?.high_watermark();
         let tier = state.tier.as_mut()?;

@@ -38,8 +38,8 @@ fn with_data_dirs(paths: &[&str]) -> BrokerSettings {
     BrokerSettings { data_dirs: paths.iter().map(Into::into).collect(), ..settings(ME) }
 }
 
-/// Copies the data dir `/a`, which has no logs, to `/clone`. The copy names no run, because a broker does not start
-/// with a copy from a run that ended uncleanly.
+/// Copies the data directory `/a`, which has no logs, to `/clone`. The copy names no run, because a broker does not
+/// start with a copy from a run that ended uncleanly.
 fn clone_data_dir(disk: &SimDisk) {
     disk.mount().create_dir_all(Path::new("/clone")).unwrap();
     let files = disk.files_in(Path::new("/a"), View::Cached);
@@ -75,7 +75,7 @@ async fn a_removed_log_is_lost_however_it_was_created() {
     }
 }
 
-/// Starts a broker with these data dirs. Without a journal they are small.
+/// Starts a broker with these data directories. Without a journal they are small.
 async fn start_in(paths: &[&str]) -> TestReplicas {
     let settings = BrokerSettings { journal_bytes: 0, ..with_data_dirs(paths) };
     TestReplicas::start_with(SimDisk::new(1), three_brokers(), &settings).await

@@ -105,7 +105,7 @@ impl TierTask {
                 self.tiering.metrics.unrepaired_objects.inc();
                 tracing::error!(
                     topic = %self.topic, partition = %self.term.partition, %error,
-                    "an object is lost, and this leader can't upload it again; bring it back from the bucket's versioning"
+                    "an object is lost, and this leader can't upload it again; restore it from the bucket's versioning"
                 );
             }
             if checked.lost == scrubber.schedule.first_lost() {

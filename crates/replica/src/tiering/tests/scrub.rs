@@ -215,7 +215,7 @@ async fn an_object_without_local_records_is_reported_by_each_leader_until_it_is_
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_copy_stays_until_the_lost_object_before_it_is_given_up() {
+async fn the_last_copy_stays_until_the_lost_object_before_it_is_discarded() {
     let mut tiered = Tiered::with_objects(2, 2).await;
     tiered.lose(2, Loss::Missing);
     let key = tiered.lose(1, Loss::Missing);

@@ -233,7 +233,7 @@ fn on_heartbeat(
         let report = ReplicaReport {
             availability: availability[wire.availability as usize],
             presence: presence[wire.presence as usize],
-            doubtful: wire.doubtful,
+            possibly_truncated: wire.possibly_truncated,
         };
         (wire.partition.as_ref().unwrap().topic_partition().unwrap(), report)
     });
@@ -435,10 +435,7 @@ impl Controller for Node {
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         self.check().await?;
-        let command = match Command::from_json(&request.into_inner().command).unwrap() {
-            Command::Admin(command) => command.with_defaults(1, 1).into(),
-            command => command,
-        };
+        let command = Command::from_json(&request.into_inner().command).unwrap().with_defaults(1, 1);
         let response = self.run(&command)?;
         let version = self.fake.image().version.get();
         Ok(Response::new(ExecuteResponse { response: response.to_json().into(), version }))

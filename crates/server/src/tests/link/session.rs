@@ -343,7 +343,7 @@ async fn corruption_and_log_ends_are_reported_until_the_metadata_shows_them() {
 }
 
 #[tokio::test]
-async fn lost_and_doubtful_logs_are_reported_before_the_metadata_version_is() {
+async fn lost_and_possibly_truncated_logs_are_reported_before_the_metadata_version_is() {
     let fake = Fake::start(1).await;
     let link = ClusterLink::start(config(&fake.endpoints, 1), Env::real());
     let image = {
@@ -352,7 +352,8 @@ async fn lost_and_doubtful_logs_are_reported_before_the_metadata_version_is() {
     };
     let tp = TopicPartition::new(TopicId::from_u128(5), PartitionId::new(0));
     link.set_replicas(
-        [(tp, ReplicaReport { presence: LogPresence::Gone, doubtful: true, ..ReplicaReport::default() })].into(),
+        [(tp, ReplicaReport { presence: LogPresence::Gone, possibly_truncated: true, ..ReplicaReport::default() })]
+            .into(),
     );
     link.set_applied(image.version);
     assert!(within(link.unfenced()).await);
@@ -362,7 +363,7 @@ async fn lost_and_doubtful_logs_are_reported_before_the_metadata_version_is() {
         heartbeats
             .iter()
             .filter(claims)
-            .all(|h| matches!(&h.replicas[..], [only] if only.presence() == Presence::Gone && only.doubtful))
+            .all(|h| matches!(&h.replicas[..], [only] if only.presence() == Presence::Gone && only.possibly_truncated))
     );
 }
 

@@ -291,7 +291,7 @@ async fn an_open_session_loses_its_permissions_with_their_acls() {
     session.send(3, fixture.fetch(1, LONG_MS));
     assert_eq!(session.rejected(3).await, ErrorCode::GroupNotAuthorized);
 
-    // A node that is a member for a thin client has the permissions of that client.
+    // A node that is a member for a gRPC client has the permissions of that client.
     let join = async |user: &str| {
         let request = on_behalf_of(user, joining());
         let joined = soon(QueuesClient::new(fixture.node.channel_of_node()).share_heartbeat(request)).await;

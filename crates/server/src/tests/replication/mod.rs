@@ -4,7 +4,7 @@
 mod cluster;
 mod compaction;
 mod follower;
-mod healing;
 mod read_back;
 mod refetch;
+mod repair;
 mod session;

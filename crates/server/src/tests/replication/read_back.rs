@@ -29,8 +29,8 @@ async fn moved(policy: &str, is_corrupt: bool) -> (Cluster, TopicPartition) {
     (cluster, tp)
 }
 
-/// Like [`moved`], but a read-back has found the corruption, and broker 2 has given up these records.
-async fn moved_and_given_up() -> (Cluster, TopicPartition) {
+/// Like [`moved`], but a read-back has found the corruption, and broker 2 has discarded these records.
+async fn moved_and_discarded() -> (Cluster, TopicPartition) {
     let (cluster, tp) = moved("proactive", true).await;
     eventually(|| !confirm(&cluster, tp).is_empty() && cluster.partition(2, tp).unusable_because().is_some()).await;
     cluster.report_availability(2, tp, Availability::Unusable).await;
@@ -89,14 +89,14 @@ async fn a_log_stays_if_its_single_successor_has_corruption_that_nobody_has_noti
 }
 
 #[tokio::test]
-async fn a_log_is_set_aside_if_its_successor_has_given_up_corrupt_records() {
-    let (cluster, tp) = moved_and_given_up().await;
+async fn a_log_is_quarantined_if_its_successor_has_discarded_corrupt_records() {
+    let (cluster, tp) = moved_and_discarded().await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
 }
 
 #[tokio::test]
 async fn a_log_is_deleted_if_it_has_the_same_gap_as_its_successor() {
-    let (cluster, tp) = moved_and_given_up().await;
+    let (cluster, tp) = moved_and_discarded().await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
     cluster.change(tp, |state| state.replicas.push(BrokerId::new(1))).await;
     eventually(|| cluster.image.lock().partition(tp).unwrap().isr.len() == 2).await;
@@ -106,8 +106,8 @@ async fn a_log_is_deleted_if_it_has_the_same_gap_as_its_successor() {
 }
 
 #[tokio::test]
-async fn a_log_that_was_set_aside_is_deleted_with_its_topic() {
-    let (cluster, tp) = moved_and_given_up().await;
+async fn a_log_that_was_quarantined_is_deleted_with_its_topic() {
+    let (cluster, tp) = moved_and_discarded().await;
     eventually(|| confirm(&cluster, tp) == [format!("{tp}.aside")]).await;
     cluster.decide(Record::TopicDeleted { topic: tp.topic, at: TimestampMs::NONE }).await;
     eventually(|| !cluster.nodes[&1].disk.files().iter().any(|path| path.ends_with("topic-id"))).await;

@@ -100,9 +100,9 @@ fn a_converted_log_keeps_its_positions_and_needs_no_recovery() {
     let hardware = old_disk(1);
     let [.., backup_before] = log_files(&hardware);
     lock_and_convert(&hardware).unwrap();
-    let [current, copied, set_aside, backup] = log_files(&hardware);
+    let [current, copied, quarantined, backup] = log_files(&hardware);
     for name in ["checkpoint", "topic-id"] {
-        assert_eq!([&copied[name], &set_aside[name]], [&current[name]; 2]);
+        assert_eq!([&copied[name], &quarantined[name]], [&current[name]; 2]);
     }
     assert_eq!(backup, backup_before);
     let checkpoint = CheckpointFile::load(&*hardware.mount(), &log_path("")).unwrap().unwrap();

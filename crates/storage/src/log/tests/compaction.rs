@@ -567,7 +567,7 @@ fn corruption_ends_a_compaction_pass_and_is_noted() {
     f.hardware.flip_bit(&f.path(f.segments()[1], "log"), 80, 2).unwrap();
     assert!(matches!(f.compact(0), Some(Err(CompactionError::Corrupt(_)))));
     assert!(f.log.corruption().is_some() && f.compact(0).is_none());
-    f.heal_all(&good);
+    f.repair_all(&good);
     f.compact(0).unwrap().unwrap();
     assert_eq!(kept(&f), [found(8, "k", "8")]);
 }

@@ -31,7 +31,7 @@ fn scrub(f: &mut Fixture) -> Vec<Batch> {
 }
 
 #[test]
-fn every_flipped_bit_of_a_segment_is_noticed_and_healed() {
+fn every_flipped_bit_of_a_segment_is_noticed_and_repaired() {
     let (mut f, all) = committed();
     let len = f.hardware.mount().open(&f.path(6, "log"), crate::OpenMode::Read).unwrap().len().unwrap();
     for byte in 0..len {
@@ -41,7 +41,7 @@ fn every_flipped_bit_of_a_segment_is_noticed_and_healed() {
         assert!(read.iter().all(|batch| all.contains(batch)), "byte {byte}: corruption was served");
         let corruption = f.log.corruption().unwrap_or_else(|| panic!("byte {byte}: not noticed"));
         assert!(corruption.start >= offset(6) && corruption.end <= offset(12), "byte {byte}: {corruption}");
-        f.heal_all(&all);
+        f.repair_all(&all);
         assert_eq!(scrub(&mut f), all, "byte {byte}");
         assert_eq!(f.log.corruption(), None, "byte {byte}");
     }
@@ -65,7 +65,7 @@ fn recovery_never_truncates_corruption_below_the_recovery_point() {
         let read = scrub(&mut f);
         assert!(read.iter().all(|batch| all.contains(batch)));
         assert_eq!(read.len() + 1, all.len(), "seed {seed}: one batch is corrupt");
-        f.heal_all(&all);
+        f.repair_all(&all);
         assert_eq!(scrub(&mut f), all, "seed {seed}");
         f.reopen(Crash::PowerLosingAll);
         assert_eq!((scrub(&mut f), f.log.corruption()), (all, None), "seed {seed}");
@@ -73,7 +73,7 @@ fn recovery_never_truncates_corruption_below_the_recovery_point() {
 }
 
 #[test]
-fn missing_and_shortened_files_below_the_recovery_point_are_healed() {
+fn missing_and_shortened_files_below_the_recovery_point_are_repaired() {
     for case in 0..5 {
         let (mut f, all) = committed();
         f.hardware.crash(Crash::Process);
@@ -108,7 +108,7 @@ fn missing_and_shortened_files_below_the_recovery_point_are_healed() {
         assert_eq!((f.log.start_offset(), f.log.end_offset()), (offset(0), offset(40)), "case {case}");
         assert!(matches!(f.read(expected.start.get()), Err(ReadError::Corrupt(found)) if found == expected));
         f.append(batch(1, 1, 0));
-        f.heal_all(&all);
+        f.repair_all(&all);
         assert_eq!(scrub(&mut f)[..20], all, "case {case}");
         f.commit();
         f.reopen(Crash::PowerLosingAll);
@@ -120,7 +120,7 @@ fn missing_and_shortened_files_below_the_recovery_point_are_healed() {
 
 /// Recovery looks only at the end of a segment below the recovery point. So it may not see all of the corruption.
 #[test]
-fn any_corruption_within_a_segment_is_healed() {
+fn any_corruption_within_a_segment_is_repaired() {
     // Each bit of `turned` stands for corruption in the header or in the records of one of the segment's three batches.
     for turned in 1_u32..1 << 6 {
         for start in [0, 6, 7, 9] {
@@ -138,9 +138,9 @@ fn any_corruption_within_a_segment_is_healed() {
                 position += batch.bytes().len() as u64;
             }
             f.reopen(Crash::Process);
-            f.heal_all(&all);
+            f.repair_all(&all);
             scrub(&mut f);
-            f.heal_all(&all);
+            f.repair_all(&all);
             let expected: Vec<Batch> =
                 all.iter().filter(|batch| batch.header().next_offset() > offset(start)).cloned().collect();
             assert_eq!((scrub(&mut f), f.log.corruption()), (expected.clone(), None), "{turned:06b} from {start}");
@@ -151,15 +151,15 @@ fn any_corruption_within_a_segment_is_healed() {
 }
 
 #[test]
-fn a_corrupt_range_can_be_healed_in_parts() {
+fn a_corrupt_range_can_be_repaired_in_parts() {
     let (mut f, all) = committed();
     f.hardware.crash(Crash::Process);
     f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();
     f.reopen(Crash::Process);
     for (index, left) in [(6, Some(range(14, 18))), (7, Some(range(16, 18))), (8, None)] {
-        let job = f.log.begin_heal(f.log.corruption().unwrap()).unwrap();
-        let healed = block_on(job.run(vec![all[index].clone()])).unwrap();
-        assert!(f.log.finish_heal(healed));
+        let job = f.log.begin_repair(f.log.corruption().unwrap()).unwrap();
+        let repaired = block_on(job.run(vec![all[index].clone()])).unwrap();
+        assert!(f.log.finish_repair(repaired));
         assert_eq!(f.log.corruption(), left);
     }
     assert_eq!(scrub(&mut f), all);
@@ -194,7 +194,7 @@ fn searches_do_not_skip_missing_records() {
     f.reopen(Crash::Process);
     assert_eq!((search(&f, 5_000), search(&f, 7_000)), (Ok(Some(10)), Err(range(12, 18))));
     assert!(matches!(block_on(f.log.newest_record(offset(18)).run()), Err(ReadError::Corrupt(_))));
-    f.heal_all(&all);
+    f.repair_all(&all);
     assert_eq!(search(&f, 7_000), Ok(Some(14)));
 }
 
@@ -212,7 +212,7 @@ fn searches_report_the_corruption_that_they_find() {
 }
 
 #[test]
-fn healing_with_batches_of_another_size_rewrites_the_segment() {
+fn a_repair_with_batches_of_another_size_rewrites_the_segment() {
     let (mut f, all) = committed();
     f.hardware.flip_bit(&f.path(6, "log"), 200, 0).unwrap();
     scrub(&mut f);
@@ -220,9 +220,9 @@ fn healing_with_batches_of_another_size_rewrites_the_segment() {
     let mut other = batch(2, 150, 0).into_bytes().to_vec();
     highwater_record::stamp(&mut other, offset(6), EPOCH);
     let other = split(other.into()).unwrap();
-    let job = f.log.begin_heal(range(6, 8)).unwrap();
-    let healed = block_on(job.run(other.clone())).unwrap();
-    assert!(f.log.finish_heal(healed));
+    let job = f.log.begin_repair(range(6, 8)).unwrap();
+    let repaired = block_on(job.run(other.clone())).unwrap();
+    assert!(f.log.finish_repair(repaired));
     let expected = [&all[..3], &other, &all[4..]].concat();
     assert_eq!(scrub(&mut f), expected);
     f.reopen(Crash::PowerLosingAll);
@@ -234,31 +234,31 @@ fn batches_that_do_not_fit_the_corrupt_range_are_rejected() {
     let (mut f, all) = committed();
     f.hardware.flip_bit(&f.path(6, "log"), 200, 0).unwrap();
     scrub(&mut f);
-    let mut run = |batches: Vec<Batch>| block_on(f.log.begin_heal(range(6, 8)).unwrap().run(batches)).err().unwrap();
-    assert!(matches!(run(vec![]), HealError::Nothing(_)));
-    assert!(matches!(run(vec![all[4].clone()]), HealError::OffsetGap { .. }));
+    let mut run = |batches: Vec<Batch>| block_on(f.log.begin_repair(range(6, 8)).unwrap().run(batches)).err().unwrap();
+    assert!(matches!(run(vec![]), RepairError::Nothing(_)));
+    assert!(matches!(run(vec![all[4].clone()]), RepairError::OffsetGap { .. }));
     let mut wide = batch(3, 100, 0).into_bytes().to_vec();
     highwater_record::stamp(&mut wide, offset(6), EPOCH);
-    assert!(matches!(run(split(wide.into()).unwrap()), HealError::TooFar { .. }));
+    assert!(matches!(run(split(wide.into()).unwrap()), RepairError::TooFar { .. }));
     let mut other = all[3].bytes().to_vec();
     highwater_record::stamp(&mut other, offset(6), LeaderEpoch::new(9));
-    assert!(matches!(run(split(other.into()).unwrap()), HealError::OtherEpoch { .. }));
-    assert!(f.log.begin_heal(range(20, 22)).is_err(), "not corrupt");
+    assert!(matches!(run(split(other.into()).unwrap()), RepairError::OtherEpoch { .. }));
+    assert!(f.log.begin_repair(range(20, 22)).is_err(), "not corrupt");
     assert_eq!(f.log.corruption(), Some(range(6, 8)));
 }
 
 #[test]
-fn a_truncation_stops_a_running_heal_job() {
+fn a_truncation_stops_a_running_repair_job() {
     let (mut f, all) = committed();
     f.hardware.flip_bit(&f.path(6, "log"), 200, 0).unwrap();
     scrub(&mut f);
-    let job = f.log.begin_heal(range(6, 8)).unwrap();
+    let job = f.log.begin_repair(range(6, 8)).unwrap();
     f.log.truncate_to(offset(4)).unwrap();
     f.append(batch(2, 90, 0));
     f.append(batch(2, 90, 0));
     let expected = f.all();
     assert!(block_on(job.run(vec![all[3].clone()])).is_err());
-    f.log.abandon_heal();
+    f.log.abandon_repair();
     f.drop_cache();
     assert_eq!(f.all(), expected);
 }
@@ -290,7 +290,7 @@ fn truncation_and_retention_remove_corrupt_ranges() {
 }
 
 #[test]
-fn a_log_that_begins_inside_a_batch_is_healed_with_the_whole_batch() {
+fn a_log_that_begins_inside_a_batch_is_repaired_with_the_whole_batch() {
     let mut leader = Fixture::new();
     leader.append(batch(10, 10, 0));
     leader.fill(2);
@@ -302,7 +302,7 @@ fn a_log_that_begins_inside_a_batch_is_healed_with_the_whole_batch() {
     f.drop_cache();
     f.hardware.flip_bit(&f.path(5, "log"), 70, 0).unwrap();
     assert_eq!(scrub(&mut f), all[1..]);
-    let job = f.log.begin_heal(range(5, 10)).unwrap();
-    assert!(f.log.finish_heal(block_on(job.run(leader.all())).unwrap()));
+    let job = f.log.begin_repair(range(5, 10)).unwrap();
+    assert!(f.log.finish_repair(block_on(job.run(leader.all())).unwrap()));
     assert_eq!((scrub(&mut f), f.log.corruption()), (all, None));
 }

@@ -16,9 +16,9 @@ const CHANGES: [(&str, Change); 9] = [
     ("apply retention", |log| log.apply_retention(ms(i64::MAX), offset(22)).map(drop)),
     ("write a checkpoint", |log| log.checkpoint(offset(22))),
     ("close", |log| log.flush_and_close(offset(22)).inspect_err(|_| log.undo_close())),
-    ("heal the active segment", |log| {
+    ("repair the active segment", |log| {
         log.note_corruption(range(20, 22));
-        log.begin_heal(range(20, 22)).map(drop)
+        log.begin_repair(range(20, 22)).map(drop)
     }),
 ];
 

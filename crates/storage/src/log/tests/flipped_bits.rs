@@ -206,14 +206,14 @@ fn a_corrupt_batch_with_the_newest_timestamp_keeps_its_segment_before_and_after_
     f.start(When::AfterKill);
     assert_eq!(f.log.corruption(), Some(range(1, 2)));
     assert_eq!(f.log.apply_retention(ms(BEGIN), offset(3)).unwrap(), []);
-    f.heal_all(&all);
+    f.repair_all(&all);
     assert_eq!(f.log.apply_retention(ms(BEGIN), offset(3)).unwrap(), []);
     let found = block_on(f.log.offset_for_timestamp(ms(BEGIN), Offset::MAX).run()).unwrap();
     assert_eq!(found.map(|found| found.offset), Some(offset(1)));
 }
 
 #[test]
-fn a_log_without_a_valid_checkpoint_is_in_doubt_after_a_clean_shutdown() {
+fn a_log_without_a_valid_checkpoint_is_possibly_truncated_after_a_clean_shutdown() {
     let mut f = fixture();
     f.append(batch(1, 10, BEGIN));
     f.stop(When::AfterShutdown);
@@ -221,7 +221,7 @@ fn a_log_without_a_valid_checkpoint_is_in_doubt_after_a_clean_shutdown() {
         f.hardware.flip_bit(&Path::new(DIR).join("checkpoint"), slot + 20, 0).unwrap();
     }
     f.start(When::AfterShutdown);
-    assert_eq!(f.log.doubt(), Some(offset(0)));
+    assert_eq!(f.log.possibly_truncated_at(), Some(offset(0)));
 }
 
 #[test]

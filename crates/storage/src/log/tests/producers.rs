@@ -339,7 +339,7 @@ fn a_follower_has_the_same_producer_states_as_its_leader() {
 }
 
 #[test]
-fn healing_restores_the_producers_of_a_corrupt_range() {
+fn repairing_restores_the_producers_of_a_corrupt_range() {
     let mut f = Fixture::small();
     for n in 0..12 {
         f.append(numbered(i64::from(n), 0, 0, 2, false));
@@ -355,7 +355,7 @@ fn healing_restores_the_producers_of_a_corrupt_range() {
     f.hardware.flip_bit(&first, 16, 3).unwrap();
     (f.log, f.report) = open(&f.hardware, &f.config, false);
     assert_eq!((f.log.corruption(), f.log.producers().len()), (Some(range(0, 2)), known.len() - 1));
-    f.heal_all(&whole);
+    f.repair_all(&whole);
     assert_eq!(f.log.producers(), known);
 }
 

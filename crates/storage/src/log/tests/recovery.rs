@@ -120,7 +120,11 @@ fn a_batch_with_a_flipped_leader_epoch_is_truncated_above_the_recovery_point() {
         f.hardware.flip_bit(&f.path(0, "log"), flipped * batch_bytes + 12 + bit / 8, (bit % 8) as u8).unwrap();
         f.reopen(Crash::PowerLosingAll);
         let expected = [(8, false), (2, true), (4, true), (6, false)][flipped as usize];
-        assert_eq!((f.log.end_offset().get(), f.log.doubt().is_some()), expected, "batch {flipped}, bit {bit}");
+        assert_eq!(
+            (f.log.end_offset().get(), f.log.possibly_truncated_at().is_some()),
+            expected,
+            "batch {flipped}, bit {bit}"
+        );
         assert_eq!(f.log.epochs().entries(), [(EPOCH, offset(0))], "batch {flipped}, bit {bit}");
     }
 }

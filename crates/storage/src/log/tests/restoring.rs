@@ -68,7 +68,7 @@ fn removed_segments_without_an_open_file_count_as_corruption() {
     f.sync();
     f.reopen(Crash::PowerLosingAll);
     assert_eq!((f.log.end_offset(), f.log.corruption().map(|range| range.start)), (offset(16), Some(offset(0))));
-    f.heal_all(&source);
+    f.repair_all(&source);
     assert_eq!(f.offsets(), [0, 2, 4, 6, 8, 10, 12, 14]);
 }
 
@@ -138,6 +138,6 @@ fn a_segment_that_was_created_after_the_removal_does_not_move_the_log_start() {
             f.sync();
         }
     }
-    f.heal_all(&source);
+    f.repair_all(&source);
     assert_eq!(f.all(), source);
 }

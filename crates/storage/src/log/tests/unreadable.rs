@@ -19,7 +19,7 @@ fn salvage(f: &mut Fixture, may_discard: bool) -> bool {
     let job = f.log.begin_salvage().unwrap().expect("a segment is unreadable");
     match block_on(job.run(may_discard)) {
         Ok(salvaged) => f.log.finish_salvage(salvaged),
-        Err(_) => f.log.abandon_heal(),
+        Err(_) => f.log.abandon_repair(),
     }
     f.log.unreadable().is_none()
 }
@@ -40,7 +40,7 @@ fn unreadable_blocks_are_repaired_from_another_replica() {
             assert!(matches!(f.log.truncate_to(offset(268)), Err(LogError::Unreadable(_))) && !f.log.is_failed());
             assert!(salvage(&mut f, true));
             assert_eq!(f.log.corrupt_ranges().len(), bad.len(), "only the bad blocks are discarded");
-            f.heal_all(&all);
+            f.repair_all(&all);
             f.reopen(Crash::PowerLosingAll);
             assert!(bytes(&f.all()) == bytes(&all), "segment {segment}, bytes {bad:?}");
         }

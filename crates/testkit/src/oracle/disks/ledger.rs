@@ -76,8 +76,8 @@ pub struct ImpairmentLedger {
     fsynced: Offset,
     /// The holders that were outside the ISR when `fsynced` advanced, each with the value that still holds for it.
     fsynced_outside: BTreeMap<BrokerId, Offset>,
-    /// The lowest offset from which records were given up, and the leader epoch that began with the newest such loss.
-    given_up: Option<(Offset, LeaderEpoch)>,
+    /// The lowest offset from which records were discarded, and the leader epoch that began with the newest such loss.
+    discarded: Option<(Offset, LeaderEpoch)>,
 }
 
 impl ImpairmentLedger {
@@ -143,20 +143,20 @@ impl ImpairmentLedger {
         self.fsynced = self.fsynced.max(offset);
     }
 
-    /// Notes that the election which begins `leader_epoch` has given up the records from `offset` on.
-    pub fn on_given_up(&mut self, offset: Offset, leader_epoch: LeaderEpoch) {
+    /// Notes that the election which begins `leader_epoch` has discarded the records from `offset` on.
+    pub fn on_discarded(&mut self, offset: Offset, leader_epoch: LeaderEpoch) {
         self.fsynced = self.fsynced.min(offset);
-        self.given_up = Some((self.given_up.map_or(offset, |(earlier, _)| earlier.min(offset)), leader_epoch));
+        self.discarded = Some((self.discarded.map_or(offset, |(earlier, _)| earlier.min(offset)), leader_epoch));
     }
 
-    pub fn has_given_up(&self) -> bool {
-        self.given_up.is_some()
+    pub fn has_discarded(&self) -> bool {
+        self.discarded.is_some()
     }
 
-    /// Returns the offset from which a log that ends in `last_epoch` may have records that were given up. A log that has
-    /// continued after the newest loss has none, and the result is [`Offset::MAX`].
-    pub fn given_up_from(&self, last_epoch: Option<LeaderEpoch>) -> Offset {
-        self.given_up.filter(|(_, since)| last_epoch < Some(*since)).map_or(Offset::MAX, |(from, _)| from)
+    /// Returns the offset from which a log that ends in `last_epoch` may have records that were discarded. A log that
+    /// has continued after the newest loss has none, and the result is [`Offset::MAX`].
+    pub fn discarded_from(&self, last_epoch: Option<LeaderEpoch>) -> Offset {
+        self.discarded.filter(|(_, since)| last_epoch < Some(*since)).map_or(Offset::MAX, |(from, _)| from)
     }
 
     pub fn on_impairment(&mut self, impairment: Impairment) {
@@ -308,16 +308,16 @@ mod tests {
     }
 
     #[test]
-    fn records_are_given_up_only_in_logs_that_have_not_continued_after_the_loss() {
+    fn records_are_discarded_only_in_logs_that_have_not_continued_after_the_loss() {
         let mut ledger = ImpairmentLedger::default();
         let from = |ledger: &ImpairmentLedger| {
-            [None, Some(2), Some(3), Some(5)].map(|epoch| ledger.given_up_from(epoch.map(LeaderEpoch::new)))
+            [None, Some(2), Some(3), Some(5)].map(|epoch| ledger.discarded_from(epoch.map(LeaderEpoch::new)))
         };
         let lost = Offset::new(40);
         assert_eq!(from(&ledger), [Offset::MAX; 4]);
-        ledger.on_given_up(lost, LeaderEpoch::new(3));
+        ledger.on_discarded(lost, LeaderEpoch::new(3));
         assert_eq!(from(&ledger), [lost, lost, Offset::MAX, Offset::MAX]);
-        ledger.on_given_up(Offset::new(70), LeaderEpoch::new(5));
+        ledger.on_discarded(Offset::new(70), LeaderEpoch::new(5));
         assert_eq!(from(&ledger), [lost, lost, lost, Offset::MAX]);
     }
 

@@ -51,7 +51,7 @@ impl LogImage {
         log
     }
 
-    /// Parses the log of `partition`, with the batches that only the `journal` of its data dir has.
+    /// Parses the log of `partition`, with the batches that only the `journal` of its data directory has.
     /// `placeholder` is the origin in the name of the log's placeholder, if it has one.
     pub fn parse_with_journal(
         files: Files,

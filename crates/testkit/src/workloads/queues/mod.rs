@@ -6,8 +6,8 @@
 //! 3. The workers then accept everything. Once the lag is 0, the topic and the dead letters are read back.
 
 mod application;
+mod grpc_worker;
 mod plan;
-mod thin_worker;
 mod worker;
 mod writer;
 
@@ -194,7 +194,7 @@ impl Queue {
                 Box::pin(kafka::share::work(&context, &application)).await;
             } else if *self.0.phase.borrow() == Phase::Load && self.chance(50) {
                 let broker = &bootstrap[self.below(bootstrap.len() as u64) as usize];
-                Box::pin(application.work_as_thin_client(&env, broker)).await;
+                Box::pin(application.work_as_grpc_client(&env, broker)).await;
             } else if let Ok(client) =
                 Client::builder().bootstrap(bootstrap.iter().map(ToString::to_string)).env(env).build().await
             {

@@ -10,15 +10,15 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 use super::Log;
-use super::heal::fillers;
+use super::repair::fillers;
 use super::walk::{Walked, walk_segment};
 use crate::disk::{self, Disk};
-use crate::error::{CorruptRange, GiveUpError};
+use crate::error::{CorruptRange, DiscardError};
 use crate::producers::{LostMarkers, Markers, Placed};
 use crate::segment::SealedSegment;
 
 /// A job that creates the replacement for a corrupt range. It changes nothing. Run it outside the log's lock.
-pub struct GiveUpJob {
+pub struct DiscardJob {
     disk: Arc<dyn Disk>,
     segments: Vec<SealedSegment>,
     range: CorruptRange,
@@ -29,10 +29,10 @@ pub struct GiveUpJob {
     markers: LostMarkers,
 }
 
-/// The result of a [`GiveUpJob`].
+/// The result of a [`DiscardJob`].
 #[derive(Debug)]
 pub struct Replacement {
-    /// Contiguous batches for the whole range, for [`HealJob::run`](super::HealJob::run).
+    /// Contiguous batches for the whole range, for [`RepairJob::run`](super::RepairJob::run).
     pub batches: Vec<Batch>,
     /// The producer and the first offset of each transaction that counts as aborted because its outcome is not known.
     pub aborted_in_doubt: Vec<(ProducerId, Offset)>,
@@ -53,9 +53,9 @@ impl Replacement {
 
 impl Log {
     /// Begins to create the replacement for the log's first corrupt range.
-    pub fn begin_give_up(&self, range: CorruptRange) -> Result<GiveUpJob, GiveUpError> {
-        self.epochs.epoch_at(range.start).ok_or(GiveUpError::UnknownEpoch(range.start))?;
-        Ok(GiveUpJob {
+    pub fn begin_discard(&self, range: CorruptRange) -> Result<DiscardJob, DiscardError> {
+        self.epochs.epoch_at(range.start).ok_or(DiscardError::UnknownEpoch(range.start))?;
+        Ok(DiscardJob {
             disk: self.disk.clone(),
             segments: self.sealed.iter().cloned().chain([self.segment_at(self.end_offset())]).collect(),
             range,
@@ -66,22 +66,22 @@ impl Log {
         })
     }
 
-    /// Replaces the corrupt range `noted` by the ranges of a [`GiveUpError::OtherCorruption`].
+    /// Replaces the corrupt range `noted` by the ranges of a [`DiscardError::OtherCorruption`].
     pub fn correct_corruption(&mut self, noted: CorruptRange, found: &[CorruptRange]) -> io::Result<()> {
         self.checked(|log| log.corruption.retain(|known| *known != noted));
         found.iter().for_each(|range| self.note_corruption(*range));
         // The producer states may lack batches that can be read now.
-        self.checked(|log| log.update_healed_producers(noted.start, noted.end))
+        self.checked(|log| log.update_repaired_producers(noted.start, noted.end))
     }
 }
 
-impl GiveUpJob {
+impl DiscardJob {
     /// Reads the range's segment. If the range may have had a transaction marker, this also reads the log from its start,
     /// at most to its end.
     ///
-    /// Fails with [`GiveUpError::OtherCorruption`] unless exactly the range is corrupt in this read too, so that one
+    /// Fails with [`DiscardError::OtherCorruption`] unless exactly the range is corrupt in this read too, so that one
     /// bad read costs no records. Corruption that is not noted is the same error, because it may hide markers.
-    pub async fn run(self) -> Result<Replacement, GiveUpError> {
+    pub async fn run(self) -> Result<Replacement, DiscardError> {
         let may_have_markers = self.confirm_range().await?;
         let mut state = (self.markers, Vec::new());
         for sealed in self.segments.iter().filter(|_| may_have_markers) {
@@ -100,14 +100,14 @@ impl GiveUpJob {
         };
         if !found.iter().all(|range| is_noted(clip(*range, self.log_start))) {
             found.push(self.range);
-            return Err(GiveUpError::OtherCorruption(found));
+            return Err(DiscardError::OtherCorruption(found));
         }
         let Placed { markers, aborted_in_doubt, without_marker } = lost.finish();
         Ok(Replacement { batches: fill(self.range, &markers, &self.epochs)?, aborted_in_doubt, without_marker })
     }
 
     /// Checks that exactly the range is corrupt. Returns whether it may have had transaction markers.
-    async fn confirm_range(&self) -> Result<bool, GiveUpError> {
+    async fn confirm_range(&self) -> Result<bool, DiscardError> {
         let wanted = clip(self.range, self.log_start);
         let mut found = Vec::new();
         for sealed in self.segments.iter().filter(|sealed| wanted.start < sealed.end && sealed.base() < wanted.end) {
@@ -125,7 +125,7 @@ impl GiveUpJob {
         }
         match found.iter().find(|(range, _)| clip(*range, self.log_start) == wanted) {
             Some((_, may_have_markers)) => Ok(*may_have_markers),
-            None => Err(GiveUpError::OtherCorruption(found.iter().map(|(range, _)| *range).collect())),
+            None => Err(DiscardError::OtherCorruption(found.iter().map(|(range, _)| *range).collect())),
         }
     }
 }
@@ -162,11 +162,11 @@ async fn fold_segment<T: Send + 'static>(
 }
 
 /// Returns the markers as batches, and empty batches for the other offsets of `range`.
-fn fill(range: CorruptRange, markers: &Markers, epochs: &EpochHistory) -> Result<Vec<Batch>, GiveUpError> {
+fn fill(range: CorruptRange, markers: &Markers, epochs: &EpochHistory) -> Result<Vec<Batch>, DiscardError> {
     let mut all = Vec::new();
     let mut base = range.start;
     while base < range.end {
-        let epoch = epochs.epoch_at(base).ok_or(GiveUpError::UnknownEpoch(base))?;
+        let epoch = epochs.epoch_at(base).ok_or(DiscardError::UnknownEpoch(base))?;
         if let Some((producer, result)) = markers.get(&base) {
             reach::mark_if(*result == TransactionResult::Abort, Mark::AbortMarkerRebuilt);
             all.push(rebuild_marker(*producer, *result, base, epoch));

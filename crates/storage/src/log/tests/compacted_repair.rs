@@ -1,9 +1,9 @@
-//! Tests of healing a compacted log from a peer that has compacted more, or less.
+//! Tests of repairing a compacted log from a peer that has compacted more, or less.
 
 use super::compaction::{end_of, fixture, from, put};
-use super::giving_up::{corrupt, corrupt_bytes, restart_without_snapshots};
+use super::discarding::{corrupt, corrupt_bytes, restart_without_snapshots};
 use super::*;
-use crate::log::heal::fillers;
+use crate::log::repair::fillers;
 
 /// Bytes of a batch to corrupt: one of the CRC, and one that it covers. Then nothing proves what the batch was.
 const BEYOND_PROOF: &[u64] = &[18, 30];
@@ -52,14 +52,14 @@ fn segment_contents(f: &Fixture) -> Vec<Vec<u8>> {
     f.segments().into_iter().map(read).collect()
 }
 
-/// Returns whether the first corrupt range is healed from `peer`. If it is not, asserts that nothing was written.
-fn heal(f: &mut Fixture, peer: &Fixture) -> bool {
+/// Returns whether the first corrupt range is repaired from `peer`. If it is not, asserts that nothing was written.
+fn repair(f: &mut Fixture, peer: &Fixture) -> bool {
     let lost = f.log.corruption().unwrap();
-    let job = f.log.begin_heal(lost).unwrap();
+    let job = f.log.begin_repair(lost).unwrap();
     let before = segment_contents(f);
     match block_on(job.run_from_peer(peer.read_batches(lost.start.get()).unwrap())) {
-        Ok(healed) => f.log.finish_heal(healed),
-        Err(HealError::NotIdentical(_)) => {
+        Ok(repaired) => f.log.finish_repair(repaired),
+        Err(RepairError::NotIdentical(_)) => {
             assert_eq!(segment_contents(f), before);
             false
         }
@@ -68,7 +68,7 @@ fn heal(f: &mut Fixture, peer: &Fixture) -> bool {
 }
 
 #[test]
-fn a_compacted_log_is_healed_only_with_the_bytes_that_it_has_lost() {
+fn a_compacted_log_is_repaired_only_with_the_bytes_that_it_has_lost() {
     let original = history();
     for (own_passes, peer_passes) in (0..4).flat_map(|own| (0..4).map(move |peer| (own, peer))) {
         let peer = replica_of(&original, peer_passes);
@@ -78,7 +78,7 @@ fn a_compacted_log_is_healed_only_with_the_bytes_that_it_has_lost() {
             let case = format!("{own_passes} and {peer_passes} passes, byte {byte} of offset {base}");
             let mut f = replica_of(&original, own_passes);
             corrupt_bytes(&mut f, &[byte], |at| at == base);
-            if heal(&mut f, &peer) {
+            if repair(&mut f, &peer) {
                 assert_eq!(f.all(), intact, "{case}");
             } else {
                 assert!(!peer.all().contains(lost), "{case}");
@@ -93,20 +93,20 @@ fn only_a_log_that_was_never_compacted_takes_batches_without_proof() {
     for was_compacted in [false, true] {
         let mut f = copy_into(Fixture::with(|config| config.was_compacted = was_compacted), &peer, 0);
         corrupt_bytes(&mut f, BEYOND_PROOF, |at| at == 2);
-        assert_eq!(heal(&mut f, &peer), !was_compacted);
+        assert_eq!(repair(&mut f, &peer), !was_compacted);
     }
 }
 
 #[test]
-fn a_partial_heal_leaves_the_next_batch_intact() {
+fn a_partial_repair_leaves_the_next_batch_intact() {
     let original = log_of(["a", "a", "precious", "a"].map(|key| put(&[(key, "1")])).into());
     let mut f = replica_of(&original, 1);
     corrupt(&mut f, |at| at == 0);
-    let job = f.log.begin_heal(range(0, 2)).unwrap();
-    assert!(f.log.finish_heal(block_on(job.run(fillers(offset(0), offset(1), EPOCH))).unwrap()));
+    let job = f.log.begin_repair(range(0, 2)).unwrap();
+    assert!(f.log.finish_repair(block_on(job.run(fillers(offset(0), offset(1), EPOCH))).unwrap()));
     assert_eq!(f.log.corrupt_ranges(), [range(1, 2)]);
     restart_without_snapshots(&mut f);
     assert_eq!(f.log.corrupt_ranges(), [range(1, 2)]);
-    f.heal_all(&fillers(offset(1), offset(2), EPOCH));
+    f.repair_all(&fillers(offset(1), offset(2), EPOCH));
     assert_eq!(f.all()[2..], original.all()[2..]);
 }

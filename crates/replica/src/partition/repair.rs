@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_replication_core::Follower;
-use highwater_storage::{CorruptRange, FileRead, GiveUpError, GiveUpJob, HealError, HealJob, Healed, Log, LogError};
+use highwater_storage::{
+    CorruptRange, DiscardError, DiscardJob, FileRead, Log, LogError, RepairError, RepairJob, Repaired,
+};
 use highwater_tier::Tier;
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition, UncleanElection};
 
 use super::{Partition, PartitionError};
 
 /// A corrupt range, and the replicas from which to fetch it.
-pub(crate) struct HealPlan {
+pub(crate) struct RepairPlan {
     pub(crate) range: CorruptRange,
     /// The replicas in the order in which to ask them.
     pub(crate) peers: Vec<BrokerId>,
@@ -38,7 +40,7 @@ impl RepairHandle {
     }
 
     /// Returns the first corrupt range that ends after `after`. `None` if there is none, or if the partition has no leader.
-    pub(crate) fn next_corruption_to_heal(&self, after: Offset) -> Option<HealPlan> {
+    pub(crate) fn next_corruption_to_repair(&self, after: Offset) -> Option<RepairPlan> {
         let state = self.partition.lock();
         let range = *state.log.open()?.corrupt_ranges().iter().find(|range| range.end > after)?;
         let view = state.role.view()?;
@@ -47,13 +49,13 @@ impl RepairHandle {
         let followers = view.replicas.iter().copied().filter(|broker| is_last_resort && *broker != leader);
         let peers =
             std::iter::once(leader).chain(followers).filter(|broker| *broker != self.partition.context.me).collect();
-        Some(HealPlan { range, peers, leader_epoch: view.leader_epoch, is_last_resort })
+        Some(RepairPlan { range, peers, leader_epoch: view.leader_epoch, is_last_resort })
     }
 
     /// Returns the first corrupt range of a leader's log, with the leader epoch and the current time. `None` if the
     /// topic's policy for unclean elections forbids to go on without lost records, and until the metadata shows this
     /// leader as unusable: former replicas learn only from the metadata that they must keep their logs.
-    pub fn corruption_to_give_up(&self) -> Option<(CorruptRange, LeaderEpoch, Duration)> {
+    pub fn corruption_to_discard(&self) -> Option<(CorruptRange, LeaderEpoch, Duration)> {
         let state = self.partition.lock();
         let leader = state.role.leader().filter(|_| state.config.unclean_election != UncleanElection::None)?;
         state.role.view().filter(|view| view.unusable.contains(&self.partition.context.me))?;
@@ -72,8 +74,8 @@ impl RepairHandle {
     ///    20.
     ///
     /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
-    /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
-    /// A single replica needs `proactive` too, because a former replica may still have its log. So does a leader
+    /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is repaired from
+    /// it. A single replica needs `proactive` too, because a former replica may still have its log. So does a leader
     /// whose other replica is fenced, and is being moved away.
     pub fn has_only_copy(
         &self,
@@ -88,9 +90,9 @@ impl RepairHandle {
         leader.is_some_and(|leader| leader.is_only_copy_from(range.start, noted, lacking, waits_for_disks))
     }
 
-    /// See [`highwater_storage::Log::begin_give_up`]. Returns `None` if the log is not open.
-    pub(crate) fn begin_give_up(&self, range: CorruptRange) -> Option<Result<GiveUpJob, GiveUpError>> {
-        Some(self.partition.lock().log.open()?.begin_give_up(range))
+    /// See [`highwater_storage::Log::begin_discard`]. Returns `None` if the log is not open.
+    pub(crate) fn begin_discard(&self, range: CorruptRange) -> Option<Result<DiscardJob, DiscardError>> {
+        Some(self.partition.lock().log.open()?.begin_discard(range))
     }
 
     /// See [`highwater_storage::Log::correct_corruption`].
@@ -117,7 +119,7 @@ impl RepairHandle {
             (state.log.open_mut().ok_or(LogError::Closed)?.begin_salvage()?, may_discard)
         };
         let Some(job) = job else { return Ok(()) };
-        let salvaged = job.run(may_discard).await.inspect_err(|_| self.abandon_heal()).map_err(LogError::Io)?;
+        let salvaged = job.run(may_discard).await.inspect_err(|_| self.abandon_repair()).map_err(LogError::Io)?;
         self.partition.with_state(|state, wakeups| {
             state.log.open_mut().ok_or(LogError::Closed)?.finish_salvage(salvaged);
             wakeups.report_unusable();
@@ -126,24 +128,28 @@ impl RepairHandle {
     }
 
     /// Lets `run` replace a corrupt range. Returns the part of the range that it has replaced.
-    pub(crate) async fn write_range<F: Future<Output = Result<Healed, HealError>>>(
+    pub(crate) async fn write_range<F: Future<Output = Result<Repaired, RepairError>>>(
         &self,
         range: CorruptRange,
-        run: impl FnOnce(HealJob) -> F,
+        run: impl FnOnce(RepairJob) -> F,
     ) -> Result<CorruptRange, String> {
         let _files = self.partition.lock_files().await;
-        let job = self.begin_heal(range).map_err(|error| error.to_string())?;
+        let job = self.begin_repair(range).map_err(|error| error.to_string())?;
         match run(job).await {
-            Ok(healed) => {
-                let replaced = healed.range();
-                if self.finish_heal(healed) { Ok(replaced) } else { Err("the log was truncated meanwhile".to_owned()) }
+            Ok(repaired) => {
+                let replaced = repaired.range();
+                if self.finish_repair(repaired) {
+                    Ok(replaced)
+                } else {
+                    Err("the log was truncated meanwhile".to_owned())
+                }
             }
             Err(error) => {
-                self.abandon_heal();
-                if let HealError::BeginsEarlier { range, at } = error {
+                self.abandon_repair();
+                if let RepairError::BeginsEarlier { range, at } = error {
                     self.partition.note_corruption(CorruptRange { start: at, end: range.start });
                 }
-                if let HealError::NotIdentical(range) = error {
+                if let RepairError::NotIdentical(range) = error {
                     self.note_unrepairable(range);
                 }
                 Err(error.to_string())
@@ -151,8 +157,8 @@ impl RepairHandle {
         }
     }
 
-    fn begin_heal(&self, range: CorruptRange) -> Result<HealJob, PartitionError> {
-        self.partition.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
+    fn begin_repair(&self, range: CorruptRange) -> Result<RepairJob, PartitionError> {
+        self.partition.lock().log.get_mut()?.begin_repair(range).map_err(PartitionError::from)
     }
 
     /// Notes that a peer's batches for `range` are not the lost ones, so that the controllers are told.
@@ -164,10 +170,10 @@ impl RepairHandle {
     }
 
     /// Takes the result of a repair. Returns false if the range was truncated meanwhile.
-    fn finish_heal(&self, healed: Healed) -> bool {
+    fn finish_repair(&self, repaired: Repaired) -> bool {
         self.partition.with_state(|state, wakeups| {
             let Some(log) = state.log.open_mut() else { return false };
-            let mattered = log.finish_heal(healed);
+            let mattered = log.finish_repair(repaired);
             if mattered {
                 wakeups.report_unusable();
             }
@@ -175,9 +181,9 @@ impl RepairHandle {
         })
     }
 
-    fn abandon_heal(&self) {
+    fn abandon_repair(&self) {
         if let Some(log) = self.partition.lock().log.open_mut() {
-            log.abandon_heal();
+            log.abandon_repair();
         }
     }
 }
@@ -201,11 +207,11 @@ impl Partition {
         (from < below.min(state.high_watermark())).then(|| log.read_file(from, below, max_bytes, true))
     }
 
-    /// Notes that the controller does not count this log as a full copy (any more), so that the doubt need not be
-    /// reported again ([`highwater_storage::Log::doubt`]).
-    pub(crate) fn clear_doubt(&self) {
+    /// Notes that the controller does not count this log as a full copy (any more), so that the possible truncation
+    /// need not be reported again ([`highwater_storage::Log::possibly_truncated_at`]).
+    pub(crate) fn clear_possible_truncation(&self) {
         if let Some(log) = self.lock().log.open_mut() {
-            log.doubt_is_known();
+            log.clear_possible_truncation();
         }
     }
 
@@ -232,7 +238,8 @@ impl Partition {
             .or_else(steps_back)
     }
 
-    /// Returns whether the log has failed although its data dir works: a read has failed, or file descriptors ran out.
+    /// Returns whether the log has failed although its data directory works: a read has failed, or file descriptors ran
+    /// out.
     pub(crate) fn needs_recovery(&self) -> bool {
         let state = self.lock();
         state.log.open().is_some_and(|log| log.failure().is_some() && log.config().status.offline_reason().is_none())

@@ -1,5 +1,6 @@
-"""Authentication of a thin client over TLS: with a password, with a certificate and with a token. thin_client.py runs these
-checks."""
+"""Authentication of a gRPC client over TLS: with a password, with a certificate and with a token. grpc_client.py runs
+these checks.
+"""
 
 import base64
 import json
@@ -61,7 +62,10 @@ class Secured(Node):
         return self.command(*arguments, *admin, stdin=stdin)
 
     def channel(self, header=None, certificate=None, authority="own", proxy=None):
-        """`header` is the value of `authorization`. `certificate` and `authority` name the directories of these files."""
+        """`header` is the value of `authorization`.
+
+        `certificate` and `authority` name the directories of these files.
+        """
         files = [f"{authority}/cluster-ca.pem"] + (
             [f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else []
         )
@@ -118,15 +122,17 @@ def check_right_logins(server):
 
 
 def check_wrong_logins(server):
-    """Each attempt with wrong credentials fails with its reason, and not with the deadline. The client does not connect again
-    and again."""
+    """Each attempt with wrong credentials fails with its reason, and not with the deadline.
+
+    The client does not connect again and again.
+    """
     rejected, unavailable = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.UNAVAILABLE
     for login, code, reason in (
         ({"header": basic("alice", "wrong")}, rejected, "the user or the password is wrong"),
         ({"header": basic("nobody", PASSWORD)}, rejected, "the user or the password is wrong"),
-        ({"header": "Negotiate abcd"}, rejected, "the header authorization must be"),
+        ({"header": "Negotiate abcd"}, rejected, "the authorization header must be"),
         ({"header": bearer(exp=int(time.time()) - 60)}, rejected, "it has expired"),
-        ({}, rejected, "this listener needs a login"),
+        ({}, rejected, "this listener requires authentication"),
         # grpcio hides this reason from its caller. It writes the broker's TLS alert to standard error only.
         ({"certificate": "foreign"}, unavailable, ""),
         ({"certificate": "own", "authority": "foreign"}, unavailable, "CERTIFICATE_VERIFY_FAILED"),

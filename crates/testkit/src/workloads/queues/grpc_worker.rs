@@ -36,7 +36,7 @@ impl WorkStream {
 
 impl Application {
     /// Works until the worker's life or the load is over, or the stream fails.
-    pub(super) async fn work_as_thin_client(&self, env: &Env, broker: &HostPort) {
+    pub(super) async fn work_as_grpc_client(&self, env: &Env, broker: &HostPort) {
         let work = async {
             let name = self.queue.name().to_string();
             let (requests, to_send) = mpsc::channel(4);
@@ -56,7 +56,7 @@ impl Application {
                     ending = &mut ending => if ending == Ending::Vanish { return Some(()) } else { break },
                     delivery = stream.next(|mut response| response.deliveries.pop()) => delivery?,
                 };
-                self.process_thin(&mut stream, &delivery, asked).await?;
+                self.process_grpc(&mut stream, &delivery, asked).await?;
             }
             // A record that is on its way is refunded.
             stream.ask(Request::Leave(v1::WorkLeave {})).await?;
@@ -67,7 +67,7 @@ impl Application {
         }
     }
 
-    async fn process_thin(&self, stream: &mut WorkStream, delivery: &v1::WorkDelivery, asked: Duration) -> Option<()> {
+    async fn process_grpc(&self, stream: &mut WorkStream, delivery: &v1::WorkDelivery, asked: Duration) -> Option<()> {
         let record = delivery.record.as_ref().expect("a delivery has a record");
         let task = self.on_delivery(DeliveredRecord {
             partition: PartitionName::new(self.queue.name(), record.partition),

@@ -14,7 +14,10 @@ PARTITIONS = 3
 
 
 class Applications:
-    """Each application is a thread, and notes the numbers that it has processed. All share a client, and so a broker."""
+    """Each application is a thread, and notes the numbers that it has processed.
+
+    All share a client, and so a broker.
+    """
 
     def __init__(self, addresses):
         self.client = highwater_client.Client(addresses)

@@ -1,4 +1,4 @@
-"""Commits, stall reports and errors of Subscribe. thin_client.py runs these checks."""
+"""Commits, stall reports and errors of Subscribe. grpc_client.py runs these checks."""
 
 from grpc import StatusCode
 

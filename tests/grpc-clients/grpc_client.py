@@ -1,7 +1,7 @@
-"""A thin client in another language, which has only the .proto files, against a real cluster.
+"""A gRPC client in another language, which has only the .proto files, against a real cluster.
 
 Starts `highwater cluster up`, creates stubs from /proto in a temporary directory, and checks what
-docs/guides/thin-clients.md promises. Usage: run.sh path/to/highwater
+docs/guides/grpc-clients.md promises. Usage: run.sh path/to/highwater
 """
 
 import sys
@@ -84,7 +84,7 @@ def check_publish(stubs):
         for acks in (data_pb2.ACKS_UNSPECIFIED, data_pb2.ACKS_ALL, data_pb2.ACKS_LEADER):
             response = stub.Publish(records_pb2.PublishRequest(topic="keyed", records=records, acks=acks), timeout=20)
             assert len(response.results) == len(records)
-            for key, result in zip(keys, response.results):
+            for key, result in zip(keys, response.results, strict=True):
                 assert not result.HasField("error") and result.HasField("offset"), result
                 if key is not None:
                     assert result.partition == (KNOWN_HASHES[key] & 0x7FFFFFFF) % 6, (key, result)

@@ -109,12 +109,12 @@ async fn a_leader_replaces_corruption_that_nobody_has_a_copy_of_if_the_policy_al
     assert_eq!(cluster.partition(1, tp).unusable_because(), None);
     let bytes = cluster.bytes(2, tp).await;
     let batches = highwater_record::split(bytes.into()).unwrap();
-    let given_up = batches.iter().filter(|batch| batch.header().is_filler()).count();
-    assert_eq!((batches.len(), given_up), (30, 1), "one batch, and nothing else");
+    let discarded = batches.iter().filter(|batch| batch.header().is_filler()).count();
+    assert_eq!((batches.len(), discarded), (30, 1), "one batch, and nothing else");
 }
 
 #[tokio::test]
-async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_range_only_if_the_policy_is_proactive() {
+async fn a_single_replica_takes_writes_while_it_is_corrupt_and_discards_the_range_only_if_the_policy_is_proactive() {
     for policy in ["none", "balanced", "proactive"] {
         let mut cluster = Cluster::start(1).await;
         let disk = cluster.kill(1).await;
@@ -138,7 +138,7 @@ async fn a_single_replica_takes_writes_while_it_is_corrupt_and_gives_up_the_rang
         } else {
             assert!(partition.unusable_because().is_some(), "{policy}");
             let repair = partition.repair_handle();
-            let found = repair.corruption_to_give_up();
+            let found = repair.corruption_to_discard();
             assert!(!found.is_some_and(|(range, epoch, now)| repair.has_only_copy(range, epoch, now, &[])), "{policy}");
         }
     }
@@ -156,11 +156,11 @@ async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
         let range = CorruptRange { start: Offset::new(0), end: Offset::new(1) };
         partition.note_corruption(range);
         assert!(
-            partition.repair_handle().corruption_to_give_up().is_none(),
+            partition.repair_handle().corruption_to_discard().is_none(),
             "the metadata does not show the corruption yet"
         );
         cluster.report_availability(1, tp, Availability::Unusable).await;
-        let found = partition.repair_handle().corruption_to_give_up();
+        let found = partition.repair_handle().corruption_to_discard();
         assert_eq!(found.is_some(), goes_on, "{policy}");
         if let Some((range, epoch, noted)) = found {
             assert!(!partition.repair_handle().has_only_copy(range, epoch, noted, &[]), "2 has not said what it has");
@@ -206,7 +206,7 @@ async fn all_corrupt(corrupt: &[&[u64]], policy: &str) -> (Cluster, TopicPartiti
 }
 
 #[tokio::test]
-async fn replicas_that_are_all_corrupt_heal_each_other() {
+async fn replicas_that_are_all_corrupt_repair_each_other() {
     let (cluster, tp, intact) = all_corrupt(&[&[1, 4], &[1, 7], &[4, 7]], "none").await;
     eventually(|| (1..=3).all(|id| cluster.partition(id, tp).unusable_because().is_none())).await;
     for id in 1..=3 {
@@ -223,15 +223,15 @@ async fn a_range_that_is_corrupt_on_all_replicas_does_not_hold_up_later_ones() {
 }
 
 #[tokio::test]
-async fn only_the_records_that_are_corrupt_on_all_replicas_are_given_up() {
+async fn only_the_records_that_are_corrupt_on_all_replicas_are_discarded() {
     let (cluster, tp, _) = all_corrupt(&[&[2, 3, 4], &[1, 2]], "balanced").await;
     eventually(|| (1..=2).all(|id| cluster.partition(id, tp).unusable_because().is_none())).await;
     let bytes = cluster.bytes(1, tp).await;
     assert!(bytes == cluster.bytes(2, tp).await);
     let batches = highwater_record::split(bytes.into()).unwrap();
-    let given_up = batches.iter().map(|batch| batch.header()).filter(|header| header.is_filler());
+    let discarded = batches.iter().map(|batch| batch.header()).filter(|header| header.is_filler());
     assert_eq!(
-        given_up.map(|header| (header.base_offset.get(), header.next_offset().get())).collect::<Vec<_>>(),
+        discarded.map(|header| (header.base_offset.get(), header.next_offset().get())).collect::<Vec<_>>(),
         [(2, 3)]
     );
 }

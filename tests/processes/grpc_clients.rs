@@ -1,4 +1,4 @@
-//! Thin clients, which may use any broker, while other brokers die.
+//! gRPC clients, which may use any broker, while other brokers die.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -49,7 +49,7 @@ async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() {
+async fn a_grpc_client_of_another_broker_is_not_affected_when_the_leader_dies() {
     let mut fixture = Fixture::new().await;
     fixture.wait_all_in_sync().await;
     let leader = fixture.leader(0);
@@ -87,7 +87,7 @@ async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_is_stored_only_as_a_whole_or_the_thin_client_is_told() {
+async fn a_request_is_stored_only_as_a_whole_or_the_grpc_client_is_told() {
     let fixture = Fixture::with(|config| config, |topic| topic.config("max.message.bytes", "2000")).await;
     let mut client = connect(&fixture, fixture.leader(0)).await;
     let mut mixed = request(0..3);

@@ -1,4 +1,4 @@
-"""Calls and streams of a thin client, which all checks share."""
+"""Calls and streams of a gRPC client, which all checks share."""
 
 import contextlib
 import queue
@@ -123,7 +123,10 @@ class Client(records_pb2_grpc.RecordsStub):
         return call
 
     def publish_stream(self, first):
-        """Opens a stream, and waits until its first request is stored. Returns the queue for further requests, and the call."""
+        """Opens a stream, and waits until its first request is stored.
+
+        Returns the queue for further requests, and the call.
+        """
         requests = queue.Queue()
         requests.put(first)
         call = self.PublishStream(iter(requests.get, None), timeout=STREAM_S)

@@ -1,4 +1,4 @@
-"""Thin clients of a cluster in which a broker shuts down or is killed. thin_client.py runs these checks."""
+"""gRPC clients of a cluster in which a broker shuts down or is killed. grpc_client.py runs these checks."""
 
 import contextlib
 import os
@@ -8,7 +8,6 @@ from grpc import StatusCode
 
 from calls import Member, connect, error_of, fails_with, failure_of, publish_request, values_of
 from cluster import SOON_S, Cluster, until
-from generated import common_pb2
 from work import create_queue, join_queue
 
 VICTIM, SURVIVOR, THIRD = 1, 2, 3

@@ -1,4 +1,6 @@
-"""Runs the configurations of docs/guides/load-balancers.md, and streams through them. Skips a proxy that is not installed.
+"""Runs the configurations of docs/guides/load-balancers.md, and streams through them.
+
+Skips a proxy that is not installed.
 
 Usage: proxies.py path/to/highwater
 """

@@ -1,4 +1,4 @@
-"""The Python client in a healthy cluster. thin_client.py runs these checks."""
+"""The Python client in a healthy cluster. grpc_client.py runs these checks."""
 
 import concurrent.futures
 import threading
@@ -123,7 +123,7 @@ def check_jobs_are_accepted_unless_they_fail(cluster):
     worker = client.work("python-jobs", "python-jobs")
     with pytest.raises(ZeroDivisionError):
         for _ in worker:
-            1 / 0
+            raise ZeroDivisionError
     for job in worker:
         job.renew()
         assert (job.record.value, job.delivery_count) == (b"0", 2)

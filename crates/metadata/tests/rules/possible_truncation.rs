@@ -1,17 +1,17 @@
-//! Replicas in doubt: recovery had to truncate their log where synced records may have been (T43).
+//! Possibly truncated replicas: recovery had to truncate their log where synced records may have been (T43).
 
 use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::{AdminCommand, CopyFound, DataDirsFound, Election, LogPresence, ReplicaReport};
 use highwater_types::*;
 
 #[test]
-fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
+fn a_possibly_truncated_replica_does_not_lead_while_a_full_copy_may_come_back() {
     let mut cluster = Cluster::after_outage(&[]);
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
-    cluster.restart_in_doubt(1);
+    cluster.restart_truncated(1);
     let p = cluster.partition();
     assert_eq!(
-        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
+        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.possibly_truncated)),
         (None, &ids(&[2]), &ids(&[1]), &ids(&[1]))
     );
     cluster.report_end(1, 0, 80);
@@ -21,14 +21,14 @@ fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
     cluster.report_end(2, 0, 100);
     let p = cluster.partition();
     assert_eq!(
-        (p.leader, &p.isr, &replicas_with(p, |condition| condition.doubtful)),
+        (p.leader, &p.isr, &replicas_with(p, |condition| condition.possibly_truncated)),
         (Some(b(2)), &ids(&[2]), &ids(&[1]))
     );
     assert!(!p.recovering, "a clean election");
     // After it has caught up, broker 1 is a full copy again.
     cluster.set_isr(&[1, 2]);
     assert_eq!(
-        (&cluster.partition().isr, &replicas_with(cluster.partition(), |condition| condition.doubtful)),
+        (&cluster.partition().isr, &replicas_with(cluster.partition(), |condition| condition.possibly_truncated)),
         (&ids(&[1, 2]), &ids(&[]))
     );
     cluster.fence(2);
@@ -36,9 +36,9 @@ fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
 }
 
 #[test]
-fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the_policy() {
+fn if_all_copies_are_possibly_truncated_the_one_whose_log_goes_furthest_leads_whatever_the_policy() {
     let mut cluster = Cluster::after_outage(&[]);
-    cluster.restart_in_doubt(1);
+    cluster.restart_truncated(1);
     cluster.restart_unclean(3);
     cluster.register(2, None, true).unwrap();
     cluster.report_copy(2, false, false, true);
@@ -51,7 +51,7 @@ fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the
     cluster.report_end(2, 0, 100);
     let p = cluster.partition();
     assert_eq!(
-        (p.leader, &p.isr, &p.elr, &replicas_with(p, |condition| condition.doubtful)),
+        (p.leader, &p.isr, &p.elr, &replicas_with(p, |condition| condition.possibly_truncated)),
         (Some(b(2)), &ids(&[2]), &ids(&[]), &ids(&[1]))
     );
     let report = p.unclean.as_ref().unwrap();
@@ -60,7 +60,7 @@ fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the
 }
 
 #[test]
-fn a_corrupt_replica_in_doubt_does_not_lead_if_one_that_was_not_eligible_has_more() {
+fn a_corrupt_possibly_truncated_replica_does_not_lead_if_one_that_was_not_eligible_has_more() {
     for (end_of_3, leader) in [(18, Some(1)), (22, Some(3))] {
         let mut cluster = Cluster::after_outage(&[]);
         cluster.register(1, None, true).unwrap();
@@ -79,8 +79,8 @@ fn a_corrupt_replica_in_doubt_does_not_lead_if_one_that_was_not_eligible_has_mor
 #[test]
 fn a_leader_epoch_that_never_existed_does_not_win_an_election() {
     let mut cluster = Cluster::after_outage(&[]);
-    cluster.restart_in_doubt(1);
-    cluster.restart_in_doubt(2);
+    cluster.restart_truncated(1);
+    cluster.restart_truncated(2);
     let newest = cluster.partition().leader_epoch.get();
     cluster.report_end(1, newest + (1 << 24), 50);
     cluster.report_end(2, newest, 40);
@@ -89,10 +89,10 @@ fn a_leader_epoch_that_never_existed_does_not_win_an_election() {
 }
 
 #[test]
-fn an_election_among_replicas_in_doubt_waits_for_a_missing_data_dir_but_not_for_a_removed_log() {
+fn an_election_among_possibly_truncated_replicas_waits_for_a_missing_data_dir_but_not_for_a_removed_log() {
     for (presence, leader) in [(LogPresence::Missing, None), (LogPresence::Gone, Some(1))] {
         let mut cluster = Cluster::after_outage(&[]);
-        cluster.restart_in_doubt(1);
+        cluster.restart_truncated(1);
         cluster.register(2, None, true).unwrap();
         cluster.report_replica(2, ReplicaReport { presence, ..ReplicaReport::default() });
         cluster.unfence(2);
@@ -107,21 +107,21 @@ fn an_election_among_replicas_in_doubt_waits_for_a_missing_data_dir_but_not_for_
 }
 
 #[test]
-fn a_repeated_report_of_doubt_does_not_remove_a_replica_from_the_isr() {
+fn a_repeated_report_of_possible_truncation_does_not_remove_a_replica_from_the_isr() {
     let mut cluster = Cluster::after_outage(&[]);
-    cluster.restart_in_doubt(1);
+    cluster.restart_truncated(1);
     cluster.restart_clean(2);
     cluster.set_isr(&[1, 2]);
     // The broker repeats the report, because it has not seen its effect in the metadata yet.
     cluster.report_copy(1, false, false, true);
     assert_eq!(
-        (&cluster.partition().isr, &replicas_with(cluster.partition(), |condition| condition.doubtful)),
+        (&cluster.partition().isr, &replicas_with(cluster.partition(), |condition| condition.possibly_truncated)),
         (&ids(&[1, 2]), &ids(&[]))
     );
 }
 
 #[test]
-fn a_single_replica_in_doubt_leads_even_if_its_data_is_corrupt() {
+fn a_single_possibly_truncated_replica_leads_even_if_its_data_is_corrupt() {
     for policy in ["none", "balanced", "proactive"] {
         for corrupt in [false, true] {
             let mut cluster = Cluster::with_topic(1, &[("unclean.leader.election", policy)]);
@@ -184,9 +184,9 @@ fn an_intact_candidate_wins_an_unclean_election_against_a_corrupt_one_whose_log_
 }
 
 #[test]
-fn a_corrupt_copy_is_elected_before_one_in_doubt() {
+fn a_corrupt_copy_is_elected_before_one_possibly_truncated() {
     let mut cluster = Cluster::after_outage(&[]);
-    cluster.restart_in_doubt(1);
+    cluster.restart_truncated(1);
     cluster.register(2, None, true).unwrap();
     cluster.report_copy(2, true, false, false);
     cluster.unfence(2);
@@ -196,7 +196,7 @@ fn a_corrupt_copy_is_elected_before_one_in_doubt() {
     cluster.report_log(2, 0, 0..100, 60);
     cluster.report_end(3, 0, 20);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[2])));
-    // Broker 2 leads for now. Once broker 1 has caught up, it is elected, and broker 2 can heal.
+    // Broker 2 leads for now. Once broker 1 has caught up, it is elected, and broker 2 can repair its log.
     let proposal = cluster.proposal(&[1, 2]);
     assert_eq!(cluster.propose(proposal).unwrap_err().code(), ErrorCode::FencedLeaderEpoch);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(1), &ids(&[1])));
@@ -228,8 +228,8 @@ fn an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
 fn an_election_waits_for_a_log_of_the_last_known_elr_that_can_t_be_opened() {
     for policy in ["none", "balanced"] {
         let mut cluster = Cluster::after_outage(&[("unclean.leader.election", policy)]);
-        cluster.restart_in_doubt(1);
-        cluster.restart_in_doubt(2);
+        cluster.restart_truncated(1);
+        cluster.restart_truncated(2);
         cluster.report_unopened(2);
         cluster.report_end(1, 0, 5);
         cluster.restart_unclean(3);
@@ -247,7 +247,7 @@ fn an_empty_replica_does_not_win_a_balanced_election_against_the_last_log_if_tha
     let mut cluster = Cluster::after_outage(&[("unclean.leader.election", "balanced")]);
     cluster.restart_lost(3);
     cluster.restart_lost(1);
-    cluster.restart_in_doubt(2);
+    cluster.restart_truncated(2);
     cluster.report_copy(2, true, false, false);
     cluster.report_end(1, 0, 0);
     cluster.report_end(3, 0, 0);
@@ -285,18 +285,18 @@ fn an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
 }
 
 #[test]
-fn a_doubtful_replica_whose_disk_is_missing_for_a_while_stays_doubtful() {
+fn a_possibly_truncated_replica_whose_disk_is_missing_for_a_while_stays_possibly_truncated() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);
     cluster.fence(1);
-    cluster.restart_in_doubt(1);
+    cluster.restart_truncated(1);
     for is_missing in [true, false] {
         cluster.fence(1);
         cluster.register(1, None, true).unwrap();
         cluster.report_data_dir(1, is_missing);
         cluster.unfence(1);
         let condition = cluster.partition().condition(b(1));
-        assert_eq!((condition.doubtful, condition.lost.is_some()), (true, is_missing));
+        assert_eq!((condition.possibly_truncated, condition.lost.is_some()), (true, is_missing));
         assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[2])));
     }
 }
@@ -304,7 +304,7 @@ fn a_doubtful_replica_whose_disk_is_missing_for_a_while_stays_doubtful() {
 #[test]
 fn a_balanced_election_waits_for_a_broker_that_is_starting_on_a_backup() {
     let mut cluster = Cluster::after_outage(&[("unclean.leader.election", "balanced")]);
-    cluster.restart_in_doubt(1);
+    cluster.restart_truncated(1);
     cluster.register(2, None, true).unwrap();
     cluster.report_data_dir(2, true);
     cluster.report_end(1, 0, 70);
@@ -315,12 +315,13 @@ fn a_balanced_election_waits_for_a_broker_that_is_starting_on_a_backup() {
 }
 
 #[test]
-fn a_log_in_doubt_is_no_copy_when_its_data_dir_returns() {
+fn a_possibly_truncated_log_is_no_copy_when_its_data_dir_returns() {
     let mut cluster = Cluster::after_outage(&[]);
     cluster.register(1, None, true).unwrap();
     cluster.report_data_dir(1, true);
     cluster.register(1, None, true).unwrap();
-    let returned = ReplicaReport { presence: LogPresence::Returned, doubtful: true, ..ReplicaReport::default() };
+    let returned =
+        ReplicaReport { presence: LogPresence::Returned, possibly_truncated: true, ..ReplicaReport::default() };
     cluster.report_replica(1, returned);
     cluster.unfence(1);
     cluster.report_end(1, 0, 5);

@@ -2,7 +2,7 @@
 //!
 //! The corrupt records were synced once. They are fetched again, and written to their old place. If this broker leads a
 //! partition that is corrupt here, the controllers have been told, and choose another leader. If they can't, all
-//! replicas heal each other, and a range that none of them has does not hold up the later ones.
+//! replicas repair each other, and a range that none of them has does not hold up the later ones.
 //!
 //! The fetch does not stop at the leader's high watermark. A leader that has restarted may know an old one, and can't
 //! advance it until a follower is repaired and has joined the ISR. This is safe because a batch is written only if it
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use highwater_env::LogLimiter;
 use highwater_record::{Batch, split_prefix};
-use highwater_storage::{CorruptRange, GiveUpError};
+use highwater_storage::{CorruptRange, DiscardError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::watch;
@@ -29,17 +29,17 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::FollowerContext;
 use super::peer_read::{PeerRead, read_peer};
-use crate::partition::{HealPlan, RepairHandle};
+use crate::partition::{RepairHandle, RepairPlan};
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// After a failed attempt to give up a range or to salvage a segment, the next one waits this many times as long as the
+/// After a failed attempt to discard a range or to salvage a segment, the next one waits this many times as long as the
 /// attempt took.
 const RETRY_PAUSE_FACTOR: u32 = 10;
 
 /// Repairs corruption until the broker stops.
 pub(super) async fn run(context: Arc<FollowerContext>) {
     let (sender, receiver) = watch::channel(BTreeSet::new());
-    futures::future::join(find_unusable(&context, sender), heal_unusable(&context, receiver)).await;
+    futures::future::join(find_unusable(&context, sender), repair_unusable(&context, receiver)).await;
 }
 
 /// Publishes the unusable partitions in each period. It never waits for a repair, which can take minutes.
@@ -56,7 +56,7 @@ async fn find_unusable(context: &FollowerContext, unusable: watch::Sender<BTreeS
     }
 }
 
-async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver<BTreeSet<TopicPartition>>) {
+async fn repair_unusable(context: &FollowerContext, mut published: watch::Receiver<BTreeSet<TopicPartition>>) {
     let mut noted = BTreeMap::new();
     let mut salvage_at = BTreeMap::new();
     let salvage_warnings = LogLimiter::every(Duration::from_secs(60));
@@ -76,34 +76,34 @@ async fn heal_unusable(context: &FollowerContext, mut published: watch::Receiver
                     tracing::warn!(partition = %tp, %error, suppressed, "an unreadable segment is not repaired yet; retrying");
                 }
             }
-            let unhealed = heal_from_peers(context, &partition).await;
-            if !heal_from_tier(context, &partition).await {
-                give_up_lost_range(&partition, unhealed, &mut noted).await;
+            let unrepaired = repair_from_peers(context, &partition).await;
+            if !repair_from_tier(context, &partition).await {
+                discard_lost_range(&partition, unrepaired, &mut noted).await;
             }
         }
     }
 }
 
 /// Repairs corrupt records with those in the bucket. Returns whether the bucket should have the first range
-/// that is still corrupt, so that it must not be given up.
-async fn heal_from_tier(context: &FollowerContext, partition: &RepairHandle) -> bool {
+/// that is still corrupt, so that it must not be discarded.
+async fn repair_from_tier(context: &FollowerContext, partition: &RepairHandle) -> bool {
     while let Some((range, tier)) = partition.corruption_in_tier() {
         let Some(tiering) = context.partitions.tiering() else { return true };
-        let heal = async {
+        let repair = async {
             let read = tokio::time::timeout(LOOK_PERIOD, tiering.reader.read(&tier, range.start, usize::MAX)).await;
             let read = read.map_err(|_| "the bucket has not responded yet")?.map_err(|error| error.to_string())?;
             let batches = split_prefix(read.batches).map_err(|error| error.to_string())?;
             write_fetched(context, partition, range, batches).await
         };
         let tp = partition.tp();
-        match heal.await {
+        match repair.await {
             Ok(range) => tracing::info!(partition = %tp, %range, "fetched corrupt records again from the bucket"),
             Err(why) => {
                 tracing::warn!(partition = %tp, %range, why, "corrupt records are not repaired from the bucket yet");
                 return true;
             }
         }
-        reach::mark(Mark::HealedFromTier);
+        reach::mark(Mark::RepairedFromTier);
     }
     false
 }
@@ -119,13 +119,13 @@ struct NotedCorruption {
 }
 
 /// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no intact copy.
-async fn give_up_lost_range(
+async fn discard_lost_range(
     partition: &RepairHandle,
-    unhealed: Option<Unhealed>,
+    unrepaired: Option<Unrepaired>,
     noted: &mut BTreeMap<TopicPartition, NotedCorruption>,
 ) {
     let tp = partition.tp();
-    let Some((range, epoch, now)) = partition.corruption_to_give_up() else {
+    let Some((range, epoch, now)) = partition.corruption_to_discard() else {
         noted.remove(&tp);
         return;
     };
@@ -135,9 +135,10 @@ async fn give_up_lost_range(
         _ => {
             tracing::warn!(
                 partition = %tp, %range,
-                "these records are corrupt on the leader, and are given up if no other replica has them. A replica's \
-                 missing data dir is waited for, and a single replica waits for a former one: if no such copy exists, \
-                 set unclean.leader.election to proactive, and remove brokers that are gone for good"
+                "these records are corrupt on the leader, and are discarded if no other replica has them. The leader \
+                 waits while another replica's data directory is missing, and a single replica waits for brokers that \
+                 held the partition earlier. If no such copy exists, set unclean.leader.election to proactive, and \
+                 remove brokers that are permanently gone"
             );
             noted.insert(tp, NotedCorruption { start: range.start, epoch, since: now, retry_at: began });
             return;
@@ -147,13 +148,14 @@ async fn give_up_lost_range(
         return;
     }
     let since = known.since;
-    let unhealed = unhealed.filter(|unhealed| (unhealed.range, unhealed.leader_epoch) == (range, epoch));
-    let (lacking, end) = unhealed.map_or((Vec::new(), range.end), |unhealed| (unhealed.lacking, unhealed.lacking_to));
-    let may_give_up = || {
-        let is_allowed = partition.corruption_to_give_up().is_some_and(|(first, ..)| first == range);
+    let unrepaired = unrepaired.filter(|unrepaired| (unrepaired.range, unrepaired.leader_epoch) == (range, epoch));
+    let (lacking, end) =
+        unrepaired.map_or((Vec::new(), range.end), |unrepaired| (unrepaired.lacking, unrepaired.lacking_to));
+    let may_discard = || {
+        let is_allowed = partition.corruption_to_discard().is_some_and(|(first, ..)| first == range);
         is_allowed && partition.has_only_copy(range, epoch, since, &lacking)
     };
-    if let Err(why) = replace_lost_range(partition, range, end, may_give_up).await {
+    if let Err(why) = replace_lost_range(partition, range, end, may_discard).await {
         known.retry_at = Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR;
         tracing::warn!(
             partition = %tp, %range, why,
@@ -163,27 +165,27 @@ async fn give_up_lost_range(
 }
 
 /// Writes empty batches and transaction markers in the place of a corrupt range, up to `end`. Does nothing unless
-/// `may_give_up`, both before and after the log is searched for the markers, which can take minutes.
+/// `may_discard`, both before and after the log is searched for the markers, which can take minutes.
 async fn replace_lost_range(
     partition: &RepairHandle,
     range: CorruptRange,
     end: Offset,
-    may_give_up: impl Fn() -> bool,
+    may_discard: impl Fn() -> bool,
 ) -> Result<(), String> {
-    let Some(job) = may_give_up().then(|| partition.begin_give_up(range)).flatten() else { return Ok(()) };
+    let Some(job) = may_discard().then(|| partition.begin_discard(range)).flatten() else { return Ok(()) };
     let result = async { job?.run().await }.await;
-    if !may_give_up() {
+    if !may_discard() {
         return Ok(());
     }
-    if let Err(GiveUpError::OtherCorruption(found)) = &result {
+    if let Err(DiscardError::OtherCorruption(found)) = &result {
         tracing::warn!(
             partition = %partition.tp(), %range, ?found,
-            "a second read found other corrupt offsets, or none; only those are given up"
+            "a second read found other corrupt offsets, or none; only those are discarded"
         );
         return partition.correct_corruption(range, found).map_err(|error| error.to_string());
     }
     let replacement = result.map_err(|error| error.to_string())?;
-    reach::mark(Mark::CorruptRecordsGivenUp);
+    reach::mark(Mark::CorruptRecordsDiscarded);
     let batches = replacement.batches_before(end);
     let range = partition.write_range(range, |job| job.run(batches)).await?;
     tracing::error!(
@@ -200,14 +202,15 @@ async fn replace_lost_range(
     for (producer, first_offset) in replacement.aborted_in_doubt {
         tracing::error!(
             partition = %partition.tp(), %range, %producer, %first_offset,
-            "the outcome of this transaction is lost with the corrupt records: its records before them count as aborted"
+            "the outcome of this transaction is lost with the corrupt records: its earlier records are treated as \
+             aborted"
         );
     }
     Ok(())
 }
 
 /// A corrupt range that no peer could repair.
-struct Unhealed {
+struct Unrepaired {
     range: CorruptRange,
     leader_epoch: LeaderEpoch,
     /// The peers that have responded that the offsets from the range's start to `lacking_to` are corrupt or deleted.
@@ -218,19 +221,19 @@ struct Unhealed {
 }
 
 /// Repairs all corrupt ranges that other replicas have. Returns the first one that is left.
-async fn heal_from_peers(context: &FollowerContext, partition: &RepairHandle) -> Option<Unhealed> {
+async fn repair_from_peers(context: &FollowerContext, partition: &RepairHandle) -> Option<Unrepaired> {
     let mut first = None;
     let mut after = Offset::ZERO;
     let mut failed = BTreeSet::new();
-    while let Some(plan) = partition.next_corruption_to_heal(after) {
-        let Err(unhealed) = heal_range(context, partition, &plan, &mut failed).await else { continue };
+    while let Some(plan) = partition.next_corruption_to_repair(after) {
+        let Err(unrepaired) = repair_range(context, partition, &plan, &mut failed).await else { continue };
         after = plan.range.end;
-        first.get_or_insert(unhealed);
+        first.get_or_insert(unrepaired);
         if !plan.is_last_resort {
             break;
         }
     }
-    if let Some(Unhealed { range, reasons, .. }) = first.as_ref().filter(|first| !first.reasons.is_empty()) {
+    if let Some(Unrepaired { range, reasons, .. }) = first.as_ref().filter(|first| !first.reasons.is_empty()) {
         tracing::warn!(
             partition = %partition.tp(), %range, why = reasons.join("; "),
             "corrupt records could not be repaired yet; trying again"
@@ -241,16 +244,16 @@ async fn heal_from_peers(context: &FollowerContext, partition: &RepairHandle) ->
 
 /// Repairs a corrupt range, or the first part of it, from the first peer that can. Skips the peers that have `failed` to
 /// respond, and adds to them, so that a dead one costs one timeout and not one for each range.
-async fn heal_range(
+async fn repair_range(
     context: &FollowerContext,
     partition: &RepairHandle,
-    plan: &HealPlan,
+    plan: &RepairPlan,
     failed: &mut BTreeSet<BrokerId>,
-) -> Result<(), Unhealed> {
-    let HealPlan { range, leader_epoch, .. } = *plan;
+) -> Result<(), Unrepaired> {
+    let RepairPlan { range, leader_epoch, .. } = *plan;
     let tp = partition.tp();
-    let mut unhealed =
-        Unhealed { range, leader_epoch, lacking: Vec::new(), lacking_to: range.end, reasons: Vec::new() };
+    let mut unrepaired =
+        Unrepaired { range, leader_epoch, lacking: Vec::new(), lacking_to: range.end, reasons: Vec::new() };
     for &peer in &plan.peers {
         if failed.contains(&peer) || !context.partitions.image().is_unfenced(peer) {
             continue;
@@ -267,8 +270,8 @@ async fn heal_range(
                 Err(why) => why,
             },
             Ok(PeerRead::Corrupt { end } | PeerRead::Deleted { start: end }) => {
-                unhealed.lacking.push(peer);
-                unhealed.lacking_to = unhealed.lacking_to.min(end);
+                unrepaired.lacking.push(peer);
+                unrepaired.lacking_to = unrepaired.lacking_to.min(end);
                 format!("its records up to offset {end} are corrupt or deleted")
             }
             Ok(PeerRead::End) => "it has none of these records".to_owned(),
@@ -277,9 +280,9 @@ async fn heal_range(
                 why
             }
         };
-        unhealed.reasons.push(format!("broker {peer}: {why}"));
+        unrepaired.reasons.push(format!("broker {peer}: {why}"));
     }
-    Err(unhealed)
+    Err(unrepaired)
 }
 
 /// Replaces a corrupt range by batches from a peer or the bucket. Returns the part of the range that they replace.

@@ -1,4 +1,4 @@
-"""Readers of transactions, and the transactions of publishers with an id. thin_client.py runs these checks."""
+"""Readers of transactions, and the transactions of publishers with an id. grpc_client.py runs these checks."""
 
 from confluent_kafka import Producer
 from grpc import StatusCode
@@ -10,7 +10,7 @@ from cluster import SOON_S, until
 def check_read_committed_ends_at_an_open_transaction(client, addresses):
     client.create_topic("open")
     client.publish("open", b"before")
-    # A thin client can't keep a transaction open.
+    # A gRPC client can't keep a transaction open.
     producer = Producer(
         {"bootstrap.servers": ",".join(addresses), "transactional.id": "open", "transaction.timeout.ms": 600_000}
     )

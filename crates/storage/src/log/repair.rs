@@ -1,15 +1,15 @@
-//! Healing replaces the batches of a corrupt range by those that another replica has for the same offsets.
+//! Repairing replaces the batches of a corrupt range by those that another replica has for the same offsets.
 //!
 //! All replicas have the same bytes, except where compaction has changed them. A compacted log takes a peer's batches
 //! only if they are [identical to the lost ones](super::lost_bytes). Otherwise its owner has to fetch a new log.
 //!
-//! If no replica has the batches any more, empty batches take their place ([`Log::begin_give_up`]). These do not fit
+//! If no replica has the batches any more, empty batches take their place ([`Log::begin_discard`]). These do not fit
 //! where the corrupt ones are, so the segment is rewritten to a new file, which is then renamed.
 //!
 //! **Invariants**
 //! - Offsets never change. Outside the range nothing changes.
-//! - If the log is truncated there, the heal job writes nothing more.
-//! - After a crash the range is either corrupt or healed.
+//! - If the log is truncated there, the repair job writes nothing more.
+//! - After a crash the range is either corrupt or repaired.
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
@@ -24,7 +24,7 @@ use super::Log;
 use super::append::rest_of_batch;
 use super::lost_bytes::are_lost_batches;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
-use crate::error::{CorruptRange, HealError, LogError};
+use crate::error::{CorruptRange, LogError, RepairError};
 use crate::index::{self, OffsetIndex};
 use crate::indexer::Indexer;
 use crate::scan::{Scanner, for_each_header};
@@ -33,14 +33,14 @@ use crate::time_index;
 
 const COPY_BYTES: usize = 1 << 20;
 
-/// The heal job that is running: the base offset of its segment, and whether it may still write.
-pub(super) struct RunningHeal {
+/// The repair job that is running: the base offset of its segment, and whether it may still write.
+pub(super) struct RunningRepair {
     base: Offset,
     may_write: Arc<Mutex<bool>>,
 }
 
 /// A job that replaces a corrupt range. Run it outside the log's lock.
-pub struct HealJob {
+pub struct RepairJob {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) sealed: SealedSegment,
     range: CorruptRange,
@@ -52,14 +52,14 @@ pub struct HealJob {
     may_write: Arc<Mutex<bool>>,
 }
 
-/// The result of a heal job, for [`Log::finish_heal`].
-pub struct Healed {
+/// The result of a repair job, for [`Log::finish_repair`].
+pub struct Repaired {
     range: CorruptRange,
     /// The new state of the segment.
     sealed: SealedSegment,
 }
 
-impl Healed {
+impl Repaired {
     /// The offsets that are good now.
     pub fn range(&self) -> CorruptRange {
         self.range
@@ -76,52 +76,52 @@ struct CorruptionLocation {
     is_tail: bool,
 }
 
-impl HealJob {
+impl RepairJob {
     /// The offsets to fetch from a peer. Batches for the first part of them are enough.
     pub fn range(&self) -> CorruptRange {
         self.range
     }
 
     /// Writes `batches` into the log and syncs them. They must begin with the range's first batch, and be contiguous.
-    /// For the batches of another replica, use [`HealJob::run_from_peer`].
-    pub async fn run(self, batches: Vec<Batch>) -> Result<Healed, HealError> {
+    /// For the batches of another replica, use [`RepairJob::run_from_peer`].
+    pub async fn run(self, batches: Vec<Batch>) -> Result<Repaired, RepairError> {
         self.run_on_disk(batches, false).await
     }
 
-    /// Does the same as [`HealJob::run`] with batches from another replica or from the bucket. If the log may be
-    /// compacted, this fails with [`HealError::NotIdentical`] unless they certainly are the lost ones.
-    pub async fn run_from_peer(self, batches: Vec<Batch>) -> Result<Healed, HealError> {
+    /// Does the same as [`RepairJob::run`] with batches from another replica or from the bucket. If the log may be
+    /// compacted, this fails with [`RepairError::NotIdentical`] unless they certainly are the lost ones.
+    pub async fn run_from_peer(self, batches: Vec<Batch>) -> Result<Repaired, RepairError> {
         let must_be_identical = self.may_be_compacted;
         self.run_on_disk(batches, must_be_identical).await
     }
 
-    async fn run_on_disk(self, batches: Vec<Batch>, must_be_identical: bool) -> Result<Healed, HealError> {
+    async fn run_on_disk(self, batches: Vec<Batch>, must_be_identical: bool) -> Result<Repaired, RepairError> {
         let disk = self.disk.clone();
         let path = self.sealed.segment.log_path();
-        let healed = disk::run_on(&*disk, move || self.heal(&batches, must_be_identical)).await;
-        healed.unwrap_or_else(|source| Err(HealError::Io { path, source }))
+        let repaired = disk::run_on(&*disk, move || self.repair(&batches, must_be_identical)).await;
+        repaired.unwrap_or_else(|source| Err(RepairError::Io { path, source }))
     }
 
-    fn heal(&self, batches: &[Batch], must_be_identical: bool) -> Result<Healed, HealError> {
+    fn repair(&self, batches: &[Batch], must_be_identical: bool) -> Result<Repaired, RepairError> {
         let segment = &self.sealed.segment;
-        let io = |source| HealError::Io { path: segment.log_path(), source };
+        let io = |source| RepairError::Io { path: segment.log_path(), source };
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
         let place = self.locate_corruption(&*file).map_err(io)?;
         let batches = self.clip_to_log_start(clip_fillers(batches, &place), &place);
         let batches = self.extend_to_corruption_start(batches, &place)?;
         let batches = self.check_batches(&batches, &place)?;
         if must_be_identical && !are_lost_batches(&*file, place.start..place.end, batches).map_err(io)? {
-            return Err(HealError::NotIdentical(self.range));
+            return Err(RepairError::NotIdentical(self.range));
         }
         let end = batches.last().map_or(place.first, |batch| batch.header().next_offset());
         let size: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
         let room = place.end - place.start;
         let whole = end == place.end_offset;
-        // If the batches heal only a part of the range, the bytes behind them stay where they are. Apart from the
+        // If the batches repair only a part of the range, the bytes behind them stay where they are. Apart from the
         // corruption they are the same as the peer's.
         let fits = if whole { size == room } else { size < room };
 
-        reach::mark_if(!whole, Mark::HealedInPart);
+        reach::mark_if(!whole, Mark::RepairedInPart);
         let sealed = if place.is_tail || fits {
             let written_to = place.start + size;
             let new_len = match (place.is_tail, whole) {
@@ -138,11 +138,11 @@ impl HealJob {
             // Recovery has left the corrupt batches out of the indexes, and one of them may have the newest timestamp.
             self.rebuild_indexes(segment.clone(), &*file, new_len).map_err(io)?
         } else {
-            reach::mark(Mark::HealRewritesSegment);
+            reach::mark(Mark::RepairRewritesSegment);
             self.rewrite_segment(&*file, &place, batches, end).map_err(io)?
         };
         let range = CorruptRange { start: self.range.start, end };
-        Ok(Healed { range, sealed })
+        Ok(Repaired { range, sealed })
     }
 
     /// Runs `write`, and holds off truncations meanwhile. Fails if the log was truncated before.
@@ -182,20 +182,20 @@ impl HealJob {
     /// Makes the batches begin where the corruption begins in the file.
     ///
     /// If the batches before the range are corrupt too, nothing tells where in the file the range begins. Then the
-    /// earlier ones must be healed with it, and this fails with `BeginsEarlier`. Only offsets before the log's start
+    /// earlier ones must be repaired with it, and this fails with `BeginsEarlier`. Only offsets before the log's start
     /// are filled with empty batches: nobody reads them, and perhaps no replica has them any more.
     fn extend_to_corruption_start(
         &self,
         batches: Vec<Batch>,
         place: &CorruptionLocation,
-    ) -> Result<Vec<Batch>, HealError> {
+    ) -> Result<Vec<Batch>, RepairError> {
         let Some(first) = batches.first().map(|batch| *batch.header()) else { return Ok(batches) };
         if place.first >= self.range.start || first.base_offset <= place.first {
             return Ok(batches);
         }
         if first.base_offset > self.log_start {
             reach::mark(Mark::CorruptionBeginsEarlier);
-            return Err(HealError::BeginsEarlier { range: self.range, at: place.first.max(self.log_start) });
+            return Err(RepairError::BeginsEarlier { range: self.range, at: place.first.max(self.log_start) });
         }
         let epoch = self.epochs.epoch_at(place.first).unwrap_or(first.leader_epoch);
         let mut whole = fillers(place.first, first.base_offset, epoch);
@@ -205,26 +205,26 @@ impl HealJob {
 
     /// Returns the batches that go into the corrupt region: those before the next good batch, which may come before the
     /// range's end. Fails if they are not contiguous, or if their leader epochs are not those that this log knows.
-    fn check_batches<'a>(&self, batches: &'a [Batch], place: &CorruptionLocation) -> Result<&'a [Batch], HealError> {
+    fn check_batches<'a>(&self, batches: &'a [Batch], place: &CorruptionLocation) -> Result<&'a [Batch], RepairError> {
         let range = self.range;
         let mut expected = place.first;
         let mut count = 0;
         for header in batches.iter().map(Batch::header).take_while(|header| header.base_offset < place.end_offset) {
             if header.base_offset != expected {
-                return Err(HealError::OffsetGap { range, expected, found: header.base_offset });
+                return Err(RepairError::OffsetGap { range, expected, found: header.base_offset });
             }
             if let Some(known) = self.epochs.epoch_at(expected).filter(|known| *known != header.leader_epoch) {
-                return Err(HealError::OtherEpoch { offset: expected, found: header.leader_epoch, known });
+                return Err(RepairError::OtherEpoch { offset: expected, found: header.leader_epoch, known });
             }
             expected = header.next_offset();
             count += 1;
         }
         match (batches.first(), count) {
-            (None, _) => Err(HealError::Nothing(range)),
+            (None, _) => Err(RepairError::Nothing(range)),
             (Some(first), 0) => {
-                Err(HealError::OffsetGap { range, expected: place.first, found: first.header().base_offset })
+                Err(RepairError::OffsetGap { range, expected: place.first, found: first.header().base_offset })
             }
-            _ if expected > place.end_offset => Err(HealError::TooFar { range, end: expected }),
+            _ if expected > place.end_offset => Err(RepairError::TooFar { range, end: expected }),
             _ => Ok(&batches[..count]),
         }
     }
@@ -291,10 +291,10 @@ impl HealJob {
     }
 }
 
-/// Clips the peer's fillers to the corrupt region. The peer may have merged or given up more batches than this log has
+/// Clips the peer's fillers to the corrupt region. The peer may have merged or discarded more batches than this log has
 /// lost, so that its fillers reach beyond the place. Other batches end where batches of this log do.
 ///
-/// Example: offsets 10 to 19 are corrupt, and the peer has a filler for offsets 5 to 29. The log is healed by a
+/// Example: offsets 10 to 19 are corrupt, and the peer has a filler for offsets 5 to 29. The log is repaired by a
 /// filler for offsets 10 to 19.
 fn clip_fillers(batches: &[Batch], place: &CorruptionLocation) -> Vec<Batch> {
     let cut = |batch: &Batch| {
@@ -347,9 +347,9 @@ pub(crate) fn copy_range(
 }
 
 impl Log {
-    /// Begins to heal a corrupt range, or a part of it. One job runs at a time, so an earlier one is given up. Pass the
-    /// job's result to [`Log::finish_heal`]. If it fails, call [`Log::abandon_heal`].
-    pub fn begin_heal(&mut self, range: CorruptRange) -> Result<HealJob, LogError> {
+    /// Begins to repair a corrupt range, or a part of it. One job runs at a time, so an earlier one is cancelled. Pass
+    /// the job's result to [`Log::finish_repair`]. If it fails, call [`Log::abandon_repair`].
+    pub fn begin_repair(&mut self, range: CorruptRange) -> Result<RepairJob, LogError> {
         self.checked(|log| {
             log.check_open()?;
             let known = log.corruption.iter().find(|known| known.contains(range.start)).copied();
@@ -362,7 +362,7 @@ impl Log {
     }
 
     /// Seals the segment that has `range`, and returns the only job that may write to it.
-    pub(super) fn begin_segment_job(&mut self, range: CorruptRange) -> Result<HealJob, LogError> {
+    pub(super) fn begin_segment_job(&mut self, range: CorruptRange) -> Result<RepairJob, LogError> {
         if self.segment_at(range.start).base() == self.active.base() {
             let rolled = self.roll();
             self.check_retriable_io(rolled)?;
@@ -372,9 +372,9 @@ impl Log {
         self.check_retriable_io(settled)?;
         let sealed = self.segment_at(range.start);
         let may_write = Arc::new(Mutex::new(true));
-        self.abandon_heal();
-        self.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
-        Ok(HealJob {
+        self.abandon_repair();
+        self.running_repair = Some(RunningRepair { base: sealed.base(), may_write: may_write.clone() });
+        Ok(RepairJob {
             disk: self.disk.clone(),
             may_be_compacted: self.may_be_compacted(),
             sealed,
@@ -386,22 +386,23 @@ impl Log {
         })
     }
 
-    /// Takes the result of a heal job. Returns `false` if the log was truncated there meanwhile: then the result means
-    /// nothing.
-    pub fn finish_heal(&mut self, healed: Healed) -> bool {
+    /// Takes the result of a repair job. Returns `false` if the log was truncated there meanwhile: then the result
+    /// means nothing.
+    pub fn finish_repair(&mut self, repaired: Repaired) -> bool {
         self.checked(|log| {
-            let base = healed.sealed.base();
-            let Some(running_heal) = log.running_heal.take().filter(|running_heal| running_heal.base == base) else {
+            let base = repaired.sealed.base();
+            let Some(running_repair) = log.running_repair.take().filter(|running_repair| running_repair.base == base)
+            else {
                 return false;
             };
-            if !*running_heal.may_write.lock() {
+            if !*running_repair.may_write.lock() {
                 return false;
             }
             let Some(sealed) = log.sealed.iter_mut().find(|sealed| sealed.base() == base) else { return false };
-            *sealed = healed.sealed;
-            let start = healed.range.start;
-            let end = healed.range.end;
-            log.note_healed_from(start);
+            *sealed = repaired.sealed;
+            let start = repaired.range.start;
+            let end = repaired.range.end;
+            log.note_repaired_from(start);
             log.corruption = std::mem::take(&mut log.corruption)
                 .into_iter()
                 .flat_map(|range| {
@@ -411,35 +412,36 @@ impl Log {
                 })
                 .filter(|range| !range.is_empty())
                 .collect();
-            if let Err(error) = log.update_healed_producers(start, end) {
+            if let Err(error) = log.update_repaired_producers(start, end) {
                 tracing::warn!(
                     partition = %log.partition,
                     %error,
-                    "can't update the producer states after a corrupt range was healed"
+                    "can't update the producer states after a corrupt range was repaired"
                 );
             }
             true
         })
     }
 
-    /// Gives up the heal job that is running, if there is one. It writes nothing more.
-    pub fn abandon_heal(&mut self) {
+    /// Cancels the repair job that is running, if there is one. It writes nothing more.
+    pub fn abandon_repair(&mut self) {
         self.checked(|log| {
-            log.cancel_heal_from(Offset::ZERO);
-            log.running_heal = None;
+            log.cancel_repair_from(Offset::ZERO);
+            log.running_repair = None;
         });
     }
 
-    pub(super) fn may_heal_job_write(&self) -> bool {
-        self.running_heal.as_ref().is_some_and(|running_heal| *running_heal.may_write.lock())
+    pub(super) fn may_repair_job_write(&self) -> bool {
+        self.running_repair.as_ref().is_some_and(|running_repair| *running_repair.may_write.lock())
     }
 
-    /// Keeps a running heal job from writing to the segment with base offset `from` or a later one, because a
+    /// Keeps a running repair job from writing to the segment with base offset `from` or a later one, because a
     /// truncation is about to change them.
-    pub(super) fn cancel_heal_from(&mut self, from: Offset) {
-        if let Some(running_heal) = self.running_heal.as_ref().filter(|running_heal| running_heal.base >= from) {
-            reach::mark(Mark::HealCancelled);
-            *running_heal.may_write.lock() = false;
+    pub(super) fn cancel_repair_from(&mut self, from: Offset) {
+        if let Some(running_repair) = self.running_repair.as_ref().filter(|running_repair| running_repair.base >= from)
+        {
+            reach::mark(Mark::RepairCancelled);
+            *running_repair.may_write.lock() = false;
         }
     }
 }

@@ -1,4 +1,4 @@
-"""Thin clients as workers of queues. thin_client.py runs these checks."""
+"""gRPC clients as workers of queues. grpc_client.py runs these checks."""
 
 import queue
 import time

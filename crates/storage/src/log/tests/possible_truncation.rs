@@ -1,5 +1,5 @@
 //! Recovery may truncate records that were synced (T43). If intact batches follow the truncation point, the log reports
-//! that it is in doubt. So does a log that has lost files, and perhaps its end.
+//! that it is possibly truncated. So does a log that has lost files, and perhaps its end.
 
 use super::*;
 
@@ -24,31 +24,31 @@ fn corrupt_one(f: &Fixture, seed: u64) -> Offset {
 }
 
 #[test]
-fn a_log_that_lost_synced_records_is_in_doubt_until_the_controller_knows() {
+fn a_log_that_lost_synced_records_is_possibly_truncated_until_the_controller_knows() {
     for seed in 0..300 {
         let mut f = acknowledged(seed);
         let segment = corrupt_one(&f, seed);
         f.reopen(Crash::PowerLosingAll);
         let end = f.log.end_offset();
         assert!(segment <= end && end < offset(40), "seed {seed}: {end}");
-        assert_eq!((f.log.doubt(), f.log.corruption()), (Some(end), None), "seed {seed}");
+        assert_eq!((f.log.possibly_truncated_at(), f.log.corruption()), (Some(end), None), "seed {seed}");
         f.append(batch(1, 1, 0));
         let keeps_cut = seed % 2 == 0;
         f.reopen(if keeps_cut { Crash::Process } else { Crash::PowerLosingAll });
-        assert_eq!(f.log.doubt(), Some(end), "seed {seed}");
+        assert_eq!(f.log.possibly_truncated_at(), Some(end), "seed {seed}");
         assert_ne!(f.report.good_after_cut, keeps_cut, "seed {seed}: a scan after the cut finds nothing wrong");
         f.commit();
         f.restart_in_order();
-        assert!(f.report.clean && f.log.doubt() == Some(end), "seed {seed}");
-        f.log.doubt_is_known();
+        assert!(f.report.clean && f.log.possibly_truncated_at() == Some(end), "seed {seed}");
+        f.log.clear_possible_truncation();
         f.commit();
         f.reopen(Crash::PowerLosingAll);
-        assert_eq!(f.log.doubt(), None, "seed {seed}");
+        assert_eq!(f.log.possibly_truncated_at(), None, "seed {seed}");
     }
 }
 
 #[test]
-fn the_doubt_survives_a_crash_at_any_call_of_recovery() {
+fn the_possible_truncation_survives_a_crash_at_any_call_of_recovery() {
     for seed in 0..8 {
         for calls in 0.. {
             let mut f = acknowledged(seed);
@@ -62,7 +62,10 @@ fn the_doubt_survives_a_crash_at_any_call_of_recovery() {
             let is_over = f.hardware.is_run_over();
             drop(opened);
             f.reopen(if calls % 2 == 0 { Crash::Power } else { Crash::Process });
-            assert!(f.log.end_offset() < offset(40) && f.log.doubt().is_some(), "seed {seed}, call {calls}");
+            assert!(
+                f.log.end_offset() < offset(40) && f.log.possibly_truncated_at().is_some(),
+                "seed {seed}, call {calls}"
+            );
             if !is_over {
                 break;
             }
@@ -71,17 +74,17 @@ fn the_doubt_survives_a_crash_at_any_call_of_recovery() {
 }
 
 #[test]
-fn a_missing_segment_leaves_the_log_in_doubt() {
+fn a_missing_segment_leaves_the_log_possibly_truncated() {
     let mut f = acknowledged(1);
     f.hardware.crash(Crash::Process);
     f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();
     f.reopen(Crash::Process);
-    assert_eq!((f.log.end_offset(), f.log.doubt()), (offset(12), Some(offset(12))));
+    assert_eq!((f.log.end_offset(), f.log.possibly_truncated_at()), (offset(12), Some(offset(12))));
     assert!(f.report.cut_because.is_some());
 }
 
 #[test]
-fn a_torn_last_batch_leaves_no_doubt() {
+fn a_torn_last_batch_leaves_no_possible_truncation() {
     for cut in 1..200 {
         let mut f = acknowledged(1);
         f.hardware.crash(Crash::Process);
@@ -89,7 +92,7 @@ fn a_torn_last_batch_leaves_no_doubt() {
         let file = f.hardware.mount().open(&path, crate::OpenMode::ReadWrite).unwrap();
         file.truncate(file.len().unwrap() - cut).unwrap();
         f.reopen(Crash::Process);
-        assert_eq!((f.log.end_offset(), f.log.doubt()), (offset(38), None), "{cut} bytes");
+        assert_eq!((f.log.end_offset(), f.log.possibly_truncated_at()), (offset(38), None), "{cut} bytes");
         assert!(f.report.cut_bytes > 0);
     }
 }
@@ -111,7 +114,7 @@ impl Fixture {
     /// Returns whether the log lacks some of its 16 records, and does not know it. A directory without any log is
     /// noticed by the broker.
     fn has_silent_loss(&self) -> bool {
-        self.log.end_offset() < offset(16) && self.log.doubt().is_none() && !self.report.created
+        self.log.end_offset() < offset(16) && self.log.possibly_truncated_at().is_none() && !self.report.created
     }
 }
 
@@ -129,7 +132,7 @@ fn removed_files_shorten_a_log_silently_only_if_they_are_its_last_segments_after
         f.reopen(Crash::PowerLosingAll);
         let case = format!("recovery point {committed}, removed {removed:04b}");
         assert!(is_undetectable || !f.has_silent_loss(), "{case}");
-        assert!(removed != 0 || f.log.doubt().is_none(), "{case}");
+        assert!(removed != 0 || f.log.possibly_truncated_at().is_none(), "{case}");
     }
 }
 
@@ -148,7 +151,7 @@ fn a_removal_of_files_is_noticed_after_a_crash_at_any_call_of_recovery() {
             drop(Log::open(f.hardware.mount(), Path::new(DIR), f.log.partition(), config, options, ms(0)));
             let is_over = f.hardware.is_run_over();
             f.reopen(if calls % 2 == 0 { Crash::Power } else { Crash::Process });
-            assert!(f.log.doubt().is_some(), "only {kept}, call {calls}");
+            assert!(f.log.possibly_truncated_at().is_some(), "only {kept}, call {calls}");
             if !is_over {
                 break;
             }
@@ -157,7 +160,7 @@ fn a_removal_of_files_is_noticed_after_a_crash_at_any_call_of_recovery() {
 }
 
 #[test]
-fn a_restoration_of_files_leaves_a_doubt_exactly_if_it_is_interrupted() {
+fn a_restoration_of_files_leaves_a_possible_truncation_exactly_if_it_is_interrupted() {
     for calls in 0.. {
         let mut f = committed_to(0);
         f.hardware.remove_files(|_| true);
@@ -174,22 +177,22 @@ fn a_restoration_of_files_leaves_a_doubt_exactly_if_it_is_interrupted() {
     f.hardware.remove_files(|_| true);
     f.log.restore_files().unwrap();
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.log.end_offset(), f.log.doubt()), (offset(16), None));
+    assert_eq!((f.log.end_offset(), f.log.possibly_truncated_at()), (offset(16), None));
 }
 
 #[test]
-fn a_log_that_was_closed_cleanly_is_in_doubt_only_if_it_has_lost_its_known_end() {
-    for (committed, doubt) in [(16, None), (12, Some(offset(12)))] {
+fn a_log_that_was_closed_cleanly_is_possibly_truncated_only_if_it_has_lost_its_known_end() {
+    for (committed, possibly_truncated_at) in [(16, None), (12, Some(offset(12)))] {
         let mut f = committed_to(committed);
         f.log.flush_and_close(offset(committed)).unwrap();
         f.hardware.remove_files(|file| file == f.path(12, "log"));
         let (log, _) = open(&f.hardware, &f.config, true);
-        assert_eq!((log.end_offset(), log.doubt()), (offset(committed), doubt));
+        assert_eq!((log.end_offset(), log.possibly_truncated_at()), (offset(committed), possibly_truncated_at));
     }
 }
 
 #[test]
-fn a_crash_at_any_call_of_a_restart_at_another_offset_leaves_no_doubt() {
+fn a_crash_at_any_call_of_a_restart_at_another_offset_leaves_no_possible_truncation() {
     for crash in [Crash::Process, Crash::Power, Crash::PowerLosingAll] {
         for start in [0, 6, 8, 16, 100] {
             for calls in 0.. {
@@ -198,7 +201,7 @@ fn a_crash_at_any_call_of_a_restart_at_another_offset_leaves_no_doubt() {
                 let is_done = f.log.restart_at(offset(start), &[]).is_ok();
                 f.reopen(crash);
                 let case = format!("{crash:?}, start {start}, call {calls}");
-                assert_eq!((f.log.doubt(), f.log.corruption()), (None, None), "{case}");
+                assert_eq!((f.log.possibly_truncated_at(), f.log.corruption()), (None, None), "{case}");
                 if is_done {
                     assert_eq!((f.log.end_offset(), f.segments()), (offset(start), vec![start]), "{case}");
                     break;
@@ -209,7 +212,7 @@ fn a_crash_at_any_call_of_a_restart_at_another_offset_leaves_no_doubt() {
 }
 
 #[test]
-fn a_corrupt_last_batch_below_the_recovery_point_leaves_no_doubt() {
+fn a_corrupt_last_batch_below_the_recovery_point_leaves_no_possible_truncation() {
     // The bytes are in the base offset, the length and the records.
     for (byte, is_clean) in [(7, true), (9, true), (100, true), (7, false), (100, false)] {
         let mut f = committed_to(16);
@@ -221,16 +224,16 @@ fn a_corrupt_last_batch_below_the_recovery_point_leaves_no_doubt() {
         } else {
             f.reopen(Crash::Process);
         }
-        let found = (f.log.end_offset(), f.log.corruption(), f.log.doubt());
+        let found = (f.log.end_offset(), f.log.corruption(), f.log.possibly_truncated_at());
         assert_eq!(found, (offset(16), Some(range(14, 16)), None), "byte {byte}, clean: {is_clean}");
     }
 }
 
 #[test]
-fn a_last_segment_that_was_shortened_below_the_recovery_point_leaves_a_doubt() {
+fn a_last_segment_that_was_shortened_below_the_recovery_point_leaves_a_possible_truncation() {
     let mut f = committed_to(16);
     let file = f.hardware.mount().open(&f.path(12, "log"), crate::OpenMode::ReadWrite).unwrap();
     file.truncate(100).unwrap();
     f.reopen(Crash::Process);
-    assert_eq!(f.log.doubt(), Some(offset(16)));
+    assert_eq!(f.log.possibly_truncated_at(), Some(offset(16)));
 }

@@ -1,4 +1,4 @@
-"""The limits of one broker, most of them with small settings. thin_client.py runs these checks."""
+"""The limits of one broker, most of them with small settings. grpc_client.py runs these checks."""
 
 import contextlib
 
@@ -43,7 +43,10 @@ def limited_client(cluster, topic, partitions=((LIMITED,),)):
 
 @contextlib.contextmanager
 def blocked_topic(cluster, topic):
-    """Yields a client of the limited broker. Its records for the partition BLOCKED are pending until the `with` block ends."""
+    """Yields a client of the limited broker.
+
+    Its records for the partition BLOCKED are pending until the `with` block ends.
+    """
     client = limited_client(cluster, topic, [[LIMITED], [SLOW]])
     # The gateway gets its producer id while all brokers still respond.
     client.publish(topic, b"", partition=BLOCKED)
@@ -127,7 +130,8 @@ def check_stream_with_many_pending_requests_is_not_read(cluster):
     with blocked_topic(cluster, "window") as client:
         stream = client.PublishStream(iter(requests), timeout=SOON_S)
         client.first_values("window", STREAM_REQUESTS_MAX - 1)
-        # Besides those in its queue, the broker holds the request that it responds to next, and the last one that it has read.
+        # Besides those in its queue, the broker holds the request that it responds to next, and the last one that it
+        # has read.
         assert client.publish("window", b"overtakes").results[0].offset <= STREAM_REQUESTS_MAX + 1
     assert [response.HasField("error") for response in stream] == [False] * len(requests)
 

@@ -1,4 +1,4 @@
-//! Thin clients that publish. They know only the addresses of some brokers, and ask one after the other.
+//! gRPC clients that publish. They know only the addresses of some brokers, and ask one after the other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const CANCEL_PERCENT: u64 = 10;
 /// The chance that a publisher with an id is replaced by a new one after a round of requests.
 const REPLACE_PERCENT: u64 = 30;
 
-/// A thin client that publishes to a topic.
+/// A gRPC client that publishes to a topic.
 pub struct Publisher {
     pub net: Arc<dyn Net>,
     /// Host and port of some brokers.

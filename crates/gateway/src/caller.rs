@@ -43,12 +43,12 @@ pub type AutoCreate = dyn Fn(&ClientIdentity, &str) -> Option<BoxFuture<'static,
 
 /// The client that has sent a call.
 #[derive(Clone)]
-pub(crate) struct ThinClient {
+pub(crate) struct Caller {
     identity: ClientIdentity,
     control: ClientControl,
 }
 
-impl ThinClient {
+impl Caller {
     /// Finds out who has sent a call with these extensions. A sender that the server has not identified is anonymous.
     pub fn new(extensions: &Extensions, control: ClientControl) -> Self {
         let anonymous = || ClientIdentity { principal: Principal::anonymous(), address: None };
@@ -123,7 +123,7 @@ impl ThinClient {
     pub async fn charge_call(&self, key: QuotaKey, request: &impl prost::Message) -> Result<(), v1::Error> {
         timeout(CALL_QUOTA_WAIT_MAX, self.wait_and_charge(key, request)).await.map_err(|_| {
             let wait_ms = self.quota_wait(key).as_millis();
-            let message = format!("the quota {key} of this client is used up; try again in {wait_ms} ms");
+            let message = format!("the quota {key} of this client is exceeded; try again in {wait_ms} ms");
             v1::Error::new(ErrorCode::Throttled, message)
         })
     }
@@ -194,12 +194,12 @@ impl UsageMeter for EverythingIsAllowed {
 mod tests {
     use super::*;
 
-    fn client(user: Option<&str>) -> ThinClient {
+    fn client(user: Option<&str>) -> Caller {
         let mut extensions = Extensions::new();
         if let Some(user) = user {
             extensions.insert(ClientIdentity { principal: Principal::user(user), address: None });
         }
-        ThinClient::new(&extensions, ClientControl::allowing_everything())
+        Caller::new(&extensions, ClientControl::allowing_everything())
     }
 
     #[test]

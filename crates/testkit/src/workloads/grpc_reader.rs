@@ -1,4 +1,4 @@
-//! A thin client that follows a topic with Read. It stays with its broker until the stream or the connection fails.
+//! A gRPC client that follows a topic with Read. It stays with its broker until the stream or the connection fails.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use super::PAUSE;
 use crate::history::{Event, History, PartitionName, checksum, record_id};
 
-/// A thin reader of a topic that loses no records.
-pub struct ThinReader {
+/// A gRPC reader of a topic that loses no records.
+pub struct GrpcReader {
     pub net: Arc<dyn Net>,
     /// Host and port of some brokers, in the order in which the reader tries them.
     pub brokers: Vec<(String, u16)>,
@@ -21,7 +21,7 @@ pub struct ThinReader {
     pub topic: Arc<str>,
 }
 
-impl ThinReader {
+impl GrpcReader {
     /// Reads from the beginning until told to stop. After an error, resumes at the next broker.
     pub async fn follow(self, mut stopping: watch::Receiver<bool>) {
         let mut token = Bytes::new();
@@ -50,15 +50,15 @@ impl ThinReader {
         let Ok(mut responses) = client.read(request).await else { return };
         while let Ok(Some(response)) = responses.get_mut().message().await {
             for record in &response.records {
-                self.history.record(thin_read_event(self.reader, &self.topic, record));
+                self.history.record(grpc_read_event(self.reader, &self.topic, record));
             }
             *token = response.resume_token;
         }
     }
 }
 
-/// The event that says that a thin client was given `record`.
-pub(super) fn thin_read_event(reader: u32, topic: &str, record: &v1::ReadRecord) -> Event {
+/// The event that says that a gRPC client was given `record`.
+pub(super) fn grpc_read_event(reader: u32, topic: &str, record: &v1::ReadRecord) -> Event {
     Event::Read {
         reader,
         partition: PartitionName::new(topic, record.partition),

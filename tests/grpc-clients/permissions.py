@@ -1,4 +1,4 @@
-"""ACLs, quotas and sessions of thin clients, at the server of logins.py. thin_client.py runs these checks."""
+"""ACLs, quotas and sessions of gRPC clients, at the server of logins.py. grpc_client.py runs these checks."""
 
 import re
 import shlex
@@ -22,7 +22,9 @@ def allow(server, user, operations, *resources):
 
 
 def create_topic(server, name):
-    """Returns a client of the super user once the broker knows the topic, and therefore all earlier ACLs, users and quotas."""
+    """Returns a client of the super user once the broker knows the topic, and therefore all earlier ACLs, users and
+    quotas.
+    """
     admin = client_of(server, "admin")
     admin.create_topic(name, [[1]])
     return admin

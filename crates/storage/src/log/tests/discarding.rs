@@ -1,4 +1,4 @@
-//! Tests that transactions keep their outcomes if a corrupt range is given up.
+//! Tests that transactions keep their outcomes if a corrupt range is discarded.
 
 use std::collections::BTreeSet;
 
@@ -51,19 +51,19 @@ pub(super) fn restart_without_snapshots(f: &mut Fixture) {
     f.reopen(Crash::Process);
 }
 
-/// Gives up all corrupt ranges. Returns `false` if the log rejects that.
-fn give_up(f: &mut Fixture) -> bool {
+/// Discards all corrupt ranges. Returns `false` if the log rejects that.
+fn discard(f: &mut Fixture) -> bool {
     while let Some(lost) = f.log.corruption() {
-        let Ok(job) = f.log.begin_give_up(lost) else { return false };
+        let Ok(job) = f.log.begin_discard(lost) else { return false };
         let batches = match block_on(job.run()) {
-            Err(crate::GiveUpError::OtherCorruption(found)) => {
+            Err(crate::DiscardError::OtherCorruption(found)) => {
                 f.log.correct_corruption(lost, &found).unwrap();
                 continue;
             }
             result => result.unwrap().batches,
         };
-        let healed = block_on(f.log.begin_heal(lost).unwrap().run(batches)).unwrap();
-        assert!(f.log.finish_heal(healed));
+        let repaired = block_on(f.log.begin_repair(lost).unwrap().run(batches)).unwrap();
+        assert!(f.log.finish_repair(repaired));
     }
     f.drop_cache();
     true
@@ -87,7 +87,7 @@ fn a_transaction_keeps_its_outcome_if_the_next_one_has_the_other() {
     for (commits, expected) in [(true, [0, 4]), (false, [2, 4])] {
         let mut f = log_of([record_of(1, 3), end_of(1, 3, commits), record_of(1, 3), end_of(1, 3, !commits)]);
         corrupt(&mut f, |at| at == 1);
-        assert!(give_up(&mut f));
+        assert!(discard(&mut f));
         assert_eq!(visible_everywhere(&mut f), expected);
     }
 }
@@ -102,7 +102,7 @@ fn a_commit_marker_that_becomes_corrupt_after_a_clean_shutdown_keeps_its_outcome
     f.hardware.flip_bit(&f.path(0, "log"), marker_at + 70, 3).unwrap();
     (f.log, f.report) = open(&f.hardware, &f.config, true);
     f.log.note_corruption(range(1, 2));
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [0, 2]);
 }
 
@@ -111,7 +111,7 @@ fn the_last_transaction_of_an_expired_producer_stays_committed() {
     let mut f = log_of([record_of(1, 0), end_of(1, 1, true)]);
     assert_eq!(f.log.expire_producers(|_| true), 1);
     corrupt(&mut f, |at| at == 1);
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [0, 2]);
 }
 
@@ -122,7 +122,7 @@ fn a_transaction_whose_records_are_deleted_gets_its_marker() {
     corrupt(&mut f, |at| at == 9);
     f.log.advance_start(offset(8)).unwrap();
     f.commit();
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(f.read_batches(9).unwrap()[0].header().producer_id, ProducerId::new(1));
 }
 
@@ -132,7 +132,7 @@ fn a_transaction_whose_outcome_nobody_knows_is_never_visible() {
     corrupt(&mut f, |at| at == 1);
     restart_without_snapshots(&mut f);
     assert_eq!(f.log.first_unstable_offset(Offset::MAX), Some(offset(0)));
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [2, 4]);
 }
 
@@ -142,38 +142,38 @@ fn a_transaction_is_not_in_doubt_if_its_marker_can_not_be_in_the_corrupt_range()
     let mut f = log_of([record_of(1, 3), batch(1, 100, 0), end_of(1, 3, true)]);
     corrupt(&mut f, |at| at == 1);
     restart_without_snapshots(&mut f);
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [0, 3]);
 
     // The marker of producer 2 raises the epoch of its transaction, and is appended after the restart.
     let mut f = log_of([record_of(1, 0), record_of(2, 0), end_of(1, 1, false)]);
     corrupt(&mut f, |at| at == 2);
     restart_without_snapshots(&mut f);
-    assert!(!give_up(&mut f), "one offset can't have two markers");
+    assert!(!discard(&mut f), "one offset can't have two markers");
     f.append(end_of(2, 1, true));
     f.commit();
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [1, 3]);
 }
 
 #[test]
-fn only_records_that_are_corrupt_in_a_second_read_are_given_up() {
+fn only_records_that_are_corrupt_in_a_second_read_are_discarded() {
     for (lost, expected) in [(None, vec![0, 1, 2, 3]), (Some(1), vec![0, 2, 3])] {
         let mut f = log_of((0..3).map(|_| batch(1, 10, 0)));
         corrupt(&mut f, |at| Some(at) == lost);
         f.log.note_corruption(range(0, 3));
-        assert!(give_up(&mut f));
+        assert!(discard(&mut f));
         assert_eq!(visible_everywhere(&mut f), expected);
     }
 }
 
 #[test]
-fn a_batch_with_a_corrupt_leader_epoch_is_given_up() {
+fn a_batch_with_a_corrupt_leader_epoch_is_discarded() {
     let mut f = log_of([batch(1, 10, 0)]);
     // The leader epoch is in the bytes 12 to 15 of a header.
     f.hardware.flip_bit(&f.path(0, "log"), 14, 0).unwrap();
     f.log.note_corruption(range(0, 1));
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [1]);
 }
 
@@ -185,7 +185,7 @@ fn corruption_that_is_not_noted_does_not_cost_another_transaction_its_commit() {
     corrupt(&mut f, |at| at == 1 || at == 3);
     f.log.correct_corruption(range(1, 2), &[]).unwrap();
     assert_eq!(f.log.corrupt_ranges(), [range(3, 4)]);
-    assert!(give_up(&mut f));
+    assert!(discard(&mut f));
     assert_eq!(visible_everywhere(&mut f), [0, 2, 8]);
 }
 
@@ -194,7 +194,7 @@ fn a_transaction_in_doubt_is_reported_also_if_a_later_marker_aborts_it() {
     let mut f = log_of([record_of(1, 3), end_of(1, 3, true), record_of(1, 3), end_of(1, 3, false)]);
     corrupt(&mut f, |at| at == 1);
     restart_without_snapshots(&mut f);
-    let replacement = block_on(f.log.begin_give_up(range(1, 2)).unwrap().run()).unwrap();
+    let replacement = block_on(f.log.begin_discard(range(1, 2)).unwrap().run()).unwrap();
     assert_eq!(replacement.aborted_in_doubt, [(ProducerId::new(1), offset(0))]);
 }
 
@@ -251,7 +251,7 @@ proptest! {
             f.log.note_corruption(range(at, at + 1));
         }
         let knows_outcomes = state < 2;
-        if !give_up(&mut f) {
+        if !discard(&mut f) {
             prop_assert!(!knows_outcomes);
             return Ok(());
         }
