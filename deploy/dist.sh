@@ -37,7 +37,8 @@ build_wheel() {
     "$venv/bin/pip" install --quiet --disable-pip-version-check "$requirement"
   fi
   # maturin calls cargo, which finds the release build up to date. With --strip or --target it would compile again.
-  (cd deploy/python && CARGO_TARGET_DIR=$target "$venv/bin/maturin" build --release --locked --compression-level "$level" --out "$dist")
+  (cd deploy/python &&
+    CARGO_TARGET_DIR=$target "$venv/bin/maturin" build --release --locked --compression-level "$level" --out "$dist")
   "$venv/bin/pip" wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$dist" clients/python
 }
 

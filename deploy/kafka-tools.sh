@@ -17,7 +17,8 @@ Use \`highwater --help\`, or run the command from Kafka's image." >&2
   exit 2
 }
 
-# Prints each value of a string field in the JSON output of a command. Nested objects are indented further, and are skipped.
+# Prints each value of a string field in the JSON output of a command. Nested objects are indented further, and are
+# skipped.
 print_field() { # field, prefix of each line, arguments of highwater...
   field=$1 prefix=$2
   shift 2

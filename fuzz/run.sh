@@ -41,14 +41,16 @@ fuzz() {
   # Printing the names of newly covered functions would take seconds.
   if HIGHWATER_FUZZ_TARGET=$target "$program" "${limits[@]}" -max_total_time="$seconds" -print_funcs=0 \
     -artifact_prefix="$work/artifacts/$target-" "$work/corpus/$target" "$work/samples/$target" >"$log" 2>&1; then
-    awk -v target="$target" '$2 == "DONE" { printf "%-20s %9d executions %7d edges covered\n", target, substr($1, 2), $4 }' "$log"
+    awk -v target="$target" \
+      '$2 == "DONE" { printf "%-20s %9d executions %7d edges covered\n", target, substr($1, 2), $4 }' "$log"
     return
   fi
   input=$(sed -n 's/.*Test unit written to //p' "$log" | tail -n 1)
   printf '%-20s FAILED\n  log: %s\n' "$target" "$log"
   grep -a -m 1 -A 1 -E 'panicked at|ERROR' "$log" | sed 's/^/  /'
   if [ -n "$input" ]; then
-    printf '  input: %s\n  repeat: HIGHWATER_FUZZ_TARGET=%s %q %s %q\n' "$input" "$target" "$program" "${limits[*]}" "$input"
+    printf '  input: %s\n  repeat: HIGHWATER_FUZZ_TARGET=%s %q %s %q\n' \
+      "$input" "$target" "$program" "${limits[*]}" "$input"
   fi
   return 1
 }

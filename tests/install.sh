@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Installs a tool of the tests into target/tools, and prints its directory. Installs it again when its packages change, or
-# if the last installation was interrupted. Concurrent calls wait for each other.
+# Installs a tool of the tests into target/tools, and prints its directory. Installs it again when its packages change,
+# or if the last installation was interrupted. Concurrent calls wait for each other.
 #   tests/install.sh python               the virtual environment of all Python tests; needs Python with venv
+#   tests/install.sh ruff                 the linter and formatter for Python; needs Python with venv
 #   tests/install.sh older-clients        older versions of Kafka's Python clients, for PYTHONPATH
 #   tests/install.sh jars                 Kafka's Java client
 #   tests/install.sh NAME PACKAGE...      packages of conda-forge; needs micromamba
@@ -21,9 +22,19 @@ case $name in
       "$directory/bin/pip" install --no-compile --requirement tests/python/requirements.txt
     }
     ;;
+  ruff)
+    wanted=ruff==0.16.9
+    install() {
+      python3 -m venv "$directory"
+      "$directory/bin/pip" install "$wanted"
+    }
+    ;;
   older-clients)
     wanted=$(cat tests/kafka/requirements-older.txt)
-    install() { tests/python/run.sh -m pip install --no-deps --target "$directory" --requirement tests/kafka/requirements-older.txt; }
+    install() {
+      tests/python/run.sh -m pip install --no-deps --target "$directory" \
+        --requirement tests/kafka/requirements-older.txt
+    }
     ;;
   jars)
     wanted=$(cat tests/kafka/requirements-java.txt tests/kafka/jars.py)
@@ -36,7 +47,10 @@ case $name in
   *)
     wanted=${*:?the packages of conda-forge}
     # All environments share micromamba's package cache.
-    install() { flock "$tools/micromamba.lock" micromamba create --yes --quiet --prefix "$directory" --channel conda-forge "$@"; }
+    install() {
+      flock "$tools/micromamba.lock" \
+        micromamba create --yes --quiet --prefix "$directory" --channel conda-forge "$@"
+    }
     ;;
 esac
 

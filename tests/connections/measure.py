@@ -172,7 +172,9 @@ def describe_ms(cluster):
 
 
 def measure_patterns(cluster, count, seconds):
-    """Prints the latency of producers while members join with patterns, and while new topics are matched against these."""
+    """Prints the latency of producers while members join with patterns, and while new topics are matched
+    against these.
+    """
     brokers = list(cluster.brokers.values())
     for broker in brokers:
         broker.forget_peak()
@@ -191,8 +193,9 @@ def measure_patterns(cluster, count, seconds):
     held, peak = subscribers.joined(), max(broker.resident_bytes(most=True) for broker in brokers)
     subscribers.end()
     print(
-        f"{held} of {count} members with patterns, and a new topic each second: p99 {p99.result()} ms, at most {peak >> 20} MiB in a "
-        f"broker, `group describe` takes at most {slowest_ms} ms ({usual_ms} ms before)",
+        f"{held} of {count} members with patterns, and a new topic each second: p99 {p99.result()} ms, "
+        f"at most {peak >> 20} MiB in a broker, "
+        f"`group describe` takes at most {slowest_ms} ms ({usual_ms} ms before)",
         flush=True,
     )
 

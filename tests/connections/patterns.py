@@ -17,8 +17,11 @@ INVALID_REGULAR_EXPRESSION = 128
 
 
 def pattern(number):
-    """Returns a pattern that no other member has. Every other one is nearly the largest that brokers allow, and that only for a
-    few members. The rest are nearly the largest that they allow for any number of members."""
+    """Returns a pattern that no other member has.
+
+    Every other one is nearly the largest that brokers allow, and that only for a few members. The rest are nearly the
+    largest that they allow for any number of members.
+    """
     return f"matched-.*|other-{number}-" + ("[a-z0-9]{1,1000}x" * 6 if number // GROUPS % 2 else "[a-z0-9]{1,230}")
 
 
@@ -62,7 +65,10 @@ class Member:
 
 
 class PatternMembers:
-    """Lets members join at the same time, and keeps them in their groups until `end`. Each group has its own connections."""
+    """Lets members join at the same time, and keeps them in their groups until `end`.
+
+    Each group has its own connections.
+    """
 
     def __init__(self, ports, address, count):
         self.ports, self.address = ports, address
@@ -76,9 +82,9 @@ class PatternMembers:
             thread.start()
 
     def run_group(self, members):
-        connect = lambda port: socket.create_connection(("127.0.0.1", port), source_address=(self.address, 0)).makefile(
-            "rwb"
-        )
+        def connect(port):
+            return socket.create_connection(("127.0.0.1", port), source_address=(self.address, 0)).makefile("rwb")
+
         connections = [connect(port) for port in self.ports]
         while not self.stopping.is_set():
             began = time.monotonic()

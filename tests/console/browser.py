@@ -55,7 +55,8 @@ class Browser:
     def text(self):
         """Returns the visible text of the page.
 
-        One call finds the body and reads it. With two calls, a form that is being sent could replace the page between them.
+        One call finds the body and reads it. With two calls, a form that is being sent could replace the page between
+        them.
         """
         return self.driver.execute_script("return document.body?.innerText ?? ''")
 
@@ -73,7 +74,9 @@ class Browser:
         return [entry["message"] for entry in self.driver.get_log("browser") if entry["level"] in ("SEVERE", "WARNING")]
 
     def width_of_page(self):
-        """Returns the width of the content, which is more than that of the window if the page or a section scrolls sideways."""
+        """Returns the width of the content, which is more than that of the window if the page or a section scrolls
+        sideways.
+        """
         hidden = self.driver.execute_script(
             "return [...document.querySelectorAll('main > section')].map((part) => part.scrollWidth - part.clientWidth)"
         )

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the container image, and runs all tests that need it. Needs a Docker engine with Compose, kcat, curl, Python with venv,
-# and no registry. If no engine runs, the tests are skipped. Everything else that is missing is a failure.
+# Builds the container image, and runs all tests that need it. Needs a Docker engine with Compose, kcat, curl, Python
+# with venv, and no registry. If no engine runs, the tests are skipped. Everything else that is missing is a failure.
 # The documents use the ports 9092 to 9094 and 8092 to 8094, which must be free.
 #   tests/containers/run.sh target/release/highwater [image] [compose] [documents]
 set -euo pipefail
@@ -29,12 +29,14 @@ finish() {
 }
 trap 'finish >/dev/null 2>&1 || true' EXIT
 
-# Puts the programs that the documents use into $work/bin. Without micromamba, tests/docs/run.py has a stand-in for grpcurl.
+# Puts the programs that the documents use into $work/bin. Without micromamba, tests/docs/run.py has a stand-in for
+# grpcurl.
 install_tools() {
   local tools
   mkdir "$work/bin"
   if ! command -v micromamba >/dev/null; then
-    docker compose version >/dev/null || fail "the documents need the command 'docker compose', or micromamba to install it"
+    docker compose version >/dev/null ||
+      fail "the documents need the command 'docker compose', or micromamba to install it"
     return
   fi
   tools=$(tests/install.sh containers grpcurl=1.9.3 docker-compose=5.5.1)
@@ -62,7 +64,8 @@ for part; do
   if [ "$part" = documents ]; then
     wait $installation
     # Ryuk, which cleans up after Testcontainers, is an image from a registry.
-    PATH=$work/bin:$PATH TESTCONTAINERS_RYUK_DISABLED=true python3 tests/docs/run.py "$binary" --image "$HIGHWATER_IMAGE"
+    PATH=$work/bin:$PATH TESTCONTAINERS_RYUK_DISABLED=true \
+      python3 tests/docs/run.py "$binary" --image "$HIGHWATER_IMAGE"
   else
     "tests/containers/$part.sh" "$binary"
   fi

@@ -41,7 +41,8 @@ sed "s| /certificates/| $work/certificates/|" deploy/prometheus/prometheus.tls.y
 "$promtool" check config "$work/prometheus.yml" deploy/prometheus/prometheus.yml
 "$promtool" check rules deploy/prometheus/alerts.yml >/dev/null
 
-command -v systemd-analyze >/dev/null && command -v systemd-sysusers >/dev/null || from_apt install -y --no-install-recommends systemd >/dev/null
+{ command -v systemd-analyze && command -v systemd-sysusers; } >/dev/null ||
+  from_apt install -y --no-install-recommends systemd >/dev/null
 # The unit is checked in a directory of its own, with copies of the system units that it refers to.
 root=$work/root
 mkdir -p "$root/usr/bin" "$root/etc/highwater" "$root/usr/lib/systemd" "$root/etc/systemd/system"
@@ -53,7 +54,8 @@ cp deploy/systemd/highwater.service "$root/etc/systemd/system/"
 systemd-analyze verify --man=no --recursive-errors=no --root="$root" highwater.service 2>&1 | tee "$work/verified"
 [ ! -s "$work/verified" ] || fail "systemd-analyze verify reports problems in highwater.service"
 # The threshold is in tenths of the "exposure level", which goes from 0 to 10.
-systemd-analyze security --offline=true --threshold=20 --no-pager --root="$root" highwater.service >"$work/security" || {
+systemd-analyze security --offline=true --threshold=20 --no-pager --root="$root" highwater.service \
+  >"$work/security" || {
   grep -v '^✓' "$work/security" || true
   fail "highwater.service is less isolated than systemd-analyze's threshold asks for"
 }

@@ -42,7 +42,9 @@ def without(pattern, text):
 
 @cache
 def anchors(page):
-    """Returns the anchors that git hosts and mdBook give the headings of a page: `#a-brokers-disk` for "A broker's disk"."""
+    """Returns the anchors that git hosts and mdBook give the headings of a page: `#a-brokers-disk` for "A broker's
+    disk".
+    """
     seen, found = Counter(), set()
     for heading in HEADING.findall(without(CODE_BLOCK, page.read_text())):
         title = re.sub(r"\]\([^)]*\)", "", heading).strip().lower()

@@ -80,7 +80,10 @@ def ranges(restored):
 
 
 def finding(cluster, code):
-    """Returns the text of the findings with this code, which is empty if there are none. A broker caches them for a second."""
+    """Returns the text of the findings with this code, which is empty if there are none.
+
+    A broker caches them for a second.
+    """
     done = attempt(cluster, "explain", "-o", "json")
     assert done.stdout, done
     return "".join(str(found) for found in json.loads(done.stdout)["findings"] if found["code"] == code)

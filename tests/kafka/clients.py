@@ -252,7 +252,10 @@ class AioKafka(PythonClient):
 
 
 class Kcat:
-    """The command line tool kcat. It sends keys and values as text, only headers with a value, and no chosen timestamps."""
+    """The command line tool kcat.
+
+    It sends keys and values as text, only headers with a value, and no chosen timestamps.
+    """
 
     name = "kcat"
 
@@ -266,7 +269,9 @@ class Kcat:
         return done
 
     def produce(self, topic, records, codec="none", batch_bytes=None, **config):
-        """Runs kcat once for each group of records with the same headers, which it sets for a whole run. kcat reports no offsets."""
+        """Runs kcat once for each group of records with the same headers, which it sets for a whole run. kcat reports
+        no offsets.
+        """
         config = {"linger.ms": 20, "partitioner": "murmur2_random", "message.max.bytes": BIG, **config}
         config |= {"batch.size": batch_bytes} if batch_bytes else {}
         options = [it for name, value in config.items() for it in ("-X", f"{name}={value}")]
@@ -307,7 +312,7 @@ class Kcat:
             return None if text is None else text.encode(errors="surrogateescape")
 
         flat = it.get("headers") or []
-        headers = [(name, encoded(value)) for name, value in zip(flat[::2], flat[1::2])]
+        headers = [(name, encoded(value)) for name, value in zip(flat[::2], flat[1::2], strict=True)]
         kind = it["tstype"] == "logappend"
         return Record(
             encoded(it["payload"]), encoded(it["key"]), headers, it["ts"], it["partition"], it["offset"], kind
@@ -321,8 +326,9 @@ class Kcat:
         return self.ask(topic, partition, -2), self.ask(topic, partition, -1)
 
     def ask(self, topic, partition, place):
-        """Asks for an offset. kcat asks only once, and fails if the partition's leader changes between its questions who leads and what the
-        offset is. Other clients ask again, as this does."""
+        """Asks for an offset. kcat asks only once, and fails if the partition's leader changes between its questions
+        who leads and what the offset is. Other clients ask again, as this does.
+        """
         command = ["kcat", "-b", self.bootstrap, "-Q", "-t", f"{topic}:{partition}:{place}"]
 
         def response():

@@ -69,7 +69,10 @@ def clients(cluster):
 
 @pytest.fixture
 def load(client, cluster, new_topic):
-    """A producer of the tested client that writes all the time. Its topic has six partitions, so each broker leads some."""
+    """A producer of the tested client that writes all the time.
+
+    Its topic has six partitions, so each broker leads some.
+    """
     running = LOADS[client.name](cluster.kafka, new_topic(6))
     running.start()
     yield running

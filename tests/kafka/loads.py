@@ -181,7 +181,10 @@ LOADS = {"confluent-kafka": ConfluentLoad, "kafka-python": KafkaPythonLoad, "aio
 
 
 def check_log(client, load):
-    """Checks that no acknowledged record is missing or duplicated, and that the records of each key are in order. Returns the records."""
+    """Checks that no acknowledged record is missing or duplicated, and that the records of each key are in order.
+
+    Returns the records.
+    """
     ends = {it: client.ends(load.topic, it)[1] for it in range(6)}
     got = client.consume(load.topic, {it: 0 for it, end in ends.items() if end}, sum(ends.values()))
     assert len(got) == load.sent, "each record once"
@@ -189,8 +192,9 @@ def check_log(client, load):
     assert stored.keys() == load.acknowledged.keys(), sorted(stored.keys() ^ load.acknowledged.keys())[:10]
     last_reported = dict(sorted(place for place in load.acknowledged.values() if place[1] is not None))
     for record, (partition, offset) in stored.items():
-        # librdkafka sends batch 2 to a new leader while the old one still has batch 1. If batch 1 is replicated but gets
-        # NOT_LEADER_OR_FOLLOWER, the success of batch 2 acknowledges it, without an offset (rd_kafka_dr_implicit_ack).
+        # librdkafka sends batch 2 to a new leader while the old one still has batch 1. If batch 1 is replicated but
+        # gets NOT_LEADER_OR_FOLLOWER, the success of batch 2 acknowledges it, without an offset
+        # (rd_kafka_dr_implicit_ack).
         reported = load.acknowledged[record]
         is_implicit = (
             isinstance(load, ConfluentLoad) and reported == (partition, None) and offset < last_reported[partition]
@@ -269,7 +273,10 @@ def all_in_sync(cluster, topic):
 
 
 class Transactions(threading.Thread):
-    """A transactional producer. Each transaction writes one number to each partition, and every third one is aborted."""
+    """A transactional producer.
+
+    Each transaction writes one number to each partition, and every third one is aborted.
+    """
 
     def __init__(self, bootstrap, topic, name):
         super().__init__(daemon=True)
@@ -299,7 +306,10 @@ class Transactions(threading.Thread):
         assert self.failure is None, self.failure
 
     def check_log(self):
-        """Checks that readers see all committed numbers once and in order, and no aborted ones. No transaction may still be open."""
+        """Checks that readers see all committed numbers once and in order, and no aborted ones.
+
+        No transaction may still be open.
+        """
         assert self.aborted
         assert all_committed(self.bootstrap, self.topic) == dict.fromkeys(range(6), self.committed)
 

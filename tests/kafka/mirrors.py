@@ -1,4 +1,7 @@
-"""Helpers for the tests of mirrors. A mirror has the name of its test, and so do the topics and groups that it copies."""
+"""Helpers for the tests of mirrors.
+
+A mirror has the name of its test, and so do the topics and groups that it copies.
+"""
 
 import contextlib
 import json
@@ -19,7 +22,10 @@ NOWHERE = f"127.0.0.1:{reserve_ports()}"
 
 @contextlib.contextmanager
 def created(binary, directory, brokers):
-    """Creates a cluster that does not run yet, and kills it after the block. It can be a source, and can have mirrors."""
+    """Creates a cluster that does not run yet, and kills it after the block.
+
+    It can be a source, and can have mirrors.
+    """
     cluster = Cluster(
         binary, directory, brokers, [*NOTHING_MOVES_BY_ITSELF, f"controller.default_replication_factor={brokers}"]
     )
@@ -45,7 +51,10 @@ def name_of(request):
 
 
 class Mirror:
-    """A mirror in `cluster`. It copies the topics and groups whose names begin with its own name and a dot, and their dead letters."""
+    """A mirror in `cluster`.
+
+    It copies the topics and groups whose names begin with its own name and a dot, and their dead letters.
+    """
 
     def __init__(self, cluster, name):
         self.cluster, self.name = cluster, name

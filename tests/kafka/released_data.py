@@ -30,7 +30,8 @@ PRICES = {b"a": b"9", b"b": b"9"}
 TRANSACTIONAL_ID = "payer"
 # An ordered queue on `orders`, and the offsets that its worker has released.
 QUEUE, RELEASED_OFFSETS = "invoices", [3, 7, 19]
-# The tiered topic `history` has each half of ORDERS in an object, and the first half nowhere else. `prices` has a snapshot.
+# The tiered topic `history` has each half of ORDERS in an object, and the first half nowhere else. `prices` has a
+# snapshot.
 
 
 def server(binary, directory):

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests a real cluster with Kafka's own clients.
 # Usage: run.sh path/to/highwater [pytest's arguments]
-# Needs kcat, curl, and Python with venv. If there is a JDK, the Java client is downloaded, unless HIGHWATER_KAFKA_CLIENTS_JARS
-# is its class path.
+# Needs kcat, curl, and Python with venv. If there is a JDK, the Java client is downloaded, unless
+# HIGHWATER_KAFKA_CLIENTS_JARS is its class path.
 set -euo pipefail
 binary=$(realpath "$1"); shift
 cd "$(dirname "$0")"
@@ -13,5 +13,5 @@ if [ -z "${HIGHWATER_KAFKA_CLIENTS_JARS:-}" ] && command -v javac >/dev/null; th
   export HIGHWATER_KAFKA_CLIENTS_JARS
 fi
 # Most tests spend their time waiting. So two files run at a time, each with a cluster of its own.
-../python/run.sh -m pytest -p no:cacheprovider --quiet --tb=short --durations=5 --numprocesses=2 --dist=loadfile --rootdir . -c pytest.ini \
-  "--binary=$binary" "${@:-.}"
+../python/run.sh -m pytest -p no:cacheprovider --quiet --tb=short --durations=5 --numprocesses=2 --dist=loadfile \
+  --rootdir . -c pytest.ini "--binary=$binary" "${@:-.}"

@@ -77,7 +77,9 @@ class LockedBucket:
         )
 
     def request(self, method, path, body=b"", headers=()):
-        """Older versions of curl sign a query as it is, so its parameters must be sorted and encoded, and each must have a `=`."""
+        """Older versions of curl sign a query as it is, so its parameters must be sorted and encoded, and each must
+        have a `=`.
+        """
         command = [
             "curl",
             "-sS",

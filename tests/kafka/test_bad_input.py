@@ -44,7 +44,9 @@ class RawConnection:
             return False
 
     def end_sending(self):
-        """Half-closes the connection, unless the broker has reset it: it does so as soon as the bytes can't be a request."""
+        """Half-closes the connection, unless the broker has reset it: it does so as soon as the bytes can't be a
+        request.
+        """
         with contextlib.suppress(OSError):
             self.io.shutdown(socket.SHUT_WR)
 

@@ -31,7 +31,10 @@ def members(cluster):
 
 
 def has_joined(member):
-    """The serialized group metadata has the member's epoch behind its magic. It is not positive before the response to the join."""
+    """The serialized group metadata has the member's epoch behind its magic.
+
+    It is not positive before the response to the join.
+    """
     return struct.unpack_from("i", member.consumer_group_metadata(), len("CGMDv2:"))[0] > 0
 
 

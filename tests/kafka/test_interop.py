@@ -34,7 +34,7 @@ def test_kafka_clients_read_records_written_with_the_command_line(cluster, clien
     starts = {it: 0 for it, _ in places}
     for reader in clients:
         got = {it.key: it for it in reader.consume(topic, starts, len(KEYS))}
-        for key, place in zip(KEYS, places):
+        for key, place in zip(KEYS, places, strict=True):
             it = got[key]
             assert (it.partition, it.offset) == place, reader.name
             assert it.value == b"value of " + key
@@ -52,7 +52,7 @@ def test_the_command_line_reads_records_written_by_kafka_clients(cluster, librar
     places = library.produce(topic, sent, "lz4")
     native = read_natively(cluster, topic)
     assert len(native) == len(sent)
-    for it, place in zip(sent, places):
+    for it, place in zip(sent, places, strict=True):
         got = native[place]
         assert (text(it.key), text(it.value)) == (got["key"], got["value"])
         assert [(name, text(value)) for name, value in it.headers] == [(h["name"], h["value"]) for h in got["headers"]]
@@ -63,7 +63,7 @@ def test_every_client_sends_a_key_to_the_same_partition(cluster, clients, new_to
     topic = new_topic(7)
     lines = b"".join(b"%s=native\n" % key for key in KEYS)
     reported = cluster.command("produce", topic, "--key-separator", "=", "--report", stdin=lines)
-    expected = {key: int(line.split("\t")[0]) for key, line in zip(KEYS, reported.splitlines())}
+    expected = {key: int(line.split("\t")[0]) for key, line in zip(KEYS, reported.splitlines(), strict=True)}
     for it in clients:
         it.produce(topic, [Record(it.name.encode(), key) for key in KEYS])
     native = read_natively(cluster, topic)

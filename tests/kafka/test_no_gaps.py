@@ -102,7 +102,8 @@ def test_a_worker_that_has_lost_its_partitions_cannot_commit_its_transaction(clu
     read = Confluent(cluster.kafka).consume(output, {0: 0}, 11, committed_only=True)
     assert [it.value for it in read] == [*values(10), b"end"]
     second[0].close()
-    # librdkafka 2.16 can deadlock in close() if a revocation still waits for a poll: its group ends before the callback has run.
+    # librdkafka 2.16 can deadlock in close() if a revocation still waits for a poll: its group ends before the callback
+    # has run.
     stalled[0].unsubscribe()
     until("the revocation", lambda: stalled[0].poll(0.1) is None and not stalled[0].assignment())
     stalled[0].close()

@@ -156,7 +156,10 @@ def test_nobody_can_act_as_another_user(secured):
 def test_a_login_ends_with_its_token(secured):
     """A client that does not re-authenticate is disconnected at its next request (KIP-368)."""
     connection = RawConnection(f"127.0.0.1:{SASL}")
-    get_metadata = lambda: connection.send(frame(METADATA, 1, struct.pack(">i", 0))) and connection.next_response()
+
+    def get_metadata():
+        return connection.send(frame(METADATA, 1, struct.pack(">i", 0))) and connection.next_response()
+
     ends = int(time.time()) + 3
     code, message, lifetime_ms = log_in(connection, make_token(exp=ends))
     assert (code, message) == (0, b"")

@@ -1,4 +1,6 @@
-"""Transactions, subscriptions by pattern and share groups, of a user who has authenticated and has only some permissions."""
+"""Transactions, subscriptions by pattern and share groups, of a user who has authenticated and has only some
+permissions.
+"""
 
 import asyncio
 import functools
@@ -13,9 +15,21 @@ from clients import Confluent, Record
 from cluster import SOON_S, until
 from jvm import JARS
 from test_queues import configure
-from test_security import ACL_FIELDS, python_settings, run_java, secured, topic  # noqa: F401 (fixtures)
+from test_security import ACL_FIELDS, Secured, python_settings, run_java
 
 TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
+
+
+@pytest.fixture(scope="module")
+def secured(binary, tmp_path_factory):
+    running = Secured(binary, tmp_path_factory.mktemp("secured"))
+    with running.serving():
+        yield running
+
+
+@pytest.fixture
+def topic(secured, request):
+    return secured.create_topic(f"topic-{abs(hash(request.node.name))}")
 
 
 def commit_by_confluent(config, topic, transactional_id):

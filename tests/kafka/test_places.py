@@ -19,7 +19,9 @@ OUTER = 3
 
 @pytest.fixture(scope="module")
 def placed(binary, tmp_path_factory):
-    """A cluster in which each broker has a rack of its own, and two listeners that are advertised with different hosts."""
+    """A cluster in which each broker has a rack of its own, and two listeners that are advertised with
+    different hosts.
+    """
     running = Cluster(binary, tmp_path_factory.mktemp("placed"))
     for number, broker in running.brokers.items():
         inner = broker.port

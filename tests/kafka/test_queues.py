@@ -188,7 +188,10 @@ class OrderedWork:
         return [line.split() for line in self.path.read_bytes().split(b"\n")[:-1]]
 
     def progress(self):
-        """Returns how many records of each key were processed. A key may repeat a record, but never skips one or goes back."""
+        """Returns how many records of each key were processed.
+
+        A key may repeat a record, but never skips one or goes back.
+        """
         counts = collections.Counter()
         for key, number, by in self.lines():
             assert counts[key] - 1 <= int(number) <= counts[key], f"{by} got {number} of {key} after {counts[key] - 1}"

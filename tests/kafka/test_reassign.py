@@ -1,4 +1,7 @@
-"""Replicas are moved to other brokers by kafka-python. JavaClient.java does the same as `kafka-reassign-partitions.sh`."""
+"""Replicas are moved to other brokers by kafka-python.
+
+JavaClient.java does the same as `kafka-reassign-partitions.sh`.
+"""
 
 import kafka
 

@@ -213,12 +213,16 @@ def test_the_error_for_a_batch_says_which_of_its_records_are_invalid(cluster, ne
     topic = new_topic(cleanup_policy="compact")
     for idempotence in (False, True):
         config = {"bootstrap.servers": cluster.kafka, "enable.idempotence": idempotence, "partitioner": "random"}
-        # The batch is sent once it has all 20 records. `flush` would send those that have reached the partition's queue.
+        # The batch is sent once it has all 20 records. `flush` would send those that have reached the partition's
+        # queue.
         producer = confluent_kafka.Producer({**config, "linger.ms": 60_000, "batch.num.messages": 20})
         outcomes = {}
         for number in range(20):
             key = None if number % 5 == 2 else b"key"
-            settle = lambda error, _, number=number: outcomes.update({number: error and error.code()})
+
+            def settle(error, _, number=number):
+                outcomes[number] = error and error.code()
+
             producer.produce(topic, b"value", key, on_delivery=settle)
         until("20 outcomes", lambda: producer.poll(0.1) >= 0 and len(outcomes) == 20, 30)
         codes = confluent_kafka.KafkaError

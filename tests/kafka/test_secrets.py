@@ -1,4 +1,6 @@
-"""Known passwords, tokens and keys are searched for in everything that a server shows, with its log at the level trace."""
+"""Known passwords, tokens and keys are searched for in everything that a server shows, with its log at the
+level trace.
+"""
 
 import base64
 import os
@@ -81,7 +83,10 @@ def command_line_of(process):
 
 
 def use_by_command_line(secured, directory):
-    """Authenticates with each secret, right and wrong. Returns what the commands show, by the place where they show it."""
+    """Authenticates with each secret, right and wrong.
+
+    Returns what the commands show, by the place where they show it.
+    """
     cli = CommandLine(secured)
     admin = {
         "HIGHWATER_TLS_CERTIFICATE": secured.path("user-admin.pem"),

@@ -17,7 +17,6 @@ from backups import (
     copy_disks,
     create,
     created,
-    delete_records,
     finding,
     kill,
     next_catalog,
@@ -72,7 +71,10 @@ def expire_all(cluster, topic):
 
 
 def expire_repeatedly(cluster, topic):
-    """Lets three objects expire in turn. A partition deletes at the interval at which it expires, so it has had its turns too."""
+    """Lets three objects expire in turn.
+
+    A partition deletes at the interval at which it expires, so it has had its turns too.
+    """
     # A broker deletes nothing until it has written catalogs.
     next_catalog(cluster)
     for _ in range(3):

@@ -1,4 +1,7 @@
-"""Many consumers that wait for records. They must cost almost nothing while they wait, and wake up when records come."""
+"""Many consumers that wait for records.
+
+They must cost almost nothing while they wait, and wake up when records come.
+"""
 
 import resource
 import struct

@@ -1,7 +1,8 @@
-"""Wrong credentials: each client reports the reason before its own timeout of 5 s, and does not hammer the broker meanwhile.
+"""Wrong credentials: each client reports the reason before its own timeout of 5 s, and does not hammer the broker
+meanwhile.
 
-Only the Java client raises the reason. The others raise a general error. confluent-kafka gives the reason to `error_cb`,
-and kcat, kafka-python and aiokafka write it to their logs.
+Only the Java client raises the reason. The others raise a general error. confluent-kafka gives the reason to
+`error_cb`, and kcat, kafka-python and aiokafka write it to their logs.
 """
 
 import asyncio
@@ -24,8 +25,8 @@ from test_oauth import ForAiokafka, ForKafkaPython
 from test_security import Secured, java_settings, kcat_command, python_settings, run_java
 
 TIMEOUT_S = 5
-# The broker delays the response to a failed authentication by 100 ms, and a handshake that follows a failed one. So a client that
-# has one connection can't try more often than this.
+# The broker delays the response to a failed authentication by 100 ms, and a handshake that follows a failed one. So a
+# client that has one connection can't try more often than this.
 LOGINS_PER_S_MAX = 10
 WRONG = "the user or the password is wrong"
 # What a client has to report for each mistake: one of these texts, in lower case and with spaces for underscores.
@@ -39,13 +40,17 @@ REASONS = {
     "no certificate": ["certificate required"],
     "foreign authority": ["certificate verify failed", "pkix path building failed"],
 }
-# aiokafka drops the TLS alert by which a broker rejects a client's certificate. It only says that the connection was closed.
+# aiokafka drops the TLS alert by which a broker rejects a client's certificate. It only says that the connection was
+# closed.
 HIDDEN = {("aiokafka", "foreign certificate"), ("aiokafka", "no certificate")}
 
 
 @pytest.fixture(scope="module")
 def secured(binary, tmp_path_factory):
-    """A server that requires certificates and accepts no tokens. No other test uses its ports, so its metrics count only these."""
+    """A server that requires certificates and accepts no tokens.
+
+    No other test uses its ports, so its metrics count only these.
+    """
     running = Secured(
         binary, tmp_path_factory.mktemp("wrong-logins"), reserve_ports(), client_certificate_required=True
     )
@@ -142,7 +147,7 @@ def reports_of(connect, secured, caplog):
         return "\n".join([said, *(it.getMessage() for it in list(caplog.records) if it.threadName.endswith(mistake))])
 
     with ThreadPoolExecutor(len(configs)) as threads:
-        return dict(zip(configs, threads.map(report, configs)))
+        return dict(zip(configs, threads.map(report, configs), strict=True))
 
 
 def reports_of_java(secured, directory):
@@ -166,7 +171,7 @@ def attempts(secured):
 def test_each_wrong_login_is_told_as_what_it_is_and_no_client_hammers(secured, name, caplog, tmp_path):
     began, before = time.monotonic(), attempts(secured)
     reports = reports_of_java(secured, tmp_path) if name == "java" else reports_of(CONNECTS[name], secured, caplog)
-    connections, mechanisms, passwords = (now - then for now, then in zip(attempts(secured), before))
+    connections, mechanisms, passwords = (now - then for now, then in zip(attempts(secured), before, strict=True))
     # All limits grow with the time, so a slow machine can't exceed them.
     seconds = time.monotonic() - began
 
@@ -175,6 +180,7 @@ def test_each_wrong_login_is_told_as_what_it_is_and_no_client_hammers(secured, n
         assert is_told or (name, mistake) in HIDDEN, f"{mistake}: {report}"
     assert 1 <= mechanisms <= 1 + LOGINS_PER_S_MAX * seconds
     assert 3 <= passwords <= 3 * (1 + LOGINS_PER_S_MAX * seconds)
-    # The librdkafka of confluent-kafka does not back off while it reaches no broker, so only the broker's delays slow it down.
+    # The librdkafka of confluent-kafka does not back off while it reaches no broker, so only the broker's delays slow
+    # it down.
     per_second_max = LOGINS_PER_S_MAX if name == "confluent-kafka" else 2
     assert connections <= len(reports) * (2 + per_second_max * seconds)

@@ -2,7 +2,7 @@
 
     client.py produce BOOTSTRAP USER TOPIC    writes until standard input closes; prints a JSON line for each outcome
     client.py consume BOOTSTRAP USER TOPIC    prints the numbers of all records
-    client.py serial HOST PORT NAME           verifies that a server's certificate is valid for NAME, and prints its serial
+    client.py serial HOST PORT NAME           verifies a server's certificate for NAME, and prints its serial
 
 HIGHWATER_PASSWORD has the user's password. librdkafka has its default settings otherwise.
 """

@@ -94,7 +94,9 @@ def pods():
 
 
 def is_ready(pod):
-    is_ready_condition = lambda condition: (condition["type"], condition["status"]) == ("Ready", "True")
+    def is_ready_condition(condition):
+        return (condition["type"], condition["status"]) == ("Ready", "True")
+
     return "deletionTimestamp" not in pod["metadata"] and any(
         map(is_ready_condition, pod["status"].get("conditions", []))
     )

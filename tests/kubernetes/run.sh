@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lints the Helm chart, and installs it on a real Kubernetes that runs on this machine. With --all, the test goes on with
-# upgrades, evictions, failures, scaling and renewals under load.
+# Lints the Helm chart, and installs it on a real Kubernetes that runs on this machine. With --all, the test goes on
+# with upgrades, evictions, failures, scaling and renewals under load.
 #   tests/kubernetes/run.sh target/release/highwater [--all]
 # Installs Kubernetes and Helm with micromamba, unless KUBE_TOOLS names an environment that has them. Without --all, the
 # parts that can't run on this machine are skipped.
@@ -22,7 +22,8 @@ skip() {
 
 if [ -z "${KUBE_TOOLS:-}" ]; then
   command -v micromamba >/dev/null || skip "the chart's tests need micromamba, which installs Helm and Kubernetes"
-  packages=(kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16 coredns=1.8.4 cni-plugins=1.3.0)
+  packages=(kubernetes-{server,node,client}"=1.34.3" "kubernetes-helm=4.2.0")
+  packages+=("etcd=3.4.16" "coredns=1.8.4" "cni-plugins=1.3.0")
   KUBE_TOOLS=$(../install.sh kubernetes "${packages[@]}")
   # The nodes would not see tools in a target directory below /run or /var.
   case $KUBE_TOOLS in /run/* | /var/*) cp -a "$KUBE_TOOLS" "$work/tools"; KUBE_TOOLS=$work/tools ;; esac
@@ -42,4 +43,4 @@ done
 version=$(sed -n 's/^appVersion: //p' ../../deploy/chart/Chart.yaml)
 ./cluster.sh image "highwater:$version" "$work/image" '{"User": "65532:65532", "Entrypoint": ["/highwater"]}'
 tests=$PWD
-(cd "$work" && "$tests/../python/run.sh" -u "$tests/sequence.py" $all)
+(cd "$work" && "$tests/../python/run.sh" -u "$tests/sequence.py" ${all:+"$all"})

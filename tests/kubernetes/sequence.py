@@ -116,7 +116,10 @@ def tiered_storage():
         "topic", "create", "archive", "--partitions", 1, *(f"--config={config}" for config in configs), "--timeout", 60
     )
     highwater("produce", "archive", "--timeout", 60, input=ARCHIVE)
-    status = lambda: json.loads(highwater("tier", "status", "archive", "--output", "json"))[0]
+
+    def status():
+        return json.loads(highwater("tier", "status", "archive", "--output", "json"))[0]
+
     wait_for("records that are only in the bucket", lambda: status().get("local_start_offset"))
     expect_archive()
 

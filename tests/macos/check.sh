@@ -14,10 +14,12 @@ if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then
   toolchain=$work/rust-$version
   if [ ! -x "$toolchain/bin/cargo" ]; then
     if ! command -v micromamba >/dev/null; then
-      echo "error: Rust's standard library for macOS is missing; run \`rustup target add $triple\`, or install micromamba" >&2
+      echo "error: Rust's standard library for macOS is missing;" \
+        "run \`rustup target add $triple\`, or install micromamba" >&2
       exit 2
     fi
-    micromamba create --yes --quiet --prefix "$toolchain" --channel conda-forge "rust=$version" "rust-std-$triple=$version"
+    micromamba create --yes --quiet --prefix "$toolchain" --channel conda-forge \
+      "rust=$version" "rust-std-$triple=$version"
   fi
   export PATH="$toolchain/bin:$PATH"
 fi

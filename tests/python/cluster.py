@@ -31,8 +31,10 @@ def until(what, check, within_s=SOON_S, pause_s=0.05):
 
 
 def reserve_ports(*offsets):
-    """Returns the first of ten free ports, and also reserves ten at each offset from it. Until this process exits, no other
-    call in any process gets these ports, even while nothing listens on them."""
+    """Returns the first of ten free ports, and also reserves ten at each offset from it.
+
+    Until this process exits, no other call in any process gets these ports, even while nothing listens on them.
+    """
     for first in PORT_BLOCKS:
         with contextlib.suppress(OSError), contextlib.ExitStack() as locks:
             for block in (first + offset for offset in (0, *offsets)):
@@ -175,7 +177,9 @@ class Node:
 
 
 def disk_usage(directory):
-    """Returns the allocated bytes and the number of the files and directories below a directory, which may change meanwhile."""
+    """Returns the allocated bytes and the number of the files and directories below a directory, which may change
+    meanwhile.
+    """
     sizes = []
     for parent, directories, files in os.walk(directory):
         for name in directories + files:
@@ -185,8 +189,10 @@ def disk_usage(directory):
 
 
 def combined_nodes(binary, directory, first_port):
-    """Configures three nodes that are each controller and broker, and returns them by their ids. They take twelve ports, and keep
-    their data in the directories `controller` and `broker`. No node runs yet."""
+    """Configures three nodes that are each controller and broker, and returns them by their ids.
+
+    They take twelve ports, and keep their data in the directories `controller` and `broker`. No node runs yet.
+    """
     ports = {number: first_port + 4 * (number - 1) for number in (1, 2, 3)}
     voters = [f"{number}@127.0.0.1:{port + 1}" for number, port in ports.items()]
     return {
@@ -210,8 +216,10 @@ class SupervisedCluster:
     """A cluster that `highwater cluster up` runs, from its creation until `end` or the end of a `with` block."""
 
     def __init__(self, binary, directory, brokers=3, settings=(), controllers=1):
-        """`settings` are those of each node, as in console.read_only=true. The brokers take the first of ten reserved ports,
-        and the test may use the rest."""
+        """`settings` are those of each node, as in console.read_only=true.
+
+        The brokers take the first of ten reserved ports, and the test may use the rest.
+        """
         self.binary, self.directory = str(binary), Path(directory)
         # Further variables for the command line tool, such as those for TLS.
         self.environment = {}
@@ -258,7 +266,10 @@ class SupervisedCluster:
 
 
 class Cluster(SupervisedCluster):
-    """A cluster whose nodes the test configures, starts and kills. `cluster up` only creates it: no node runs before `start`."""
+    """A cluster whose nodes the test configures, starts and kills.
+
+    `cluster up` only creates it: no node runs before `start`.
+    """
 
     def __init__(self, binary, directory, brokers=3, settings=(), controllers=1):
         super().__init__(binary, directory, brokers, settings, controllers)

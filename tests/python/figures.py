@@ -10,7 +10,9 @@ def as_text(value):
 
 
 def table(results, names):
-    """Returns a table in Markdown: the median and the range of each figure, and the ratio of the first cluster's median to each other's."""
+    """Returns a table in Markdown: the median and the range of each figure, and the ratio of the first cluster's median
+    to each other's.
+    """
     first, *others = results
     rows = [["load", "figure", *results, *(f"{first} / {other}" for other in others)]]
     rows.append(["---"] * len(rows[0]))
@@ -27,5 +29,12 @@ def table(results, names):
                 for one in values
             ]
             ratios = [f"{medians[0] / other:.2f}" if other and medians[0] is not None else "–" for other in medians[1:]]
-            rows.append([load, figure, *(as_text(median) + spread for median, spread in zip(medians, ranges)), *ratios])
+            rows.append(
+                [
+                    load,
+                    figure,
+                    *(as_text(median) + spread for median, spread in zip(medians, ranges, strict=True)),
+                    *ratios,
+                ]
+            )
     return "\n".join(f"| {' | '.join(row)} |" for row in rows)

@@ -23,4 +23,20 @@ with tempfile.TemporaryDirectory() as directory:
     sys.path.remove(directory)
 
 sys.path.append(str(PROTO.parent / "clients/python"))
-import highwater_client
+import highwater_client  # noqa: E402 (needs the generated modules)
+
+__all__ = [
+    "admin_pb2",
+    "admin_pb2_grpc",
+    "common_pb2",
+    "controller_pb2",
+    "controller_pb2_grpc",
+    "coordinator_pb2",
+    "coordinator_pb2_grpc",
+    "data_pb2",
+    "highwater_client",
+    "queue_pb2",
+    "queue_pb2_grpc",
+    "records_pb2",
+    "records_pb2_grpc",
+]

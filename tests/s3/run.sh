@@ -29,7 +29,8 @@ case $server in
     mkdir "$work/certs"
     mv "$work/public.crt" "$work/certs/"
     mv "$work/public.key" "$work/certs/private.key"
-    export S3_ENDPOINT=https://127.0.0.1:$(free_port)
+    S3_ENDPOINT=https://127.0.0.1:$(free_port)
+    export S3_ENDPOINT
     MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_BROWSER=off MINIO_UPDATE=off \
       "$program" server --certs-dir "$work/certs" --address "${S3_ENDPOINT#*//}" "$work/data" >"$work/log" 2>&1 &
     arguments=()
@@ -37,7 +38,8 @@ case $server in
   seaweedfs)
     # It listens on eight fixed ports.
     export S3_ENDPOINT=http://127.0.0.1:8333
-    "$program" server -dir="$work/data" -ip=127.0.0.1 -s3 -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 >"$work/log" 2>&1 &
+    "$program" server -dir="$work/data" -ip=127.0.0.1 -s3 -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 \
+      >"$work/log" 2>&1 &
     arguments=(--skip minio_)
     ;;
 esac
@@ -45,9 +47,14 @@ pid=$!
 
 # Creating the bucket succeeds once the server is ready.
 deadline=$((SECONDS + 120))
-until curl --silent --fail --noproxy '*' --cacert "$S3_CA" --aws-sigv4 aws:amz:us-east-1:s3 --request PUT --output /dev/null \
-  --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$S3_ENDPOINT/tier"; do
-  kill -0 "$pid" && [ $SECONDS -lt $deadline ] || { echo "$server has not started:"; tail -n 20 "$work/log"; exit 1; }
+until curl --silent --fail --noproxy '*' --cacert "$S3_CA" --aws-sigv4 aws:amz:us-east-1:s3 \
+  --request PUT --output /dev/null --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
+  --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$S3_ENDPOINT/tier"; do
+  if ! kill -0 "$pid" || [ $SECONDS -ge $deadline ]; then
+    echo "$server has not started:"
+    tail -n 20 "$work/log"
+    exit 1
+  fi
   sleep 0.2
 done
 # `--workspace` shares the build with the other tests.

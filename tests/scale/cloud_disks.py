@@ -86,7 +86,10 @@ def small_writes(binary):
 
 
 def replay(binary):
-    """Eight consumers replay 2 GiB from the disk. A producer writes, and a consumer reads records of some seconds ago."""
+    """Eight consumers replay 2 GiB from the disk.
+
+    A producer writes, and a consumer reads records of some seconds ago.
+    """
     records = batch(MIB - 1000)
     with cloud_cluster(binary, 6) as cluster, concurrent.futures.ThreadPoolExecutor(10) as threads:
         broker = cluster.brokers[1]
@@ -122,7 +125,9 @@ def replay(binary):
 
 
 def scrubbers(binary):
-    """A producer sends 500 records a second while the scrubbers are off, and while each reads 32 MiB/s, as for 10 TB."""
+    """A producer sends 500 records a second while the scrubbers are off, and while each reads 32 MiB/s, as
+    for 10 TB.
+    """
     counters = {
         "no scrubber": None,
         "disks": "highwater_scrub_read_bytes_total",

@@ -48,7 +48,10 @@ def truncation(binary):
 
 
 def multiply_segment(directory, model, batches, batch_bytes, segments):
-    """Fills a closed log with sparse segments. Each has the size, the indexes and the last batch of the segment in `model`."""
+    """Fills a closed log with sparse segments.
+
+    Each has the size, the indexes and the last batch of the segment in `model`.
+    """
     with open(model / "0.log", "rb") as file:
         stored = file.read(batch_bytes)
     for path in directory.glob("0*"):

@@ -24,9 +24,11 @@ SAMPLE_INTERVAL_S = 15
 STALL_S = 300
 # A busy machine lets a few rounds time out.
 FAILED_ROUNDS_MAX = 0.02
-# Brokers remember a client for up to 20 minutes. The verdict ignores the first third of a run, which must cover that time.
+# Brokers remember a client for up to 20 minutes. The verdict ignores the first third of a run, which must cover that
+# time.
 VERDICT_MINUTES_MIN = 60
-# The metadata remembers this many deleted topics, and a controller 16,384 records. The workloads would take hours to reach these limits.
+# The metadata remembers this many deleted topics, and a controller 16,384 records. The workloads would take hours to
+# reach these limits.
 REMEMBERED_TOPICS = 10_000
 INTERNAL_TOPICS = {"offsets_topic_mib": "__consumer_offsets", "transactions_topic_mib": "__transaction_state"}
 # The figures of a node, each with the rise that does not count. The internal topics keep tombstones for a day.
@@ -88,7 +90,10 @@ def start_cluster(binary, directory):
 
 
 def sample(node, internal_logs):
-    """`internal_logs` has the name of a log's directory for each internal topic. The data directory counts without them."""
+    """`internal_logs` has the name of a log's directory for each internal topic.
+
+    The data directory counts without them.
+    """
     process, data = Path(f"/proc/{node.process.pid}"), node.directory / "broker"
     internal = {figure: disk_usage(data / name)[0] / MIB for figure, name in internal_logs.items()}
     data_bytes, data_files = disk_usage(data)

@@ -15,10 +15,11 @@ def floors(samples):
 
 
 def levels_off(samples, noise):
-    """Compares the floors of the second and the last third. In the first third, caches fill and nothing has expired yet.
+    """Compares the floors of the second and the last third. In the first, caches fill and nothing has expired yet.
 
-    Retention, compaction and expiry let a healthy series rise and fall, but it returns to the same floor. A leak raises the
-    floor. For example, floors of 40, 60 and 62 MiB level off, and floors of 40, 50 and 60 MiB do not. A rise of at most `noise`
-    never counts."""
+    Retention, compaction and expiry let a healthy series rise and fall, but it returns to the same floor. A leak raises
+    the floor. For example, floors of 40, 60 and 62 MiB level off, and floors of 40, 50 and 60 MiB do not. A rise of at
+    most `noise` never counts.
+    """
     _, middle, last = floors(samples)
     return last - middle <= max(noise, RISE_MAX * middle)
