@@ -1,6 +1,6 @@
 #!/bin/sh
-# Creates the root directory of the container image: the stripped binary, a shell for health checks, the few libraries that
-# they are linked to, and a user that is not root. The symbols go to highwater.debug, beside that directory.
+# Creates the root directory of the container image: the stripped binary, a shell for health checks, the few libraries
+# that they are linked to, and a user that is not root. The symbols go to highwater.debug, beside that directory.
 #   deploy/image-root.sh target/release/highwater target/image
 set -eu
 umask 022
@@ -8,9 +8,13 @@ binary=$1 root=$2
 rm -rf "$root"
 mkdir -p "$root/etc" "$root/bin" "$root/opt/kafka/bin"
 install -d -m 1777 "$root/tmp"
-# A new volume gets the owner and the mode of its directory in the image. The Dockerfile gives these to group 0, so any user
-# in that group can write.
+# A new volume gets the owner and the mode of its directory in the image. The Dockerfile gives these to group 0, so any
+# user in that group can write.
 install -d -m 775 "$root/data"
+# compose.tls.yml mounts a volume for each container's certificates here, and fills them without being root.
+for name in user-admin prometheus $(seq -f controller-%g 5) $(seq -f broker-%g 9); do
+  install -d -m 755 "$root/export/$name"
+done
 # Compose files keep Kafka's data here. They also use other groups, and a tmpfs, which belongs to root.
 for directory in var/lib/kafka var/lib/kafka/data tmp/kafka-logs tmp/kraft-combined-logs \
   bitnami bitnami/kafka bitnami/kafka/data var/lib/redpanda/data kafka; do
@@ -34,7 +38,8 @@ copy_libraries "$shell"
 for licence in /usr/share/doc/dash/copyright /usr/share/licenses/dash/COPYING; do
   [ ! -f "$licence" ] || install -D -m 644 "$licence" "$root/usr/share/doc/dash/copyright"
 done
-[ -d "$root/usr/share/doc/dash" ] || echo "warning: this machine lacks the licence of dash, so do not distribute the image" >&2
+[ -d "$root/usr/share/doc/dash" ] ||
+  echo "warning: this machine lacks the licence of dash, so do not distribute the image" >&2
 install -m 755 "$(dirname "$0")/kafka-tools.sh" "$root/bin/"
 ln -s kafka-tools.sh "$root/bin/nc"
 for tool in topics cluster broker-api-versions; do

@@ -1,5 +1,7 @@
 # The broker that compose.sh adds to the cluster of docker-compose.yml. It starts only if a command names it.
 services:
+  certificates:
+    volumes: ["broker-4-certificates:/export/broker-4"]
   broker-4:
     profiles: [fourth-broker]
     image: ${HIGHWATER_IMAGE}
@@ -19,7 +21,8 @@ services:
       HIGHWATER_SECURITY_CLIENT_CA: /certificates/clients-ca.pem
       HIGHWATER_SECURITY_PROTOCOLS: DEFAULT:SASL_SSL
       HIGHWATER_SECURITY_SUPER_USERS: User:admin
-    volumes: ["broker-4:/data", "certificates:/certificates:ro"]
+    volumes: ["broker-4:/data", "broker-4-certificates:/certificates:ro"]
 
 volumes:
   broker-4:
+  broker-4-certificates:

@@ -1,5 +1,7 @@
-"""Checks the files for deployment beyond their syntax. What they refer to must exist, related settings must agree, and the
-limits that the documentation describes must be there.
+"""Checks the files for deployment beyond their syntax.
+
+What they refer to must exist, related settings must agree, and the limits that the documentation describes must be
+there.
 
 The environment variable HIGHWATER names the binary, which lists its settings and checks those that a file sets.
 """
@@ -101,7 +103,11 @@ class Compose(Case):
     has_tls = False
 
     def nodes(self, role):
-        return {name: it for name, it in self.services.items() if (it.get("environment") or {}).get("HIGHWATER_NODE_ROLES") == role}
+        return {
+            name: it
+            for name, it in self.services.items()
+            if (it.get("environment") or {}).get("HIGHWATER_NODE_ROLES") == role
+        }
 
     def test_there_are_three_nodes_of_each_kind_and_monitoring(self):
         self.assertEqual((len(self.nodes("controller")), len(self.nodes("broker"))), (3, 3))
@@ -145,7 +151,9 @@ class Compose(Case):
     def test_the_server_takes_each_nodes_settings(self):
         for name, it in {**self.nodes("controller"), **self.nodes("broker")}.items():
             # Compose uses the default value if the variable is not set.
-            default = lambda value: re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", str(value))
+            def default(value):
+                return re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", str(value))
+
             self.assert_server_takes({key: default(value) for key, value in it["environment"].items()}, name)
 
     def test_each_node_has_its_own_id_address_and_volume(self):
@@ -157,7 +165,8 @@ class Compose(Case):
                     self.assertEqual(name, f"{role}-{env[f'HIGHWATER_{upper}_ID']}")
                     self.assertEqual(env[f"HIGHWATER_{upper}_ADVERTISED"], f"{name}:{port}")
                     self.assertEqual(it["healthcheck"]["test"], ["CMD", "/highwater", "health", f"127.0.0.1:{port}"])
-                    self.assertEqual(it["volumes"], [f"{name}:/data"] + ["certificates:/certificates:ro"] * self.has_tls)
+                    certificates = [f"{name}-certificates:/certificates:ro"] * self.has_tls
+                    self.assertEqual(it["volumes"], [f"{name}:/data"] + certificates)
                     self.assertEqual(env["HIGHWATER_SECURITY_INSECURE"], "false" if self.has_tls else "true")
                     self.assertIn(name, self.file["volumes"])
                     self.assertEqual(port_of(env["HIGHWATER_NODE_METRICS_LISTEN"]), METRICS_PORT)
@@ -168,7 +177,9 @@ class Compose(Case):
             self.assertEqual(it["environment"]["HIGHWATER_BROKER_CONTROLLERS"].split(","), controllers)
             # Compose stops dependent services first. So brokers stop before the controllers, and can still hand over
             # their leadership.
-            self.assertEqual(sorted(it["depends_on"]), ["certificates"] * self.has_tls + sorted(self.nodes("controller")))
+            self.assertEqual(
+                sorted(it["depends_on"]), ["certificates"] * self.has_tls + sorted(self.nodes("controller"))
+            )
         bootstrap = self.services["cli"]["environment"]["HIGHWATER_BOOTSTRAP"].split(",")
         self.assertEqual(bootstrap, [f"{name}:9092" for name in self.nodes("broker")])
         self.assertLessEqual(set(self.services["cli"]["environment"]), COMMAND_VARIABLES)
@@ -188,9 +199,15 @@ class Compose(Case):
         targets = [
             target for job in config["scrape_configs"] for some in job["static_configs"] for target in some["targets"]
         ]
-        nodes = [name for name, it in self.services.items() if "HIGHWATER_NODE_METRICS_LISTEN" in (it.get("environment") or {})]
+        nodes = [
+            name
+            for name, it in self.services.items()
+            if "HIGHWATER_NODE_METRICS_LISTEN" in (it.get("environment") or {})
+        ]
         self.assertEqual(sorted(targets), sorted(f"{name}:{METRICS_PORT}" for name in nodes))
-        self.assertEqual({job.get("scheme", "http") for job in config["scrape_configs"]}, {"https" if self.has_tls else "http"})
+        self.assertEqual(
+            {job.get("scheme", "http") for job in config["scrape_configs"]}, {"https" if self.has_tls else "http"}
+        )
 
 
 class ComposeWithTls(Compose):
@@ -198,23 +215,48 @@ class ComposeWithTls(Compose):
     services = file["services"]
     has_tls = True
 
-    def test_the_first_start_makes_all_certificates_and_later_starts_keep_them(self):
+    def start_certificates(self, root):
+        """Runs the service `certificates`, with a directory below `root` for each volume. Returns the files that each
+        other service then has, by their paths in its container."""
         it = self.services["certificates"]
-        self.assertEqual((it["volumes"], it["restart"]), (["certificates:/data"], "no"))
+        for volume, path in (mount.split(":") for mount in it["volumes"]):
+            self.assertIn(volume, self.file["volumes"])
+            (root / volume).mkdir(exist_ok=True)
+            link = root / "container" / path.lstrip("/")
+            link.parent.mkdir(parents=True, exist_ok=True)
+            if not link.exists():
+                link.symlink_to(root / volume)
+        words = it.get("entrypoint", ["/highwater"]) + it["command"].split()
+        words = [re.sub(r"/(data|export)\b", rf"{root}/container/\1", word.replace("$$", "$")) for word in words]
+        made = subprocess.run([word.replace("/highwater", BINARY) for word in words], capture_output=True, timeout=30)
+        self.assertEqual(made.returncode, 0, made.stderr)
+        files = {name: {} for name in self.services if name != "certificates"}
+        for name, found in files.items():
+            for volume, path, *_ in (mount.split(":") for mount in self.services[name].get("volumes", [])):
+                for file in (root / volume).glob("*"):
+                    found[f"{path}/{file.name}"] = (file.read_bytes(), file.stat().st_mtime_ns)
+        return files
+
+    def test_the_first_start_makes_all_certificates_and_later_starts_keep_them(self):
+        self.assertEqual(self.services["certificates"]["restart"], "no")
         with tempfile.TemporaryDirectory() as directory:
-            command = [directory if word == "/data" else word for word in it["command"].split()]
-            read = lambda: {f"/certificates/{path.name}": path.read_bytes() for path in Path(directory).iterdir()}
-            made = highwater(*command)
-            self.assertEqual(made.returncode, 0, made.stderr)
-            first = read()
-            self.assertEqual(highwater(*command).returncode, 0)
-            self.assertEqual(read(), first)
+            first = self.start_certificates(Path(directory))
+            self.assertEqual(self.start_certificates(Path(directory)), first)
         for name, it in {**self.nodes("controller"), **self.nodes("broker"), "cli": self.services["cli"]}.items():
             files = {value for value in it["environment"].values() if str(value).startswith("/certificates/")}
-            self.assertLessEqual(files, set(first), name)
+            self.assertLessEqual(files, set(first[name]), name)
             if name != "cli":
                 self.assertEqual(it["environment"]["HIGHWATER_SECURITY_CERTIFICATE"], f"/certificates/{name}.pem")
                 self.assertEqual(it["depends_on"]["certificates"], {"condition": "service_completed_successfully"})
+        self.assertLessEqual({"/certificates/cluster-ca.pem", "/certificates/metrics.token"}, set(first["prometheus"]))
+
+    def test_no_container_has_the_private_key_of_another(self):
+        with tempfile.TemporaryDirectory() as directory:
+            files = self.start_certificates(Path(directory))
+        owners = {name: name for name in [*self.nodes("controller"), *self.nodes("broker")]} | {"cli": "user-admin"}
+        for name, found in files.items():
+            keys = [path for path, (content, _) in found.items() if b"PRIVATE KEY" in content]
+            self.assertEqual(keys, [f"/certificates/{owners[name]}.key"] if name in owners else [], name)
 
     def test_prometheus_has_the_authority_and_the_token_of_the_nodes(self):
         config = self.prometheus_config()
@@ -226,9 +268,7 @@ class ComposeWithTls(Compose):
                 self.assertEqual(job["tls_config"], {"ca_file": env["HIGHWATER_SECURITY_CLUSTER_CA"]})
                 self.assertEqual(job["authorization"], {"credentials_file": env["HIGHWATER_NODE_METRICS_TOKEN_FILE"]})
         prometheus = self.services["prometheus"]
-        self.assertIn("certificates:/certificates:ro", prometheus["volumes"])
-        # The owner of the files could read the private keys. Their group can read the token only.
-        self.assertNotEqual(prometheus["user"].split(":")[0], NOBODY)
+        # Only the owner of the token and its group can read it.
         self.assertEqual(prometheus["group_add"], [NOBODY])
 
 
