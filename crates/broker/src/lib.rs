@@ -44,7 +44,7 @@ mod transaction;
 mod window;
 
 pub use api::BrokerApi;
-pub use audit::AdminChange;
+pub use audit::{AUDIT_BACKLOG, AdminChange, AuditBacklog};
 pub use config::{BrokerConfig, ListenerConfig};
 pub use error::{Fatal, FatalSignal, StartError};
 pub use highwater_coordination::NamePattern;

@@ -2,7 +2,8 @@
 //!
 //! **Invariant**: no thread that serves requests ever waits for the reader of the log. If nobody reads it, lines are
 //! queued up to a limit. Further lines are dropped and counted. Once the log is read again, it says how many are
-//! missing. Audit lines have a limit of their own, so no flood of other lines makes room run out for them.
+//! missing. Audit lines about denials have a limit of their own, so no flood of other lines displaces them. Audit
+//! lines about changes are never dropped: [`AUDIT_BACKLOG`] limits them by rejecting changes.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -14,6 +15,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use highwater_broker::AUDIT_BACKLOG;
 use highwater_metadata::ClusterImage;
 use highwater_settings::{LogFormat, LogSettings};
 use highwater_types::TimestampMs;
@@ -23,43 +25,69 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, reload};
 
-/// The most bytes of lines that are queued, unless the next one is an audit line.
+/// The most bytes of queued lines that are not audit lines.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
-/// The same, including audit lines. A move of 200,000 partitions has about 6 MiB of them.
-const QUEUED_WITH_AUDIT_BYTES_MAX: usize = 32 << 20;
+/// The most bytes of queued audit lines about denials.
+const QUEUED_DENIAL_BYTES_MAX: usize = 16 << 20;
 /// Time that the process waits at its end for the last log lines to be written.
 const FLUSH_TIME_MAX: Duration = Duration::from_millis(500);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LineKind {
+    /// An audit line about a change.
+    Change,
+    /// An audit line about a denied request or a failed authentication.
+    Denial,
+    Other,
+}
+
+type QueuedLine = (LineKind, Vec<u8>);
+
 /// The log lines that are not yet written.
 struct LogQueue {
-    lines: Sender<Vec<u8>>,
-    /// Bytes of the queued lines, including the one that is being written.
-    bytes: AtomicUsize,
+    lines: Sender<QueuedLine>,
+    /// Bytes of the queued lines of each [`LineKind`], including the line that is being written.
+    bytes: [AtomicUsize; 3],
     /// Lines that were dropped since the log last said so.
     dropped: AtomicU64,
 }
 
 impl LogQueue {
-    fn new() -> (Arc<Self>, Receiver<Vec<u8>>) {
+    fn new() -> (Arc<Self>, Receiver<QueuedLine>) {
         let (lines, waiting) = channel();
-        (Arc::new(Self { lines, bytes: AtomicUsize::new(0), dropped: AtomicU64::new(0) }), waiting)
+        (Arc::new(Self { lines, bytes: Default::default(), dropped: AtomicU64::new(0) }), waiting)
     }
 
-    fn push(&self, line: &[u8], is_audit: bool) {
-        let bytes_max = if is_audit { QUEUED_WITH_AUDIT_BYTES_MAX } else { QUEUED_BYTES_MAX };
-        let before = self.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        if before + line.len() > bytes_max || self.lines.send(line.to_vec()).is_err() {
-            self.bytes.fetch_sub(line.len(), Ordering::Relaxed);
+    fn push(&self, line: &[u8], kind: LineKind) {
+        let bytes_max = match kind {
+            LineKind::Change => {
+                AUDIT_BACKLOG.note_queued(line.len());
+                usize::MAX
+            }
+            LineKind::Denial => QUEUED_DENIAL_BYTES_MAX,
+            LineKind::Other => QUEUED_BYTES_MAX,
+        };
+        let before = self.bytes[kind as usize].fetch_add(line.len(), Ordering::Relaxed);
+        if before + line.len() > bytes_max || self.lines.send((kind, line.to_vec())).is_err() {
+            self.release(line, kind);
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
+    /// Stops counting a line as queued.
+    fn release(&self, line: &[u8], kind: LineKind) {
+        if kind == LineKind::Change {
+            AUDIT_BACKLOG.note_written(line.len());
+        }
+        self.bytes[kind as usize].fetch_sub(line.len(), Ordering::Release);
+    }
+
     /// Writes queued lines to `out` for as long as the process lives. After lines were dropped, calls `report_dropped`
     /// with their number.
-    fn write_to(&self, out: &mut impl Write, waiting: &Receiver<Vec<u8>>, report_dropped: impl Fn(u64)) {
-        while let Ok(line) = waiting.recv() {
+    fn write_to(&self, out: &mut impl Write, waiting: &Receiver<QueuedLine>, report_dropped: impl Fn(u64)) {
+        while let Ok((kind, line)) = waiting.recv() {
             write_line(out, &line);
-            self.bytes.fetch_sub(line.len(), Ordering::Release);
+            self.release(&line, kind);
             match self.dropped.swap(0, Ordering::Relaxed) {
                 0 => {}
                 dropped => report_dropped(dropped),
@@ -85,24 +113,29 @@ fn write_line(out: &mut impl Write, mut line: &[u8]) {
 /// Puts lines into the queue. The formatter hands over each event in one call, so a line is never split.
 struct QueueWriter {
     queue: Arc<LogQueue>,
-    is_audit: bool,
+    kind: LineKind,
 }
 
 impl MakeWriter<'_> for QueueWriter {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
-        Self { queue: Arc::clone(&self.queue), is_audit: false }
+        Self { queue: Arc::clone(&self.queue), kind: LineKind::Other }
     }
 
     fn make_writer_for(&self, event: &tracing::Metadata<'_>) -> Self {
-        Self { is_audit: event.target() == "audit", ..self.make_writer() }
+        let kind = match (event.target(), *event.level()) {
+            ("audit", tracing::Level::INFO) => LineKind::Change,
+            ("audit", _) => LineKind::Denial,
+            _ => LineKind::Other,
+        };
+        Self { kind, ..self.make_writer() }
     }
 }
 
 impl Write for QueueWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        self.queue.push(&as_one_line(event), self.is_audit);
+        self.queue.push(&as_one_line(event), self.kind);
         Ok(event.len())
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -135,7 +168,7 @@ pub struct LogGuard(Arc<LogQueue>);
 impl Drop for LogGuard {
     fn drop(&mut self) {
         let until = Instant::now() + FLUSH_TIME_MAX;
-        while self.0.bytes.load(Ordering::Acquire) > 0 && Instant::now() < until {
+        while self.0.bytes.iter().any(|bytes| bytes.load(Ordering::Acquire) > 0) && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -203,7 +236,8 @@ pub fn start(config: &LogSettings) -> io::Result<(LogGuard, LogLevel)> {
             tracing::warn!(lines, "log lines were dropped, because nobody read the log for a while");
         });
     })?;
-    let logs = tracing_subscriber::fmt::layer().with_writer(QueueWriter { queue: Arc::clone(&queue), is_audit: false });
+    let logs =
+        tracing_subscriber::fmt::layer().with_writer(QueueWriter { queue: Arc::clone(&queue), kind: LineKind::Other });
     let registry = tracing_subscriber::registry().with(filter);
     match config.format {
         LogFormat::Text => registry.with(logs.with_ansi(console::colors_enabled_stderr())).init(),
@@ -246,8 +280,8 @@ mod tests {
         let (dropped_in, reported) = channel();
         std::thread::spawn(move || writer.write_to(&mut out, &waiting, |dropped| _ = dropped_in.send(dropped)));
         let line = vec![b'x'; 1 << 20];
-        (0..10).for_each(|_| queue.push(&line, false));
-        queue.push(b"an audit line", true);
+        (0..10).for_each(|_| queue.push(&line, LineKind::Other));
+        queue.push(b"an audit line", LineKind::Denial);
         assert_eq!(queue.dropped.load(Ordering::Relaxed), 6);
         drop(stalled);
         assert_eq!(reported.recv_timeout(Duration::from_secs(30)), Ok(6), "the audit line is not among them");

@@ -49,9 +49,6 @@ const CONTROLLER_THREADS: usize = 2;
 /// Denies users outside of this process's group all access to the files that it creates from now on. This covers the files
 /// of libraries too, such as the objects of a `file://` bucket.
 fn hide_files_from_other_users() {
-    if std::env::var("WITHOUT73").is_ok() {
-        return;
-    } // TMP73
     umask(umask(Mode::RWXO) | Mode::RWXO);
 }
 

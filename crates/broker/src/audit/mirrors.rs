@@ -63,6 +63,8 @@ impl<'a> AdminChange<'a> {
             | MirrorUpdate::CutOffsets { .. }
             | MirrorUpdate::Missed { .. } => return None,
         };
-        Some(Self::new(caller, action, resource).with_details(format!("by mirror {name}: {details}")))
+        let description =
+            super::Description { action, resource, details: Some(format!("by mirror {name}: {details}")) };
+        Some(Self { caller, description, outcome_is_known: false })
     }
 }

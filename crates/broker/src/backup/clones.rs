@@ -93,7 +93,7 @@ impl BackupRequests {
     pub async fn resume_deletion(&self, caller: &Caller) -> Result<bool, RequestError> {
         let context = self.authorize(caller).await?;
         let Some(foreign) = context.link.image().backups.foreign_catalog().map(str::to_owned) else { return Ok(false) };
-        let change = AdminChange::new(caller, "resume deletion", foreign);
+        let change = AdminChange::begin(caller, "resume deletion", foreign)?;
         // The new catalog hides those of the other cluster from restores.
         change.end(context.write_catalog(LaterCatalogs::Accepted).await).map(|()| true)
     }

@@ -137,7 +137,7 @@ impl BackupRequests {
     pub async fn restore_groups(&self, caller: &Caller, catalog: &str) -> Result<RestoredGroups, RequestError> {
         let context = self.authorize(caller).await?;
         let (key, catalog) = self.read_by_key(context, catalog).await?;
-        let change = AdminChange::new(caller, "restore groups", key.backup.to_string());
+        let change = AdminChange::begin(caller, "restore groups", key.backup.to_string())?;
         let mut restored = change.end(self.add_groups(caller, &catalog).await)?;
         let current = context.link.image().cluster_configs.lasting();
         for (key, value) in catalog.cluster_configs.iter().filter(|(key, _)| !current.contains_key(*key)) {

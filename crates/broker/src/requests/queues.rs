@@ -70,7 +70,7 @@ impl CoordinatorRequests {
         let mut permissions = self.access().topics(caller, Operation::Read);
         offsets.retain(|(tp, _)| permissions.check(tp.topic).map_err(|error| results.push((*tp, Err(error)))).is_ok());
         let details = partition_offsets(&self.partitions.image(), offsets.iter().copied());
-        let change = AdminChange::new(caller, "reset queue offsets", group.as_str()).with_details(details);
+        let change = AdminChange::begin(caller, "reset queue offsets", group.as_str())?.with_details(details);
         let reset = async {
             match self.ask_share(caller, &group, ShareRequest::ResetOffsets(offsets)).await? {
                 ShareResponse::Reset(reset) => Ok(super::groups::commit_results(reset)),
@@ -94,7 +94,7 @@ impl CoordinatorRequests {
         topics.iter().try_for_each(|topic| permissions.check(*topic))?;
         let image = self.partitions.image();
         let names: Vec<&str> = topics.iter().filter_map(|topic| Some(image.topic(*topic)?.name.as_str())).collect();
-        let change = AdminChange::new(caller, "delete queue offsets", group.as_str()).with_details(names.join(", "));
+        let change = AdminChange::begin(caller, "delete queue offsets", group.as_str())?.with_details(names.join(", "));
         change.end(self.ask_share(caller, &group, ShareRequest::DeleteOffsets(topics)).await.map(|_| ()))
     }
 }

@@ -197,7 +197,7 @@ async fn write(context: &PageContext, topic: &str, content: RecordContent, origi
     charge_producer_quota(context, bytes)?;
     let config = ProducerConfig::default().delivery_timeout(DELIVERY_TIMEOUT).request_timeout(DELIVERY_TIMEOUT);
     let producer = context.client().await?.producer(config).map_err(|error| Problem::later(error.to_string()))?;
-    let change = AdminChange::new(&context.caller, "produce record", topic);
+    let change = AdminChange::begin(&context.caller, "produce record", topic)?;
     let sent: Result<RecordMetadata, ProduceError> =
         match producer.send(content.into_record(&TopicRef::from(topic))).await {
             Ok(delivery) => delivery.await,

@@ -153,7 +153,7 @@ pub async fn reset(Extension(context): Extension<PageContext>, RawForm(form): Ra
         return Err(Problem::bad_entry(format!("The topic {topic} has another ID. It may have been created again.")));
     }
     let details: Vec<String> = offsets.iter().map(|(partition, at)| format!("{topic}-{partition} at {at}")).collect();
-    let change = AdminChange::new(&context.caller, "reset offsets", id).with_details(details.join(", "));
+    let change = AdminChange::begin(&context.caller, "reset offsets", id)?.with_details(details.join(", "));
     change.end(apply_reset(&admin, id, topic, topic_id, offsets).await.map_err(request_error))?;
     Ok(Redirect::to(&link("/group", &[("id", id), ("reset", "1")])))
 }

@@ -205,7 +205,7 @@ impl RunningMirror {
         // Offsets follow the source all the time, so only their first copy has an audit line.
         if is_first && stored.is_ok() {
             let node = Caller::local();
-            let change = AdminChange::new(&node, "copy offsets", group.as_str());
+            let change = AdminChange::begin(&node, "copy offsets", group.as_str()).map_err(|error| error.message)?;
             stored = change.with_details(format!("by mirror {}", self.name)).end(stored);
         }
         stored.map_err(|error| error.message)
