@@ -292,8 +292,8 @@ impl QuotaGate {
 }
 
 impl MeterState {
-    /// Returns the bucket of `sharers`. If there are too many buckets, it is one that many clients share. `user` is given
-    /// for the bucket of a client id.
+    /// Returns the bucket of `sharers`. If there are too many buckets, it is one that many clients share. `user` is
+    /// given for the bucket of a client id.
     fn bucket(&mut self, mut sharers: Sharers, user: Option<ShareOwner>, rate: f64, now: Duration) -> &mut TokenBucket {
         let mut slot = None;
         if let Some(user) = user.filter(|_| !self.buckets.contains_key(&sharers)) {
@@ -301,12 +301,9 @@ impl MeterState {
                 self.remove_full_buckets(now);
                 self.client_id_slots.try_acquire(user.clone())
             });
-            if !std::env::var("WITHOUT73").is_ok() {
-                // TMP73
-                if slot.is_none() {
-                    sharers = Sharers::OtherClientIds(sharers.key(), user);
-                }
-            } // TMP73
+            if slot.is_none() {
+                sharers = Sharers::OtherClientIds(sharers.key(), user);
+            }
         }
         if !self.has_room_for(&sharers, now) {
             (sharers, slot) = (Sharers::Others(sharers.key()), None);

@@ -85,8 +85,8 @@ pub use features::UnsupportedLevel;
 pub use group_configs::{CONFIGURED_GROUPS_MAX, GroupConfigs};
 pub use history::{MetadataHistory, MetadataTerm};
 pub use image::{
-    BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,
-    NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
+    BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, CreatedPartitions, DEFAULT_LISTENER,
+    JsonError, NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
 pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
 pub use mirror::{

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use highwater_security::Acl;
+use highwater_security::{Acl, Principal};
 use highwater_types::{
     BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, MetadataVersion, ProducerId, TimestampMs, TopicId,
     TopicPartition,
@@ -93,6 +93,9 @@ pub enum Record {
     PartitionsAdded {
         topic: TopicId,
         partitions: Vec<PartitionState>,
+        /// See [`TopicState::creators`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        creator: Option<Principal>,
     },
     PartitionChanged {
         partition: TopicPartition,
@@ -143,6 +146,10 @@ pub enum Record {
     GroupConfigured {
         group: GroupId,
         configs: BTreeMap<String, String>,
+        /// The user who gives the group its first configs (see [`ClusterImage::group_creators`]). `None` leaves the
+        /// group's creator as it is.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        creator: Option<Principal>,
     },
     /// The topic is tiered from here on. `inherited` is [`TopicTiers::inherited`].
     TieringEnabled {
@@ -300,8 +307,8 @@ impl ClusterImage {
                 state.configs.clone_from(configs);
                 state.was_compacted |= compacted && !state.config().cleanup_policy.compacts();
             }
-            Record::PartitionsAdded { topic, partitions } => {
-                self.topic_mut(*topic)?.partitions.extend(partitions.iter().cloned().map(Into::into));
+            Record::PartitionsAdded { topic, partitions, creator } => {
+                self.topic_mut(*topic)?.add_partitions(partitions, creator.as_ref());
             }
             Record::PartitionChanged { partition, state } => {
                 let topic = self.topic_mut(partition.topic)?;
@@ -342,8 +349,8 @@ impl ClusterImage {
             }
             Record::QuotaChanged(change) => Arc::make_mut(&mut self.quotas).apply(change),
             Record::MoveThrottleChanged(change) => self.throttles.apply(change),
-            Record::GroupConfigured { group, configs } => {
-                Arc::make_mut(&mut self.group_configs).replace(group, configs);
+            Record::GroupConfigured { group, configs, creator } => {
+                self.configure_group(group, configs, creator.as_ref())
             }
             Record::TieringEnabled { topic, inherited } => {
                 let tiers = TopicTiers { since: version, partitions: BTreeMap::new(), inherited: inherited.clone() };
@@ -374,6 +381,15 @@ impl ClusterImage {
     /// Applies records in order. Stops at the first that does not fit.
     pub fn replay_all<'a>(&mut self, records: impl IntoIterator<Item = &'a Record>) -> Result<(), ReplayError> {
         records.into_iter().try_for_each(|record| self.replay(record))
+    }
+
+    fn configure_group(&mut self, group: &GroupId, configs: &BTreeMap<String, String>, creator: Option<&Principal>) {
+        Arc::make_mut(&mut self.group_configs).replace(group, configs);
+        if configs.is_empty() {
+            Arc::make_mut(&mut self.group_creators).remove(group);
+        } else if let Some(creator) = creator {
+            Arc::make_mut(&mut self.group_creators).insert(group.clone(), creator.clone());
+        }
     }
 
     fn remove_topic(&mut self, topic: TopicId) -> Result<(), ReplayError> {

@@ -77,6 +77,12 @@ impl ShareOwner {
     }
 }
 
+/// Returns whether a user who holds `held` units of a shared limit may take `wanted` more of the `free` ones. A user
+/// gets three quarters of what others have left, rounded up: of 1,000, the first user gets 750, and a second one 188.
+pub fn fits_share(held: usize, wanted: usize, free: usize) -> bool {
+    wanted == 0 || held + wanted <= (held + free) - (held + free) / 4
+}
+
 /// Decides what clients may do.
 ///
 /// A service asks here before it spends resources on a client, and before it uses permissions of its own for one.

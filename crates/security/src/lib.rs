@@ -67,7 +67,7 @@ pub use acl::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
     ResourceType,
 };
-pub use client::{Authorizer, ClientIdentity, ErrorLog, Relay, ShareOwner, UsageMeter};
+pub use client::{Authorizer, ClientIdentity, ErrorLog, Relay, ShareOwner, UsageMeter, fits_share};
 pub use index::AclIndex;
 pub use principal::{Principal, PrincipalError, UnmatchablePrincipal};
 pub use principal_rules::{PrincipalRules, PrincipalRulesError};

@@ -62,6 +62,7 @@ impl AdminRequests {
         if is_known && (turns_copies_on || set.contains_key(DEAD_LETTER_TOPIC_KEY)) {
             set.insert(DEAD_LETTER_OWNER_KEY.to_owned(), caller.identity().to_string());
         }
-        self.execute(caller, AdminCommand::AlterGroupConfigs { group, set, unset, validate_only }).await.map(drop)
+        let command = AdminCommand::AlterGroupConfigs { group, set, unset, validate_only };
+        self.execute_within_share(caller, command).await.map(drop)
     }
 }

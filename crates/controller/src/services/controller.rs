@@ -204,12 +204,12 @@ impl ControllerService for ControllerCalls {
         let command = Command::from_json(&request.into_inner().command).map_err(|error| invalid(error.to_string()))?;
         let settings = &self.config.settings;
         let command = match command {
-            Command::Admin(command) => {
+            Command::Admin(_) | Command::OfUser { .. } => {
                 let configs = &self.applied.image().cluster_configs;
                 let partitions = configs.default_partitions().unwrap_or(settings.default_partitions);
                 let replicas =
                     configs.default_replication_factor().unwrap_or_else(|| self.default_replication_factor());
-                command.with_defaults(partitions, replicas).into()
+                command.with_defaults(partitions, replicas)
             }
             Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
             Command::Node(
@@ -225,7 +225,7 @@ impl ControllerService for ControllerCalls {
             // These follow from the brokers' sessions, or are the controller's own.
             Command::Node(_) => return Err(invalid("only admin commands, tiers and producer ids can be asked for")),
         };
-        let is_visible_to_clients = matches!(command, Command::Admin(_));
+        let is_visible_to_clients = command.as_admin().is_some();
         let decided = self.submit(command).await?;
         if is_visible_to_clients {
             self.wait_until_applied_by_all(decided.version).await;

@@ -152,8 +152,7 @@ impl GroupShard {
             return Err(Error::MissingSubscription);
         }
         let stated = request.subscription.apply(&Subscription::default());
-        let subscription = check_subscription(stated, request.assignor.as_deref(), &mut self.patterns)?;
-        let subscription = subscription.seen_by(request.viewer.clone());
+        let subscription = check_subscription(stated, request.assignor.as_deref(), request, &mut self.patterns)?;
         let mut new = Member {
             instance: request.instance.clone(),
             rack: request.rack.clone(),
@@ -285,13 +284,14 @@ impl GroupShard {
 fn check_subscription(
     stated: Subscription,
     assignor: Option<&str>,
+    request: &Heartbeat,
     patterns: &mut CompiledPatterns,
 ) -> Result<CompiledSubscription, Error> {
     if let Some(name) = assignor.filter(|name| Assignor::from_name(name).is_none()) {
         return Err(Error::UnsupportedAssignor(name.to_owned()));
     }
     patterns
-        .compile(stated)
+        .compile(stated, request.viewer.as_ref())
         .map_err(|(stated, error)| Error::InvalidPattern { pattern: stated.pattern, problem: error.to_string() })
 }
 
@@ -325,8 +325,7 @@ fn update_member(
         next.assignor.clone_from(assignor);
     }
     let stated = request.subscription.apply(&known.subscription);
-    let subscription = check_subscription(stated, Some(&next.assignor), patterns)?;
-    next.subscription = subscription.seen_by(request.viewer.clone());
+    next.subscription = check_subscription(stated, Some(&next.assignor), request, patterns)?;
     next.rebalance_timeout = request.rebalance_timeout.unwrap_or(next.rebalance_timeout);
     if request.rack.is_some() {
         next.rack.clone_from(&request.rack);

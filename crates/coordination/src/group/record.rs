@@ -469,9 +469,10 @@ fn parse_member(value: MemberValue, patterns: &mut CompiledPatterns) -> Result<M
         rack: value.rack,
         client_id: value.client_id,
         client_host: value.client_host,
-        subscription: patterns
-            .compile_recorded(Subscription { topics: value.topics.into_iter().collect(), pattern: value.pattern })
-            .seen_by(viewer),
+        subscription: patterns.compile_recorded(
+            Subscription { topics: value.topics.into_iter().collect(), pattern: value.pattern },
+            viewer.as_ref(),
+        ),
         assignor: value.assignor,
         rebalance_timeout: Duration::from_millis(value.rebalance_timeout_ms),
         epoch: MemberEpoch::new(value.epoch),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use highwater_security::ClientIdentity;
+use highwater_security::{ClientIdentity, ShareOwner, fits_share};
 use highwater_types::{PartitionId, TopicName, TopicPartition, is_internal_topic};
 
 use crate::{NamePattern, PatternError, Topics};
@@ -81,12 +81,6 @@ impl CompiledSubscription {
         Self { stated: Subscription { topics, pattern: String::new() }, matcher: None, viewer: None }
     }
 
-    /// Limits the pattern to topics that `viewer` may see. `None`: the pattern can match all topics.
-    #[must_use]
-    pub fn seen_by(self, viewer: Option<ClientIdentity>) -> Self {
-        Self { viewer: viewer.filter(|_| !self.stated.pattern.is_empty()), ..self }
-    }
-
     pub fn viewer(&self) -> Option<&ClientIdentity> {
         self.viewer.as_ref()
     }
@@ -111,7 +105,8 @@ impl CompiledSubscription {
 /// not compile it 1000 times, and does not take 1000 times its memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct CompiledPatterns {
-    by_text: BTreeMap<String, Arc<NamePattern>>,
+    /// Each pattern counts for the user whose member has stated it first. `None`: there is no access control.
+    by_text: BTreeMap<String, (Arc<NamePattern>, Option<ShareOwner>)>,
     /// The number of patterns at which those without a member are removed.
     cleanup_at: usize,
 }
@@ -123,27 +118,31 @@ impl CompiledPatterns {
     /// GiB of memory, and seconds of the threads that serve producers.
     const LARGE_MAX: usize = 8;
 
-    /// Compiles the pattern of a subscription, unless it is known. Fails if the pattern is broken or too large, or if it
-    /// is one large pattern too many.
-    pub fn compile(&mut self, stated: Subscription) -> Result<CompiledSubscription, (Subscription, PatternError)> {
-        self.compile_bounded(stated, Self::LARGE_MAX)
+    /// Compiles the pattern of a subscription, unless it is known, and limits it to the topics that `viewer` may see.
+    /// Fails if the pattern is broken or too large, or if it is one large pattern too many for the coordinator or for
+    /// the viewer's share.
+    pub fn compile(
+        &mut self,
+        stated: Subscription,
+        viewer: Option<&ClientIdentity>,
+    ) -> Result<CompiledSubscription, (Subscription, PatternError)> {
+        self.compile_bounded(stated, viewer, true)
     }
 
     fn compile_bounded(
         &mut self,
         stated: Subscription,
-        large_max: usize,
+        viewer: Option<&ClientIdentity>,
+        limits_large: bool,
     ) -> Result<CompiledSubscription, (Subscription, PatternError)> {
         if stated.pattern.is_empty() {
             return Ok(CompiledSubscription { stated, matcher: None, viewer: None });
         }
-        if let Some(known) = self.by_text.get(&stated.pattern) {
-            return Ok(CompiledSubscription { matcher: Some(Arc::clone(known)), stated, viewer: None });
+        if let Some((known, _)) = self.by_text.get(&stated.pattern) {
+            return Ok(CompiledSubscription { matcher: Some(Arc::clone(known)), stated, viewer: viewer.cloned() });
         }
-        let allows_large = || {
-            self.remove_unused();
-            self.by_text.values().filter(|pattern| pattern.is_large()).count() < large_max
-        };
+        let owner = viewer.map(|viewer| ShareOwner::new(&viewer.principal, viewer.address));
+        let allows_large = || !limits_large || self.admits_large(owner.as_ref());
         let matcher = match NamePattern::parse_bounded(&stated.pattern, allows_large) {
             Ok(pattern) => Arc::new(pattern),
             Err(error) => return Err((stated, error)),
@@ -152,22 +151,28 @@ impl CompiledPatterns {
             self.remove_unused();
             self.cleanup_at = (self.by_text.len() * 2).max(Self::CLEANUP_MIN);
         }
-        self.by_text.insert(stated.pattern.clone(), Arc::clone(&matcher));
-        Ok(CompiledSubscription { stated, matcher: Some(matcher), viewer: None })
+        self.by_text.insert(stated.pattern.clone(), (Arc::clone(&matcher), owner));
+        Ok(CompiledSubscription { stated, matcher: Some(matcher), viewer: viewer.cloned() })
+    }
+
+    /// Returns whether `user` may add another large pattern.
+    fn admits_large(&mut self, user: Option<&ShareOwner>) -> bool {
+        self.remove_unused();
+        let large = self.by_text.values().filter(|(pattern, _)| pattern.is_large());
+        let free = Self::LARGE_MAX.saturating_sub(large.clone().count());
+        let held = large.filter(|(_, owner)| owner.as_ref() == user).count();
+        free > 0 && (user.is_none() || fits_share(held, 1, free))
     }
 
     fn remove_unused(&mut self) {
-        self.by_text.retain(|_, pattern| Arc::strong_count(pattern) > 1);
+        self.by_text.retain(|_, (pattern, _)| Arc::strong_count(pattern) > 1);
     }
 
     /// Compiles a subscription from a record, however many large patterns there are. A pattern that this version
     /// rejects matches nothing.
-    pub fn compile_recorded(&mut self, stated: Subscription) -> CompiledSubscription {
-        self.compile_bounded(stated, usize::MAX).unwrap_or_else(|(stated, _)| CompiledSubscription {
-            stated,
-            matcher: None,
-            viewer: None,
-        })
+    pub fn compile_recorded(&mut self, stated: Subscription, viewer: Option<&ClientIdentity>) -> CompiledSubscription {
+        let compiled = self.compile_bounded(stated, viewer, false);
+        compiled.unwrap_or_else(|(stated, _)| CompiledSubscription { stated, matcher: None, viewer: viewer.cloned() })
     }
 }
 
@@ -182,10 +187,10 @@ mod tests {
     #[test]
     fn members_with_the_same_pattern_share_its_compiled_form_and_unused_ones_are_dropped() {
         let mut patterns = CompiledPatterns::default();
-        let [one, two] = [(); 2].map(|()| patterns.compile(by_pattern("a.*")).unwrap().matcher.unwrap());
+        let [one, two] = [(); 2].map(|()| patterns.compile(by_pattern("a.*"), None).unwrap().matcher.unwrap());
         assert!(Arc::ptr_eq(&one, &two));
         for number in 0..1000 {
-            patterns.compile(by_pattern(&format!("b{number}"))).unwrap();
+            patterns.compile(by_pattern(&format!("b{number}")), None).unwrap();
         }
         assert!(patterns.by_text.len() <= CompiledPatterns::CLEANUP_MIN + 1, "{}", patterns.by_text.len());
         assert!(patterns.by_text.contains_key("a.*"), "members still have it");
@@ -196,22 +201,36 @@ mod tests {
         let mut patterns = CompiledPatterns::default();
         let large = |number: usize| by_pattern(&format!("{number}[a-z0-9]{{1,1000}}"));
         let mut members: Vec<_> =
-            (0..CompiledPatterns::LARGE_MAX).map(|n| patterns.compile(large(n)).unwrap()).collect();
+            (0..CompiledPatterns::LARGE_MAX).map(|n| patterns.compile(large(n), None).unwrap()).collect();
         for rejected in [large(100), by_pattern(&"a|".repeat(2_000))] {
-            assert_eq!(patterns.compile(rejected).unwrap_err().1, PatternError::TooManyLarge);
+            assert_eq!(patterns.compile(rejected, None).unwrap_err().1, PatternError::TooManyLarge);
         }
-        patterns.compile(large(0)).unwrap();
-        patterns.compile(by_pattern(r"orders-.*|[a-z0-9]{1,249}")).unwrap();
-        assert!(patterns.compile_recorded(large(101)).matcher.is_some(), "the log has this member already");
+        patterns.compile(large(0), None).unwrap();
+        patterns.compile(by_pattern(r"orders-.*|[a-z0-9]{1,249}"), None).unwrap();
+        assert!(patterns.compile_recorded(large(101), None).matcher.is_some(), "the log has this member already");
         members.pop();
-        patterns.compile(large(100)).unwrap();
+        patterns.compile(large(100), None).unwrap();
+    }
+
+    #[test]
+    fn a_user_leaves_large_patterns_for_others_also_after_a_failover() {
+        let mut patterns = CompiledPatterns::default();
+        let large = |number: usize| by_pattern(&format!("{number}[a-z0-9]{{1,1000}}"));
+        let [alice, bob] = ["alice", "bob"]
+            .map(|name| ClientIdentity { principal: highwater_security::Principal::user(name), address: None });
+        let mut members = vec![patterns.compile_recorded(large(100), Some(&alice))];
+        members.extend((0..10).filter_map(|number| patterns.compile(large(number), Some(&alice)).ok()));
+        assert_eq!(members.len(), 6);
+        let _of_bob = patterns.compile(large(200), Some(&bob)).unwrap();
+        members.pop();
+        patterns.compile(large(101), Some(&alice)).unwrap();
     }
 
     #[test]
     fn a_pattern_that_this_version_rejects_matches_nothing_when_it_comes_from_a_record() {
         let mut patterns = CompiledPatterns::default();
-        assert!(patterns.compile(by_pattern("a)|(?:b")).is_err());
-        let recorded = patterns.compile_recorded(by_pattern("a)|(?:b"));
+        assert!(patterns.compile(by_pattern("a)|(?:b"), None).is_err());
+        let recorded = patterns.compile_recorded(by_pattern("a)|(?:b"), None);
         assert!(recorded.matcher.is_none() && recorded.pattern == "a)|(?:b");
     }
 }

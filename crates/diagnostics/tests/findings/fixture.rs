@@ -101,7 +101,7 @@ impl Fixture {
 
     pub fn configure_group(&mut self, group: &str, configs: &[(&str, &str)]) {
         let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        self.image().replay(&Record::GroupConfigured { group: group_id(group), configs }).unwrap();
+        self.image().replay(&Record::GroupConfigured { group: group_id(group), configs, creator: None }).unwrap();
     }
 
     pub fn add_event(&mut self, at: TimestampMs, kind: EventKind) {

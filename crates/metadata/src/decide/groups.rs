@@ -58,7 +58,8 @@ pub(super) fn alter_group_configs(
         );
         return Err(CommandError::InvalidRequest { message });
     }
-    Ok(Decision::new(vec![Record::GroupConfigured { group: group.clone(), configs }], CommandResponse::Done))
+    let record = Record::GroupConfigured { group: group.clone(), configs, creator: None };
+    Ok(Decision::new(vec![record], CommandResponse::Done))
 }
 
 fn check_dead_letter_topic(image: &ClusterImage, name: &TopicName) -> Result<(), CommandError> {

@@ -279,7 +279,7 @@ fn a_record_that_does_not_fit_changes_nothing() {
     let before = image.clone();
     let topic = TopicId::from_u128(5);
     assert!(image.replay(&Record::TopicDeleted { topic, at: TimestampMs::NONE }).is_err());
-    assert!(image.replay(&Record::PartitionsAdded { topic, partitions: vec![] }).is_err());
+    assert!(image.replay(&Record::PartitionsAdded { topic, partitions: vec![], creator: None }).is_err());
     let known = image.topic_by_name("t").unwrap();
     let partition = TopicPartition::new(known.id, PartitionId::new(1));
     let state = known.partition(PartitionId::new(0)).unwrap().clone();
