@@ -12,6 +12,7 @@ mod partitions;
 mod quotas;
 mod reassign;
 mod restored;
+mod shares;
 mod tiers;
 mod topics;
 
@@ -154,16 +155,22 @@ pub fn decide_with(
     seed: u64,
 ) -> Result<Decision, CommandError> {
     let mut decision = match command {
-        Command::Admin(command) => decide_admin_command(image, inputs, command, seed)?,
+        Command::Admin(command) | Command::OfUser { command, .. } => {
+            decide_admin_command(image, inputs, command, seed)?
+        }
         Command::Node(command) => decide_node_command(image, inputs, command, seed)?,
     };
     check_partition_changes(image, &decision.records)?;
-    topics::check_cluster_partitions(image, &decision.records, inputs.cluster_partitions_max)?;
+    let user = if let Command::OfUser { user, .. } = command { Some(user) } else { None };
+    shares::check_cluster_partitions(image, &decision.records, user, inputs.cluster_partitions_max)?;
+    if let Some(user) = user {
+        shares::charge_user(image, &mut decision.records, user)?;
+    }
     let level = decision.records.iter().map(Record::required_level).max().unwrap_or(FeatureLevel::INITIAL);
     if let Some(raised) = raise_level(level, image, inputs.controller_levels)? {
         decision.records.insert(0, raised);
     }
-    if matches!(command, Command::Admin(command) if command.is_validate_only()) {
+    if command.as_admin().is_some_and(AdminCommand::is_validate_only) {
         decision.records.clear();
     }
     Ok(decision)
