@@ -100,7 +100,7 @@ def test_restored_metadata_keeps_the_objects_of_a_copy_that_it_lacks(cluster, co
     cluster.end()
     copy_disks(copy, cluster.directory, METADATA)
     cluster.start()
-    warning = r"lacks partitions.* topic=archive .*catalog=(\S+)"
+    warning = r"is missing partitions.* topic=archive .*catalog=(\S+)"
     lost = until("the lost topic", lambda: re.search(warning, cluster.brokers[1].log()))
     restore(cluster, "topic", "archive", "--own", "--from", lost[1])
     cluster.command("topic", "alter", "orders", "-c", "retention.ms=1", "--yes")

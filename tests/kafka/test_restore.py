@@ -280,7 +280,7 @@ def test_restored_metadata_gets_its_newer_configs_partitions_and_topics_back(bin
         cluster.command("topic", "alter", "grown", "--partitions", 2, "--yes")
         until("the added partition finds its tier", lambda: tier_status(cluster, "grown", 1).get("end_offset") == 1)
         assert values(cluster, "grown", 1) == ["added"]
-        catalog = re.search(r"lacks partitions.* topic=last .*catalog=(\S+)", cluster.brokers[1].log())[1]
+        catalog = re.search(r"is missing partitions.* topic=last .*catalog=(\S+)", cluster.brokers[1].log())[1]
         restore(cluster, "topic", "last", "--own", "--from", catalog)
         assert values(cluster, "last") == ["created"]
         confirm_configs(cluster)

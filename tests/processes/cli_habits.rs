@@ -76,7 +76,7 @@ async fn one_error_names_the_missing_tls_and_one_names_all_missing_permissions()
     for user in ["carol", "dave"] {
         let consume = format!("consume {TOPIC} --group {user} --max 1");
         let said = run_as(user, &consume).unwrap_err();
-        assert!(said.contains(&format!("lacks Read on group {user:?} and Read on topic {TOPIC:?}")), "{said}");
+        assert!(said.contains(&format!("needs Read on group {user:?} and Read on topic {TOPIC:?}")), "{said}");
         run_as(SUPER_USER, said.rsplit("highwater ").next().expect("a command")).unwrap();
         run_as(user, &consume).unwrap();
     }
