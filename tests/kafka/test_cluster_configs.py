@@ -70,7 +70,7 @@ def test_automatic_creation_is_turned_on_and_off_for_both_protocols(cluster):
     Confluent(cluster.kafka).produce("by-kafka", [Record(b"a")])
     cluster.command("produce", "by-grpc", "--value", "a")
     read = attempt(cluster, "consume", "by-grcp", "--until-end")
-    assert read.returncode == 1 and 'no topic "by-grcp"' in read.stderr
+    assert read.returncode == 1 and 'unknown topic "by-grcp"' in read.stderr
     assert "by-grcp" not in cluster.command("topic", "list")
     cluster.command("cluster", "config", "unset", "auto.create.topics.enable")
     assert attempt(cluster, "produce", "misspelt", "--value", "a").returncode == 1
