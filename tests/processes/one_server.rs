@@ -71,7 +71,7 @@ async fn a_flood_of_audit_lines_that_nobody_reads_hides_no_change() {
         Client::builder().bootstrap([at]).connect_timeout(SOON).request_timeout(Duration::from_secs(2)).build().await;
     let admin = client.unwrap_or_else(|error| panic!("{error}")).admin();
     // Each request matches no ACL, and has 1 MB of audit lines.
-    let filter = |number| AclFilter { name: Some(format!("{number:0900}")), ..AclFilter() };
+    let filter = |number| AclFilter { name: Some(format!("{number:0900}")), ..AclFilter::ALL };
     let filters: Vec<_> = (0..1100).map(filter).collect();
     for _ in 0..40 {
         if admin.delete_acls(&filters).await.is_err() {
