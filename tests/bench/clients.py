@@ -1,4 +1,4 @@
-"""librdkafka and a thin client behind the same methods, so that both get the same loads."""
+"""librdkafka and a gRPC client behind the same methods, so that both get the same loads."""
 
 import contextlib
 import queue
@@ -42,7 +42,7 @@ class Librdkafka:
 
     @contextlib.contextmanager
     def sender(self):
-        """Writes a first record to each partition. Yields a function that sends a value to a partition, and does not wait."""
+        """Writes a first record to each partition. Yields a function that sends a value without waiting."""
         producer = new_producer(self.config)
         write_to_each(producer, self.topic, range(self.partitions))
 
@@ -62,19 +62,26 @@ class Librdkafka:
                 message = consumer.poll(0.1)
                 yield None if message is None or message.error() else message.value()
 
-    def write_in_bulk(self, seconds):
-        """Writes as fast as possible. Returns the number of records, once all are acknowledged."""
-        sent, errors, end = 0, [], time.monotonic() + seconds
+    def bulk_writer(self):
+        """Writes a first record to each partition. Returns a function that writes as fast as possible for some seconds,
+        and returns the number of its records once all are acknowledged."""
+        errors = []
         reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: errors.append(error)}
         producer = new_producer(self.config, **{"linger.ms": 5}, **reports)
-        while sent % 256 or time.monotonic() < end:
-            try:
-                producer.produce(self.topic, PADDING)
-                sent += 1
-            except BufferError:
-                producer.poll(0.005)
-        flush(producer, errors)
-        return sent
+        write_to_each(producer, self.topic, range(self.partitions))
+
+        def write(seconds):
+            sent, end = 0, time.monotonic() + seconds
+            while sent % 256 or time.monotonic() < end:
+                try:
+                    producer.produce(self.topic, PADDING)
+                    sent += 1
+                except BufferError:
+                    producer.poll(0.005)
+            flush(producer, errors)
+            return sent
+
+        return write
 
     def read_in_bulk(self, count):
         """Reads so many records, and yields the number of records in each part."""
@@ -95,7 +102,7 @@ class Librdkafka:
         return contextlib.closing(consumer)
 
 
-class Thin:
+class Grpc:
     """The service Records of the first broker, with Python's gRPC. The methods are those of `Librdkafka`."""
 
     RECORDS_PER_REQUEST = 256
@@ -132,11 +139,14 @@ class Thin:
             for response in stub.Read(records_pb2.ReadRequest(topic=self.topic, follow=True), timeout=TIMEOUT_S):
                 yield from (record.value for record in response.records)
 
+    def bulk_writer(self):
+        with self.stub() as stub:
+            stub.Publish(self.request(b"x", range(self.partitions)), timeout=TIMEOUT_S)
+        return self.write_in_bulk
+
     def write_in_bulk(self, seconds):
-        request, window = (
-            self.request(PADDING, [None] * self.RECORDS_PER_REQUEST),
-            threading.Semaphore(self.REQUESTS_IN_FLIGHT),
-        )
+        request = self.request(PADDING, [None] * self.RECORDS_PER_REQUEST)
+        window = threading.Semaphore(self.REQUESTS_IN_FLIGHT)
         sent, end = 0, time.monotonic() + seconds
 
         def requests():

@@ -1,34 +1,35 @@
-"""The loads. Each takes a cluster and a duration, and returns its figures by their labels. A figure that is not known is `None`."""
+"""The loads. Each takes a cluster and a duration, and returns its figures by their labels. Unknown ones are `None`."""
 
 import contextlib
 import functools
+import itertools
 import json
-import mmap
 import multiprocessing
 import random
-import shutil
 import statistics
 import struct
-import subprocess
 import time
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
 from confluent_kafka import Consumer, KafkaException
 
-import machine
-from clients import PADDING, RECORD_BYTES, Librdkafka, new_producer, write_to_each
+from clients import PADDING, RECORD_BYTES, Librdkafka, flush, new_producer, write_to_each
 from cluster import disk_usage, run_command
 from clusters import CHECKPOINT_S, TIMEOUT_S, until
 
 # The time before a measurement, as a share of the measured time.
-WARM_UP = 1 / 3
+LEAD_IN = 1 / 4
 # A cluster has fallen behind if records are still missing so long after the last one was due.
 LATE_S = 10
 # Bulk loads write for at most this time, so that the page cache and the disk hold their records.
 BULK_S_MAX = 3
+# Kafka rejects a transaction that begins while it completes the previous one, and librdkafka then backs off for 20 ms.
+# The pause keeps that backoff out of the measurement.
+TRANSACTION_PAUSE_S = 0.02
+# The producer of a failover writes a record at this interval, from some time before the kill until as long after it.
+FAILOVER_INTERVAL_S, FAILOVER_MARGIN_S = 0.01, 1
 MEMBERS, JOINS, GROUP_PARTITIONS = 100, 5, 1000
 PROCESSES = multiprocessing.get_context("spawn")
-HERE = Path(__file__).parent
 
 
 @contextlib.contextmanager
@@ -46,10 +47,14 @@ def ratio(counts, name, divisor):
 
 
 def cores(used):
-    return {
+    figures = {
         "servers, cores": ratio(used, "server_cpu_s", used["seconds"]),
         "clients, cores": used["client_cpu_s"] / used["seconds"],
+        "machine idle, %": ratio(used, "idle_s", used["seconds"] / 100),
     }
+    if "compiler_cpu_s" in used:
+        figures["JIT compilers, cores"] = used["compiler_cpu_s"] / used["seconds"]
+    return figures
 
 
 def percentiles(seconds):
@@ -57,18 +62,18 @@ def percentiles(seconds):
     return {f"p{percent}, ms": 1000 * ordered[len(ordered) * percent // 100] for percent in (50, 99)}
 
 
-def read_latencies(client, warm_up, measured, pipe):
-    """Runs in a process of its own. Sends the latencies after the warm-up, with `LATE_S` for missing records, and its share of a core."""
+def read_latencies(client, lead_in, measured, pipe):
+    """Runs in a process of its own. Sends the latencies, with `LATE_S` for missing records, and its share of a core."""
     values = client.values()
     for _ in range(client.partitions):
         until("the first records", lambda: next(values), pause_s=0)
     pipe.send("ready")
     deadline, latencies = pipe.recv(), []
     cpu_before, began = time.process_time(), time.monotonic()
-    while len(latencies) < warm_up + measured and time.monotonic() < deadline:
+    while len(latencies) < lead_in + measured and time.monotonic() < deadline:
         if value := next(values):
             latencies.append(time.monotonic() - struct.unpack_from("d", value)[0])
-    latencies = latencies[warm_up:]
+    latencies = latencies[lead_in:]
     pipe.send(
         (
             latencies + [LATE_S] * (measured - len(latencies)),
@@ -77,20 +82,12 @@ def read_latencies(client, warm_up, measured, pipe):
     )
 
 
-def fetch_counts(cluster):
-    return cluster.metric("highwater_fetch_partition_reads_total"), cluster.metric(
-        "highwater_kafka_requests_total", api="Fetch"
-    )
-
-
-def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=()):
-    """Open loop: the latency of a record counts from the moment at which it was due until a consumer has it.
-
-    With `events`, the figures are their counts for a record instead, because counting slows the nodes down."""
+def latency(cluster, seconds, rate, partitions, client_type=Librdkafka):
+    """Open loop: the latency of a record counts from the moment at which it was due until a consumer has it."""
     client = client_type(cluster.config, cluster.create_topic(partitions), partitions)
-    warm_up, measured, rng = int(WARM_UP * seconds * rate), int(seconds * rate), random.Random(0)
+    lead_in, measured, rng = int(LEAD_IN * seconds * rate), int(seconds * rate), random.Random(0)
     pipe, other_end = PROCESSES.Pipe()
-    reader = PROCESSES.Process(target=read_latencies, args=(client, warm_up, measured, other_end), daemon=True)
+    reader = PROCESSES.Process(target=read_latencies, args=(client, lead_in, measured, other_end), daemon=True)
 
     def send_when_due(numbers):
         for number in numbers:
@@ -100,57 +97,51 @@ def latency(cluster, seconds, rate, partitions, client_type=Librdkafka, events=(
             send(struct.pack("d", due) + PADDING[8:], rng.randrange(partitions))
 
     with client.sender() as send:
-        cluster.wait_for_files()
         reader.start()
         other_end.close()
+        cluster.wait_for_files()
         pipe.recv()
-        before = fetch_counts(cluster)
-        with cluster.counting(*events) as counts:
-            start = time.monotonic()
-            pipe.send(start + (warm_up + measured) / rate + LATE_S)
-            send_when_due(range(warm_up))
-            with used_by(cluster) as used:
-                send_when_due(range(warm_up, warm_up + measured))
-            latencies, reader_cores = pipe.recv()
-        locked, fetches = (now - then for now, then in zip(fetch_counts(cluster), before))
+        start = time.monotonic()
+        pipe.send(start + (lead_in + measured) / rate + LATE_S)
+        send_when_due(range(lead_in))
+        with used_by(cluster) as used:
+            send_when_due(range(lead_in, lead_in + measured))
+        latencies, reader_cores = pipe.recv()
     reader.join()
-    if events:
-        return {f"{name.replace('_', ' ')} for a record": ratio(counts, name, warm_up + measured) for name in events}
     used["client_cpu_s"] += reader_cores * used["seconds"]
-    figures = percentiles(latencies) | cores(used) | {"disk writes for a record": ratio(used, "disk_writes", measured)}
-    return figures | (
-        {"partitions that a fetch locks": locked / fetches if locked else None} if client_type is Librdkafka else {}
-    )
+    costs = {"disk writes per record": ratio(used, "disk_writes", measured), "servers, MiB": cluster.memory_mib()}
+    return percentiles(latencies) | cores(used) | costs
 
 
 def bulk_figures(action, records, used):
     return {
         f"{action}, MB/s": records * RECORD_BYTES / 1e6 / used["seconds"],
-        f"{action}: servers, CPU-s a million records": ratio(used, "server_cpu_s", records / 1e6),
-        f"{action}: client, CPU-s a million records": ratio(used, "client_cpu_s", records / 1e6),
+        f"{action}: servers, CPU-s per million records": ratio(used, "server_cpu_s", records / 1e6),
+        f"{action}: client, CPU-s per million records": ratio(used, "client_cpu_s", records / 1e6),
     }
 
 
 def bulk(cluster, seconds, client_type=Librdkafka, partitions=6):
     """Writes as fast as possible with large batches, and then reads everything from the page cache."""
     client = client_type(cluster.config, cluster.create_topic(partitions), partitions)
-    write_to_each(new_producer(cluster.config), client.topic, range(partitions))
+    write = client.bulk_writer()
     with used_by(cluster) as writing:
-        count = client.write_in_bulk(min(seconds, BULK_S_MAX))
+        count = write(min(seconds, BULK_S_MAX))
     with contextlib.closing(client.read_in_bulk(count + partitions)) as parts:
         # Neither connecting nor closing is measured.
         left = unread = count + partitions - next(parts)
         with used_by(cluster) as reading:
             while left > 0:
                 left -= next(parts)
-    return bulk_figures("produce", count, writing) | bulk_figures("consume", unread, reading)
+    figures = bulk_figures("produce", count, writing) | bulk_figures("consume", unread, reading)
+    return figures | {"afterwards: servers, MiB": cluster.memory_mib()}
 
 
 def rust_bench(cluster, topic, *arguments):
     """Runs `highwater bench` of the cluster's binary. Returns its report, and what the whole command has used."""
     with used_by(cluster) as used:
         report = run_command(
-            cluster.binary, "bench", *arguments, "--topic", topic, "--bootstrap", cluster.bootstrap, "--output", "json"
+            cluster.path, "bench", *arguments, "--topic", topic, "--bootstrap", cluster.bootstrap, "--output", "json"
         )
     return json.loads(report), used
 
@@ -165,7 +156,7 @@ def rust_latency(cluster, seconds, rate, partitions):
         "-d",
         seconds,
         "--warm-up",
-        round(WARM_UP * seconds, 3),
+        round(LEAD_IN * seconds, 3),
     )
     return {f"{name}, ms": report["latency_ms"][name] for name in ("p50", "p99")} | cores(used)
 
@@ -203,20 +194,117 @@ def transaction(cluster, seconds):
             producer.produce(topic, PADDING, partition=0)
             producer.commit_transaction(TIMEOUT_S)
             took.append(time.monotonic() - began)
+            time.sleep(TRANSACTION_PAUSE_S)
         return took
 
-    commit_for(WARM_UP * seconds)
+    commit_for(LEAD_IN * seconds)
     with used_by(cluster) as used:
         took = commit_for(seconds)
     return percentiles(took) | cores(used)
 
 
-def join_figures(seconds):
-    return {"p50, ms": 1000 * statistics.median(seconds), "slowest, ms": 1000 * max(seconds)}
+def warm_up(cluster, seconds):
+    """Runs the kinds of loads that are measured, but at higher rates, so that a JVM compiles their code."""
+
+    def transactions(cluster, seconds, producers=8):
+        with ThreadPoolExecutor(producers) as pool:
+            list(pool.map(transaction, [cluster] * producers, [seconds] * producers))
+
+    kinds = [
+        bulk,
+        functools.partial(latency, rate=1_000, partitions=6),
+        transactions,
+        functools.partial(latency, rate=500, partitions=200),
+    ]
+    steps, end = list(itertools.product(cluster.variants.values(), kinds)), time.monotonic() + seconds
+    for cluster.topic_config, load in itertools.cycle(steps):
+        if time.monotonic() >= end:
+            return
+        load(cluster, max(1, min(seconds / len(steps), end - time.monotonic()) / (1 + LEAD_IN)))
+        cluster.delete_topics()
+
+
+def idle(cluster, seconds):
+    """What a cluster without clients uses. It uses as much while another cluster is measured."""
+    return {"servers, cores": cluster.cores_during(seconds)}
+
+
+def failover(cluster, _seconds, kills_controller):
+    """Kills the leader of a partition while a producer writes to it, and restarts it. Fails if a record is lost."""
+    controller = until("an active controller", cluster.active_controller)
+    replicas = sorted(cluster.nodes, key=lambda number: (number == controller) != kills_controller)
+    topic, producer = cluster.create_topic(1, replicas), new_producer(cluster.config)
+    cluster.keep_topics()
+    victim, numbers, acknowledged, errors = cluster.nodes[replicas[0]], itertools.count(), {}, []
+
+    def on_delivery(error, message):
+        errors.append(error)
+        acknowledged[message.value()] = time.monotonic()
+
+    def write():
+        value = str(next(numbers)).encode()
+        producer.produce(topic, value, partition=0, on_delivery=on_delivery)
+        end = time.monotonic() + FAILOVER_INTERVAL_S
+        while (left := end - time.monotonic()) > 0:
+            producer.poll(left)
+        return value
+
+    def write_for(seconds):
+        for _ in range(round(seconds / FAILOVER_INTERVAL_S)):
+            write()
+
+    write_to_each(producer, topic, [0])
+    write_for(FAILOVER_MARGIN_S)
+    assert [state.leader for state in partition_states(cluster, topic)] == replicas[:1], "the leader has changed"
+    assert cluster.active_controller() == controller, "the active controller has changed"
+    victim.kill()
+    first_after_kill = write()
+    until("a new leader", lambda: write() and first_after_kill in acknowledged, pause_s=0)
+    write_for(FAILOVER_MARGIN_S)
+    flush(producer, errors)
+
+    # The killed node is still down, so the records come from the new leader.
+    missing, end = set(acknowledged), time.monotonic() + LATE_S
+    with contextlib.closing(Librdkafka(cluster.config, topic, 1).values()) as values:
+        while missing and time.monotonic() < end:
+            missing.discard(next(values))
+    assert not missing, f"{len(missing)} of {len(acknowledged)} acknowledged records are lost"
+    return {
+        "pause of a producer, s": max(later - earlier for earlier, later in itertools.pairwise(acknowledged.values())),
+        "acknowledged records lost": len(missing),
+        "in sync after its restart, s": restart(cluster, victim, topic, 1),
+    }
+
+
+def partition_states(cluster, topic):
+    with contextlib.suppress(KafkaException):
+        return list(cluster.admin.list_topics(topic, 5).topics[topic].partitions.values())
+    return []
+
+
+def restart(cluster, node, topic, partitions):
+    """Starts a node, and returns the seconds until all replicas of the topic are in sync."""
+
+    def is_in_sync():
+        return node.is_ready() and sum(len(state.isrs) for state in partition_states(cluster, topic)) == 3 * partitions
+
+    began = time.monotonic()
+    node.start()
+    until("all replicas in sync", is_in_sync, pause_s=0.05 if partitions == 1 else 0.5)
+    return time.monotonic() - began
+
+
+def start(cluster, _seconds):
+    """The time from the start of a new cluster's processes until a new topic has acknowledged a record."""
+    cluster.replace()
+    topic = cluster.create_topic(1)
+    cluster.keep_topics()
+    write_to_each(new_producer(cluster.config, **{"enable.idempotence": False}), topic, [0])
+    return {"until the first acknowledgement, s": time.monotonic() - cluster.started_at}
 
 
 def rebalance(cluster, _seconds):
-    """The time from the subscription of one more member of a KIP-848 group until all members have their share of the partitions."""
+    """The time from the subscription of one more member of a KIP-848 group until all members have their share."""
     topic, shares = cluster.create_topic(GROUP_PARTITIONS), {}
 
     def count(sign, member, partitions):
@@ -245,95 +333,46 @@ def rebalance(cluster, _seconds):
         member.unsubscribe()
     for member in shares:
         member.close()
-    return join_figures(took)
-
-
-def java_rebalance(cluster, _seconds):
-    """The same with Kafka's Java client. Needs a JDK."""
-    if not shutil.which("javac"):
-        return {"p50, ms": None}
-    jars = machine.call(HERE / "../install.sh", "jars")
-    # The optimizing compiler would take a core for longer than this program runs.
-    java = [
-        "java",
-        "-XX:TieredStopAtLevel=1",
-        "-Dslf4j.internal.verbosity=ERROR",
-        "-cp",
-        f"{jars}/*",
-        HERE / "Rebalance.java",
-    ]
-    arguments = [
-        cluster.bootstrap,
-        cluster.create_topic(GROUP_PARTITIONS),
-        *map(str, (GROUP_PARTITIONS, MEMBERS, JOINS)),
-    ]
-    cluster.wait_for_files()
-    return join_figures([float(line) for line in subprocess.check_output(java + arguments, timeout=TIMEOUT_S).split()])
-
-
-def follower_reads(cluster, _seconds, partitions=200):
-    """The pages that a broker which leads nothing reads from its disk, for one append to each log after a flush."""
-    topic, producer = cluster.create_topic(partitions, replicas=[1, 2, 3]), new_producer(cluster.config)
-    # An append of more than 64 KiB bypasses the journal, and so flushes its log. This one ends in the middle of a page.
-    write_to_each(producer, topic, range(partitions), bytes(70_000))
-    before = machine.bytes_read(cluster.nodes[3].process.pid)
-    write_to_each(producer, topic, range(partitions))
-    after = machine.bytes_read(cluster.nodes[3].process.pid)
-    total, on_runtime = ((now - then) / mmap.PAGESIZE / partitions for now, then in zip(after, before))
-    return {"pages read for an append": total, "of these, on runtime threads": on_runtime}
-
-
-def idle_cores(cluster):
-    cluster.wait_for_files()
-    cluster.wait_for_checkpoints()
-    return cluster.cores_during(2 * CHECKPOINT_S)
+    return {"p50, ms": 1000 * statistics.median(took), "slowest, ms": 1000 * max(took)}
 
 
 def many_partitions(cluster, _seconds, partitions):
-    """The time to write one record to each partition: from the creation of the topic on, and later. Local nodes also idle, crash and stop.
+    """The time to write one record to each partition of a new cluster: from the creation of the topic on, and later.
+    The nodes also idle, crash and stop.
 
-    The producer is not idempotent, which is librdkafka's default. An idempotent one has five requests in flight, each for one
-    partition, and visits all its partitions for each response. Its time is mostly its own CPU time, and is reported apart."""
-    with cluster.counting("fsyncs") as counts, used_by(cluster) as used:
-        topic, producer = (
-            cluster.create_topic(partitions),
-            new_producer(cluster.config, **{"linger.ms": 5, "enable.idempotence": False}),
-        )
+    The producer is not idempotent, which is librdkafka's default. An idempotent one has five requests in flight, each
+    for one partition, and visits all its partitions for each response. Its time is mostly its own CPU time, and is
+    reported separately."""
+    cluster.replace()
+    with used_by(cluster) as used:
+        topic = cluster.create_topic(partitions)
+        producer = new_producer(cluster.config, **{"linger.ms": 5, "enable.idempotence": False})
         write_to_each(producer, topic, range(partitions))
+    cluster.wait_for_files()
+    cluster.wait_for_checkpoints()
     figures = {
         "create and write to each, s": used["seconds"],
-        "meanwhile: fsyncs for a replica": ratio(counts, "fsyncs", 3 * partitions),
-        "meanwhile: servers, CPU-s": used.get("server_cpu_s"),
-        "meanwhile: client, CPU-s": used["client_cpu_s"],
+        "an idle node, % of a core": 100 * cluster.cores_during(2 * CHECKPOINT_S) / len(cluster.nodes),
+        "disk space of a broker, MB": disk_usage(cluster.nodes[1].directory / "broker")[0] / 1e6,
+        "write to each again, s": write_to_each(producer, topic, range(partitions)),
+        "the same with an idempotent producer, s": write_to_each(
+            new_producer(cluster.config), topic, range(partitions)
+        ),
     }
-    if cluster.nodes:
-        figures["an idle node, % of a core"] = 100 * idle_cores(cluster) / len(cluster.nodes)
-        figures["disk space of a broker, MB"] = disk_usage(cluster.nodes[1].directory / "broker")[0] / 1e6
-    figures["write to each again, s"] = write_to_each(producer, topic, range(partitions))
-    figures["the same with an idempotent producer, s"] = write_to_each(
-        new_producer(cluster.config), topic, range(partitions)
-    )
-    return figures | (crash_and_stop(cluster, producer, topic, partitions) if cluster.nodes else {})
+    figures |= crash_and_stop(cluster, producer, topic, partitions)
+    # A new cluster is ready sooner than this one would have deleted the topic.
+    cluster.replace()
+    return figures
 
 
 def crash_and_stop(cluster, producer, topic, partitions):
-    """Kills and restarts one node, and stops another. Neither is the active controller, so that no run includes an election."""
-
-    def states():
-        with contextlib.suppress(KafkaException):
-            return list(cluster.admin.list_topics(topic, 5).topics[topic].partitions.values())
-        return []
-
-    killed, stopped, _ = sorted(
-        cluster.nodes, key=lambda number: cluster.nodes[number].metric("highwater_controller_active")
-    )
-    led = [state.id for state in until("the leaders", states) if state.leader == killed]
+    """Kills and restarts one node, and stops another. Neither is the active controller, so there is no election."""
+    killed, stopped = set(cluster.nodes) - {until("an active controller", cluster.active_controller)}
+    states = until("the leaders", lambda: partition_states(cluster, topic))
+    led = [state.id for state in states if state.leader == killed]
     cluster.nodes[killed].kill()
     figures = {"writable after `kill -9` of a node, s": write_to_each(producer, topic, led)}
-    began = time.monotonic()
-    cluster.nodes[killed].start()
-    until("all replicas in sync", lambda: sum(len(state.isrs) for state in states()) == 3 * partitions, pause_s=0.5)
-    figures["in sync after its restart, s"] = time.monotonic() - began
+    figures["in sync after its restart, s"] = restart(cluster, cluster.nodes[killed], topic, partitions)
     write_to_each(producer, topic, range(partitions))
     began = time.monotonic()
     cluster.nodes[stopped].stop(TIMEOUT_S)

@@ -1,22 +1,16 @@
-"""What the benchmark takes from the machine: a new file system, and the kernel's counts of what processes do."""
+"""What the benchmark takes from the machine: a new file system, and the kernel's counts of what processes use."""
 
 import contextlib
-import functools
 import os
-import shutil
+import platform
+import re
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 IMAGE_BYTES = 16 << 30
-# The tracepoints and events of `perf` that add up to each count.
-EVENTS = {
-    "context_switches": ["context-switches"],
-    "system_calls": ["raw_syscalls:sys_enter"],
-    # ext4's own event also counts writes with O_DSYNC.
-    "fsyncs": ["ext4:ext4_sync_file_enter", "syscalls:sys_enter_syncfs"],
-}
+TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def call(*command):
@@ -36,7 +30,7 @@ def used_file_system():
 def new_file_system():
     """Yields the root of a new ext4 without a journal, on a loop device whose file is in TMPDIR. Needs root.
 
-    A used file system makes runs depend on each other: ext4 searches longer for a free inode after many were deleted."""
+    On a used one, clusters affect each other: ext4 searches longer for a free inode after many were deleted."""
     with used_file_system() as directory:
         image, root = directory / "image", directory / "root"
         root.mkdir()
@@ -61,72 +55,48 @@ def can_create_file_systems():
             return True
     except (OSError, subprocess.CalledProcessError) as error:
         print(
-            f"note: all runs share the file system of TMPDIR, because a new one is not available: {error}",
+            f"note: all clusters share the file system of TMPDIR, because a new one is not available: {error}",
             file=sys.stderr,
         )
         return False
 
 
-@functools.cache
-def can_count_events():
-    events = ",".join(sum(EVENTS.values(), []))
-    works = (
-        shutil.which("perf")
-        and subprocess.run(["perf", "stat", "--event", events, "true"], capture_output=True).returncode == 0
-    )
-    if not works:
-        print(
-            "note: counts of context switches, system calls and fsyncs are not available: they need root, perf and ext4",
-            file=sys.stderr,
-        )
-    return works
+def describe():
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    processor = model[1] if model else platform.machine()
+    return f"{os.cpu_count()} cores ({processor}), {memory_gib:.0f} GiB of memory, Linux {platform.release()}"
 
 
-@contextlib.contextmanager
-def counting(pids, *names):
-    """Yields a dictionary, which gets these counts of `EVENTS` for all threads of the processes. It stays empty without `perf`."""
-    counts = {}
-    if not pids or not names or not can_count_events():
-        yield counts
-        return
-    events = [event for name in names for event in EVENTS[name]]
-    # perf counts while its command runs. So `cat` echoes a line once the counting has begun, and ends it by exiting.
-    command = [
-        "perf",
-        "stat",
-        "--field-separator=;",
-        "--event",
-        ",".join(events),
-        "--pid",
-        ",".join(map(str, pids)),
-        "cat",
-    ]
-    with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-    ) as perf:
-        print(file=perf.stdin, flush=True)
-        assert perf.stdout.readline(), f"perf has failed: {perf.stderr.read()}"
-        yield counts
-        rows = [line.split(";") for line in perf.communicate()[1].splitlines() if ";" in line]
-    counts |= {name: sum(int(row[0]) for row in rows if row[2] in EVENTS[name]) for name in names}
+def cpu_seconds(directory):
+    """Returns the CPU time of the process or thread that has this directory in /proc."""
+    fields = (directory / "stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
-def bytes_read(pid):
-    """Returns what a node has read from disks: in total, and on the threads that must not block. Those are all but its disk threads."""
-
-    def read_by(directory):
-        return int((directory / "io").read_text().partition("read_bytes:")[2].split()[0])
-
-    process, on_runtime = Path(f"/proc/{pid}"), 0
-    for thread in (process / "task").iterdir():
+def compiler_cpu_seconds(pid):
+    """Returns the CPU time of the threads of a JVM's JIT compilers."""
+    seconds = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            if not (thread / "comm").read_text().startswith(("disk-", "metadata-store")):
-                on_runtime += read_by(thread)
-    return read_by(process), on_runtime
+            if (thread / "comm").read_text().startswith(("C1 Compiler", "C2 Compiler")):
+                seconds += cpu_seconds(thread)
+    return seconds
+
+
+def idle_seconds():
+    """Returns the time for which the average core had nothing to run, which includes waits for a disk."""
+    idle, waiting = Path("/proc/stat").read_text().split()[4:6]
+    return (int(idle) + int(waiting)) / TICKS_PER_S / os.cpu_count()
+
+
+def memory_bytes(pid):
+    """Returns the proportional set size (PSS), in which processes split the pages that they share."""
+    return 1024 * int(re.search(r"Pss:\s+(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())[1])
 
 
 def disk_writes(path):
-    """Returns the writes of the whole device that has the path, whoever has caused them. `None` if they are not known."""
+    """Returns the writes of the whole device that has the path, or `None` if they are not known."""
     device = path.stat().st_dev
     statistics = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
     return int(statistics.read_text().split()[4]) if statistics.exists() else None

@@ -86,7 +86,9 @@ def mirrored(source, target, topic, partitions=PARTITIONS):
 
 
 def added_memory(cluster, function, *arguments):
-    """Runs a function on restarted nodes, whose caches are empty. Returns its seconds, and each broker's added MiB at the peak."""
+    """Runs a function on restarted nodes, whose caches are empty.
+
+    Returns its seconds, and each broker's added MiB at the peak."""
     until("the logs are deleted", lambda: not any("topic-id" in names for *_, names in os.walk(cluster.directory)))
     cluster.end()
     os.sync()
@@ -95,7 +97,8 @@ def added_memory(cluster, function, *arguments):
     before = [broker.forget_peak() for broker in cluster.brokers.values()]
     took = timed(function, *arguments)
     return took, [
-        round((broker.resident_bytes(most=True) - then) / MIB) for broker, then in zip(cluster.brokers.values(), before)
+        round((broker.resident_bytes(most=True) - then) / MIB)
+        for broker, then in zip(cluster.brokers.values(), before, strict=True)
     ]
 
 
@@ -149,9 +152,8 @@ def measure_delay(source, target, options):
                     sent = (acknowledged.pop((record.partition(), record.offset()), None) for record in records)
                     delays += [1000 * (time.monotonic() - at) for at in sent if at]
             percentiles = statistics.quantiles(delays, n=100)
-            print(
-                f"delay at {load.result() / options.seconds:.0f} MB/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms"
-            )
+            rate = load.result() / options.seconds
+            print(f"delay at {rate:.0f} MB/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms")
         consumer.close()
 
 

@@ -1,4 +1,4 @@
-"""Measures clusters in interleaved runs. Prints a table in Markdown, and writes it, results.json and three charts.
+"""Measures clusters in interleaved runs. Writes the figures as results.json, as tables in Markdown and as a chart.
 
 docs/reference/benchmarks.md describes the loads.
 """
@@ -6,55 +6,67 @@ docs/reference/benchmarks.md describes the loads.
 import argparse
 import contextlib
 import json
-import os
-import platform
 import re
+import signal
 import subprocess
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import confluent_kafka
 
+import kafka_node
 import loads
 import machine
-from clients import Thin
-from clusters import Cluster, LocalCluster
-from figures import as_text, table
+from clients import Grpc
+from clusters import Cluster, Highwater, Kafka, LocalCluster
+from figures import as_text
 
 
-def by_rate(rate, partitions, load=loads.latency, **options):
-    return partial(load, rate=rate, partitions=partitions, **options)
+class Load(NamedTuple):
+    measure: Callable
+    # The kind of cluster on which the load can run.
+    needs: type = Cluster
+    # Whether it is measured both with and without fsync. Otherwise, topics have the cluster's default.
+    has_variants: bool = False
 
 
-# These loads share one warmed cluster in each run. Those that leave the most to delete come last.
-SHARING_LOADS = {
-    "500/s to 6": by_rate(500, 6),
-    "500/s to 6, counted": by_rate(500, 6, events=("context_switches", "system_calls")),
-    "500/s to 6, Rust client": by_rate(500, 6, loads.rust_latency),
-    "500/s to 6, thin client": by_rate(500, 6, client_type=Thin),
-    **{f"{rate}/s to 6": by_rate(rate, 6) for rate in (1_000, 2_000, 5_000, 20_000)},
-    **{f"{rate}/s to 200": by_rate(rate, 200) for rate in (1_000, 2_000)},
-    "transaction": loads.transaction,
-    "queue, Rust client": loads.queue,
-    "follower after a flush": loads.follower_reads,
-    "bulk": loads.bulk,
-    "bulk, Rust client": loads.rust_bulk,
-    "bulk, thin client": partial(loads.bulk, client_type=Thin),
-    "rebalance": loads.rebalance,
-    "rebalance, Java client": loads.java_rebalance,
-    **{f"{rate}/s to 2000": by_rate(rate, 2_000) for rate in (1_000, 2_000, 20_000)},
+def at_rate(rate, partitions, measure=loads.latency, **options):
+    return partial(measure, rate=rate, partitions=partitions, **options)
+
+
+# The loads of each table. All runs of a table end before the next table begins. Those that kill nodes come late,
+# because a restarted JVM is cold.
+TABLES = {
+    "Throughput": {"bulk": Load(loads.bulk, has_variants=True)},
+    "Transactions": {"transaction": Load(loads.transaction, has_variants=True)},
+    "Latency": {
+        f"{rate}/s to {partitions}": Load(at_rate(rate, partitions), has_variants=True)
+        for rate, partitions in [(250, 6), (1_000, 6), (250, 200)]
+    },
+    "Clients": {
+        "1000/s to 6, Rust client": Load(at_rate(1_000, 6, loads.rust_latency), Highwater),
+        "1000/s to 6, gRPC client": Load(at_rate(1_000, 6, client_type=Grpc), Highwater),
+        "bulk, Rust client": Load(loads.rust_bulk, Highwater),
+        "bulk, gRPC client": Load(partial(loads.bulk, client_type=Grpc), Highwater),
+    },
+    "Groups and queues": {"rebalance": Load(loads.rebalance), "queue": Load(loads.queue, Highwater)},
+    "Idle": {"idle": Load(loads.idle, LocalCluster)},
+    "Failover": {
+        "kill a leader": Load(partial(loads.failover, kills_controller=False), LocalCluster),
+        "kill a leader that is the active controller": Load(
+            partial(loads.failover, kills_controller=True), LocalCluster
+        ),
+    },
+    "Start": {"start": Load(loads.start, LocalCluster)},
+    "Many partitions": {"10000 partitions": Load(partial(loads.many_partitions, partitions=10_000), Highwater)},
 }
-SLOW_DISK = "2000/s to 200, slow disk"
-# These loads measure a new cluster, so it is not warmed.
-COLD_LOADS = {
-    f"{count} partitions": partial(loads.many_partitions, partitions=count) for count in (1_000, 10_000, 50_000)
-}
-LOADS = SHARING_LOADS | {SLOW_DISK: by_rate(2_000, 200)} | COLD_LOADS
-DEFAULT_LOADS = "^(?!50000 )"
-NEEDS_LOCAL_CLUSTER = "counted|Rust client|thin client|follower|slow disk"
+LOADS = {name: load for table in TABLES.values() for name, load in table.items()}
+COMPARISON = r"^(\d+/s to \d+|transaction|bulk|idle|kill .*|start)$"
 
 
 def parse_arguments():
@@ -62,13 +74,23 @@ def parse_arguments():
         prog="just bench", description=__doc__.splitlines()[0], epilog="loads: " + "; ".join(LOADS)
     )
     parser.add_argument(
-        "clusters", nargs="+", metavar="[NAME=]CLUSTER", help="a highwater binary, or HOST:PORT of a running cluster"
+        "clusters",
+        nargs="+",
+        metavar="[NAME=]CLUSTER",
+        help="a highwater binary, the directory of a Kafka installation, or HOST:PORT of a running cluster",
     )
     parser.add_argument(
-        "--only", default=DEFAULT_LOADS, metavar="REGEX", help="the loads to run (default: all but 50000 partitions)"
+        "--only", default=COMPARISON, metavar="REGEX", help="the loads to run (default: those of the comparison)"
     )
     parser.add_argument("--runs", type=int, default=3, help="runs of each load on each cluster (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=10, help="measured time of a run (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=4, help="measured time of a run (default: %(default)s)")
+    parser.add_argument(
+        "--warm-up",
+        type=float,
+        default=180,
+        metavar="SECONDS",
+        help="time under load before the first run; Highwater gets a twelfth of it (default: %(default)s)",
+    )
     parser.add_argument(
         "--used-file-system", action="store_true", help="keep the data in TMPDIR itself, not on a new file system"
     )
@@ -76,97 +98,93 @@ def parse_arguments():
     arguments = parser.parse_args()
     arguments.clusters = dict(one.split("=", 1) if "=" in one else (one, one) for one in arguments.clusters)
     for where in arguments.clusters.values():
-        if not Path(where).is_file() and not re.fullmatch(r"[^/]+:\d+", where):
-            parser.error(f"{where} is neither a file nor HOST:PORT")
-    arguments.loads = [name for name in LOADS if re.search(arguments.only, name)]
-    if not arguments.loads:
+        if not (Path(where).is_file() or kafka_node.is_installation(Path(where)) or re.fullmatch(r"[^/]+:\d+", where)):
+            parser.error(f"{where} is neither a file, nor a directory with bin/kafka-server-start.sh, nor HOST:PORT")
+    selected = {title: [name for name in table if re.search(arguments.only, name)] for title, table in TABLES.items()}
+    arguments.tables = {title: names for title, names in selected.items() if names}
+    if not arguments.tables:
         parser.error(f"no load matches {arguments.only}")
     return arguments
 
 
-def batches(names):
-    """Splits the loads into lists that each run on one cluster."""
-    sharing = [name for name in names if name in SHARING_LOADS]
-    return ([sharing] if sharing else []) + [[name] for name in names if name not in sharing]
+def new_cluster(where, file_system):
+    if Path(where).is_file():
+        return Highwater(Path(where), file_system)
+    return Kafka(Path(where), file_system) if Path(where).is_dir() else Cluster(where)
 
 
-@contextlib.contextmanager
-def open_cluster(where, batch, file_system):
-    with contextlib.ExitStack() as stack:
-        if Path(where).is_file():
-            cluster = stack.enter_context(
-                LocalCluster(Path(where).resolve(), stack.enter_context(file_system()), SLOW_DISK in batch)
-            )
-        else:
-            cluster = stack.enter_context(Cluster(where))
-        if batch[0] not in COLD_LOADS:
-            cluster.warm_up()
-        yield cluster
+def columns(clusters, load):
+    """Yields the name, the cluster and the topic configs of each column that has the load."""
+    for name, cluster in clusters.items():
+        for suffix, topic_config in cluster.variants.items():
+            if isinstance(cluster, load.needs) and (load.has_variants or not suffix):
+                yield name + suffix, cluster, topic_config
 
 
-def run_batch(where, batch, file_system, seconds):
-    """Yields the name, the figures and the duration of each load. A duration includes the preparation of the cluster."""
-    batch = [load for load in batch if Path(where).is_file() or not re.search(NEEDS_LOCAL_CLUSTER, load)]
-    if not batch:
-        return
-    began = time.monotonic()
-    with open_cluster(where, batch, file_system) as cluster:
-        for load in batch:
-            cluster.clean_up()
-            yield load, LOADS[load](cluster, seconds), time.monotonic() - began
-            began = time.monotonic()
+def measure(load, cluster, clusters, seconds):
+    """Returns the figures of one run, and the cores that the other clusters have used meanwhile."""
+    others = [other for other in clusters.values() if other is not cluster]
+    began, before = time.monotonic(), sum(other.cpu_seconds() for other in others)
+    figures = load.measure(cluster, seconds)
+    disturbance = (sum(other.cpu_seconds() for other in others) - before) / (time.monotonic() - began)
+    cluster.clean_up()
+    return figures, disturbance
+
+
+def run_table(names, clusters, arguments):
+    """Yields each run of these loads. The order of the columns is reversed in every other run."""
+    for run in range(arguments.runs):
+        for name in names:
+            for column, cluster, cluster.topic_config in list(columns(clusters, LOADS[name]))[:: (-1) ** run]:
+                began = time.monotonic()
+                figures, disturbance = measure(LOADS[name], cluster, clusters, arguments.seconds)
+                summary = "; ".join(f"{label} {as_text(value)}" for label, value in figures.items())
+                print(f"{name}: {column} ({time.monotonic() - began:.0f} s): {summary}", file=sys.stderr)
+                yield {"load": name, "column": column, "figures": figures, "other clusters, cores": disturbance}
 
 
 def main():
-    arguments = parse_arguments()
+    arguments, began, failures = parse_arguments(), time.monotonic(), 0
     arguments.output.mkdir(parents=True, exist_ok=True)
     is_new = not arguments.used_file_system and machine.can_create_file_systems()
     file_system = machine.new_file_system if is_new else machine.used_file_system
-    conditions = {
-        "cores": os.cpu_count(),
-        "kernel": platform.release(),
-        "librdkafka": confluent_kafka.libversion()[0],
-        "seconds": arguments.seconds,
+    clusters = {name: new_cluster(where, file_system) for name, where in arguments.clusters.items()}
+    conditions = {name: cluster.describe() for name, cluster in clusters.items()} | {
+        "machine": machine.describe(),
+        "file system": "ext4 without a journal on a loop device, one for each cluster" if is_new else "that of TMPDIR",
+        "client": f"librdkafka {confluent_kafka.libversion()[0]}",
+        "runs": f"{arguments.runs} of {arguments.seconds:g} s each, with `--warm-up {arguments.warm_up:g}`",
     }
-    conditions["file system"] = "new for each cluster" if is_new else "shared by all runs"
-    results, failures = {name: {} for name in arguments.clusters}, 0
+    names = [name + suffix for name, cluster in clusters.items() for suffix in cluster.variants]
+    results = {"conditions": conditions, "columns": names, "tables": arguments.tables, "runs": []}
+    path = arguments.output / "results.json"
 
-    def save():
-        (arguments.output / "results.json").write_text(
-            json.dumps({"conditions": conditions, "results": results}, indent=1)
-        )
-        (arguments.output / "results.md").write_text(table(results, arguments.loads) + "\n")
-
-    # Each run covers all loads, so that an interrupted benchmark still has figures for all of them.
-    for batch in batches(arguments.loads) * arguments.runs:
-        for name, where in arguments.clusters.items():
+    # All clusters run until the end, so that a JVM stays warm.
+    with contextlib.ExitStack() as stack:
+        for name, cluster in clusters.items():
+            print(f"starting and warming up {name}", file=sys.stderr)
+            stack.enter_context(cluster).prepare()
+            loads.warm_up(cluster, arguments.warm_up * cluster.warm_up_share)
+            cluster.clean_up()
+        for title, names in arguments.tables.items():
+            print(f"{title}, after {time.monotonic() - began:.0f} s", file=sys.stderr)
             try:
-                for load, figures, took in run_batch(where, batch, file_system, arguments.seconds):
-                    print(
-                        f"{load}: {name} ({took:.0f} s):",
-                        "; ".join(f"{label} {as_text(value)}" for label, value in figures.items()),
-                        file=sys.stderr,
-                    )
-                    results[name].setdefault(load, []).append(figures)
-                    save()
+                for run in run_table(names, clusters, arguments):
+                    results["runs"].append(run)
+                    path.write_text(json.dumps(results, indent=1) + "\n")
             except Exception:
-                # The cluster is given up with its remaining loads. The other runs are still worth their time.
+                # The other tables are still worth their time.
                 failures += 1
                 traceback.print_exc()
-    save()
-    print(
-        ", ".join(f"{name}: {value}" for name, value in conditions.items()),
-        table(results, arguments.loads),
-        sep="\n\n",
-        flush=True,
-    )
-    subprocess.run(
-        [sys.executable, Path(__file__).with_name("charts.py"), arguments.output / "results.json"], check=True
-    )
-    return f"error: {failures} runs have failed" if failures else 0
+    print(f"finished after {time.monotonic() - began:.0f} s", file=sys.stderr)
+    if results["runs"]:
+        subprocess.run([sys.executable, Path(__file__).with_name("report.py"), path], check=True)
+    return f"error: {failures} tables are incomplete" if failures else 0
 
 
 if __name__ == "__main__":
+    # SIGTERM must also end the nodes and unmount their file systems.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         sys.exit(main())
     except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""The calls of S3 that a broker makes, with a fixed delay. It checks no signatures and no hashes, so it needs little CPU."""
+"""The calls of S3 that a broker makes, with a fixed delay. It saves CPU by checking no signatures or hashes."""
 
 import collections
 import itertools

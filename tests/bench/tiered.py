@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures tiered storage: the cost of uploads, reads of old records, memory, and the times for a new replica and a restore.
+"""Measures tiered storage: uploads, reads of old records, memory, and the times for a new replica and a restore.
 
-Runs three brokers and a store on this machine. The store has no TLS. Needs only Python, about 15 GB in TMPDIR, and 1 GB in
-/dev/shm for each round.
+Runs three brokers and a store on this machine. The store has no TLS. Needs only Python, about 15 GB in TMPDIR, and
+1 GB in /dev/shm for each round.
 """
 
 import argparse
@@ -83,7 +83,7 @@ def write_once(cluster, options, topic, is_tiered):
 
     before = counters()
     report = produce(cluster, topic, options.seconds, options.rate_mb)
-    seconds, cpu, uploaded = (now - then for now, then in zip(counters(), before))
+    seconds, cpu, uploaded = (now - then for now, then in zip(counters(), before, strict=True))
     peak = max(broker.resident_bytes(most=True) for broker in cluster.brokers.values())
     cluster.command("topic", "delete", topic, "--yes")
     until("the logs are deleted", lambda: not any("topic-id" in names for *_, names in os.walk(cluster.directory)))
@@ -99,9 +99,10 @@ def measure_uploads(cluster, options):
             results[is_tiered].append(result)
             line = "  {}: {:.2f} cores, p99 {:.1f} ms, {:.0f} MiB, {:.0f} MB/s written, {:.0f} MB/s uploaded"
             print(line.format("tiered" if is_tiered else "local ", *result))
-    local, tiered = ([statistics.median(column) for column in zip(*rows)] for rows in results.values())
+    local, tiered = ([statistics.median(column) for column in zip(*rows, strict=True)] for rows in results.values())
     print(
-        f"uploads of {tiered[4]:.0f} MB/s: {tiered[0] - local[0]:+.2f} cores, p99 of produce {tiered[1] / local[1] - 1:+.0%}"
+        f"uploads of {tiered[4]:.0f} MB/s: {tiered[0] - local[0]:+.2f} cores, "
+        f"p99 of produce {tiered[1] / local[1] - 1:+.0%}"
     )
     print(f"memory for uploads: {tiered[2] - local[2]:+.0f} MiB")
 
@@ -147,7 +148,8 @@ def measure_reads(cluster, options):
     print(f"first old record, with the start of the command: {times} ms")
     report = run(cluster, "bench", "consume", "--topic", "old", "--repeat", 1)
     print(
-        f"one consumer: {report['mb_per_second']:.0f} MB/s, {status['local_start_offset'] / report['records']:.0%} from the bucket"
+        f"one consumer: {report['mb_per_second']:.0f} MB/s, "
+        f"{status['local_start_offset'] / report['records']:.0%} from the bucket"
     )
     print(f"memory for reads: {(leader.resident_bytes(most=True) - before) / MIB:+.0f} MiB")
 
@@ -162,7 +164,8 @@ def measure_new_replica(cluster, options):
         until("the new replica in sync", lambda: 2 in cluster.describe("large")["partitions"][0]["isr"], 600)
         took = time.monotonic() - began
     print(
-        f"new replica, {status['size_bytes'] / 1e9:.2f} GB in the bucket, {status['waiting_bytes'] / 1e6:.0f} MB beyond: in sync after {took:.1f} s"
+        f"new replica, {status['size_bytes'] / 1e9:.2f} GB in the bucket, "
+        f"{status['waiting_bytes'] / 1e6:.0f} MB beyond: in sync after {took:.1f} s"
     )
 
 
@@ -185,7 +188,8 @@ def measure_restore(cluster, options):
         took = time.monotonic() - began
         new.command("produce", "wide", "--key-separator", ":", stdin=records)
         print(
-            f"restore of 100 partitions: {took:.1f} s; a write to each acknowledged after {time.monotonic() - began:.1f} s"
+            f"restore of 100 partitions: {took:.1f} s; "
+            f"a write to each acknowledged after {time.monotonic() - began:.1f} s"
         )
     finally:
         new.end()

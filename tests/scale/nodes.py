@@ -31,7 +31,10 @@ def seconds_until(what, check, **options):
 
 
 def batch(size, producer_id=-1):
-    """Returns a batch of one record with a value of `size` bytes. With a producer, it is that producer's first batch."""
+    """Returns a batch of one record with a value of `size` bytes.
+
+    With a producer, it is that producer's first batch.
+    """
     first = -1 if producer_id < 0 else 0
     return wire.batch([int(time.time() * 1000)], producer_id, first, first, value=bytes(size))
 
@@ -85,7 +88,10 @@ class Connection(wire.Connection):
 
 
 class Node(cluster.Node):
-    """A node that its peers reach through `link`, if it has one. Its limits and its disk hold from the next start on."""
+    """A node that its peers reach through `link`, if it has one.
+
+    Its limits and its disk hold from the next start on.
+    """
 
     def __init__(self, binary, directory, link, **sections):
         super().__init__(binary, directory, **sections)
@@ -126,7 +132,7 @@ class Node(cluster.Node):
     def slow_disk(self, latency_ms):
         library = self.directory / "slow_disk.so"
         subprocess.run(
-            ["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).parents[1] / "bench/slow_disk.c"],
+            ["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")],
             check=True,
         )
         self.variables = {
@@ -157,7 +163,10 @@ class Node(cluster.Node):
 
 
 class Cluster:
-    """A cluster whose nodes can be changed until `start`. Leaving the `with` block kills them, and deletes their data."""
+    """A cluster whose nodes can be changed until `start`.
+
+    Leaving the `with` block kills them, and deletes their data.
+    """
 
     def __init__(self, binary, controllers=1, brokers=3, has_links=False):
         self.stack = contextlib.ExitStack()

@@ -1,6 +1,7 @@
-// Makes the disk of a process as slow as a cloud volume: each fsync or synchronous write takes 1 ms longer, and at most 3,000 begin in a second.
-// Load it with LD_PRELOAD. A real volume counts each write that an fsync causes, so it is slower still.
-// SLOW_DISK_LATENCY_MS sets another latency. If SLOW_DISK_COUNT names a file, each of these operations appends a byte to it.
+// Makes the disk of a process as slow as a cloud volume: each fsync or synchronous write takes 1 ms longer, and at
+// most 3,000 begin in a second. Load it with LD_PRELOAD. A real volume counts each write that an fsync causes, so it is
+// slower still. SLOW_DISK_LATENCY_MS sets another latency. If SLOW_DISK_COUNT names a file, each of these operations
+// appends a byte to it.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
