@@ -66,7 +66,8 @@ async fn other_local_users_cannot_read_a_bucket_in_a_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_audit_lines_that_nobody_reads_hides_no_change() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (mut server, at) = start(dir.path(), &[], Stdio::piped());
+    let variables = [("HIGHWATER_SECURITY_SUPER_USERS", "User:ANONYMOUS")];
+    let (mut server, at) = start(dir.path(), &variables, Stdio::piped());
     let client =
         Client::builder().bootstrap([at]).connect_timeout(SOON).request_timeout(Duration::from_secs(2)).build().await;
     let admin = client.unwrap_or_else(|error| panic!("{error}")).admin();
@@ -74,7 +75,8 @@ async fn a_flood_of_audit_lines_that_nobody_reads_hides_no_change() {
     let filter = |number| AclFilter { name: Some(format!("{number:0900}")), ..AclFilter::ALL };
     let filters: Vec<_> = (0..1100).map(filter).collect();
     for _ in 0..40 {
-        if admin.delete_acls(&filters).await.is_err() {
+        if let Err(error) = admin.delete_acls(&filters).await {
+            assert!(error.is_retriable(), "{error}");
             break;
         }
     }
