@@ -19,3 +19,10 @@ lint:
       - highwater/v1/backup.proto
       - highwater/v1/common.proto
       - highwater/v1/records.proto
+breaking:
+  # The strictest category: code that was generated from an earlier release still compiles.
+  use: [FILE]
+  ignore:
+    - opentelemetry
+    # Calls between nodes must only work with the previous release, which `just upgrade` checks.
+    - highwater/internal

@@ -1,9 +1,10 @@
-"""Upgrades a stopped cluster of the previous release.
+"""Upgrades a cluster of the previous release.
 
 pytest does not collect this file by itself. `just upgrade` builds the previous release, and names it in
 HIGHWATER_PREVIOUS.
 """
 
+import contextlib
 import json
 import os
 
@@ -12,29 +13,40 @@ import pytest
 
 from backups import committed
 from clients import Confluent
-from cluster import SOON_S, Cluster, until
+from cluster import SOON_S, Cluster, run_command, until
 from conftest import NOTHING_MOVES_BY_ITSELF
-from loads import ConfluentLoad, ConfluentTransactionLoad, all_in_sync, check_log
+from loads import ConfluentLoad, ConfluentTransactionLoad, Reader, all_in_sync, check_log
 from released_data import ORDERS, PRICES, read, server, write
+
+
+def needs_conversion():
+    """Returns whether the previous release is 0.6.0, which can't run beside later ones."""
+    return "0.6.0" in run_command(os.environ["HIGHWATER_PREVIOUS"], "--version")
 
 
 @pytest.fixture
 def previous():
+    if not needs_conversion():
+        pytest.skip("only a cluster of 0.6.0 is converted")
     return os.environ["HIGHWATER_PREVIOUS"]
 
 
-@pytest.fixture
-def old_cluster(previous, tmp_path):
-    cluster = Cluster(previous, tmp_path / "cluster", settings=NOTHING_MOVES_BY_ITSELF, controllers=3)
+@contextlib.contextmanager
+def cluster_of(release, tmp_path):
+    cluster = Cluster(release, tmp_path / "cluster", settings=NOTHING_MOVES_BY_ITSELF, controllers=3)
     (tmp_path / "bucket").mkdir()
     for broker in cluster.brokers.values():
         broker.configure("tier", bucket=f"file://{tmp_path / 'bucket'}", upload_interval_ms=300)
         broker.configure("broker", compaction_interval_ms=200, retention_interval_ms=200)
-    try:
+    with cluster:
         cluster.start()
         yield cluster
-    finally:
-        cluster.end()
+
+
+@pytest.fixture
+def old_cluster(previous, tmp_path):
+    with cluster_of(previous, tmp_path) as cluster:
+        yield cluster
 
 
 def create_topic(cluster, name, partitions, *configs):
@@ -82,6 +94,53 @@ def check_rejected(node, binary, reason):
     finally:
         node.kill()
     assert reason in node.log()
+
+
+def test_a_rolling_upgrade_can_be_rolled_back_until_it_is_finalized(binary, tmp_path):
+    # After 0.6.0, this only shows that the steps of the guide lose nothing.
+    previous = binary if needs_conversion() else os.environ["HIGHWATER_PREVIOUS"]
+    with cluster_of(previous, tmp_path) as cluster:
+        settings = {"bootstrap.servers": cluster.kafka}
+        records = ConfluentLoad(cluster.kafka, "records")
+        transactions = ConfluentTransactionLoad(cluster.kafka, "transactions", "upgrade")
+        for load in records, transactions:
+            create_topic(cluster, load.topic, 6)
+        reader = Reader(cluster.kafka, "records", brokers_stop=True)
+        for client in records, transactions, reader:
+            client.start()
+
+        def restart(nodes, release, step):
+            cluster.binary = str(release)
+            for number, node in enumerate(nodes):
+                node.stop()
+                records.until_acknowledged(500)
+                node.binary = str(release)
+                node.start()
+                until("a healthy cluster", cluster.is_healthy)
+                # Nodes of both releases have to read what this one writes to the metadata.
+                create_topic(cluster, f"{step}-{number}", 1)
+                transactions.until_committed(3)
+
+        nodes = [*cluster.brokers.values(), *cluster.controllers]
+        restart(nodes, binary, "upgraded")
+        # Nothing that clients and operators do with the new release may end the rollback.
+        write_compacted_and_tiered(cluster, settings)
+        committed(cluster, "billing", "history", 12)
+        cluster.command("queue", "create", "jobs", "--topic", "history")
+        cluster.command("cluster", "config", "set", "log.level=info")
+        cluster.command("cluster", "finalize-upgrade", "--dry-run")
+        restart(nodes[::-1], previous, "rolled-back")
+        assert dict(read(settings, "prices")) == PRICES and read(settings, "history") == ORDERS
+        assert committed(cluster, "billing", "history") == 12
+
+        restart(nodes, binary, "upgraded-again")
+        cluster.command("cluster", "finalize-upgrade")
+        assert "nothing to finalize" in cluster.command("cluster", "finalize-upgrade")
+        records.end()
+        transactions.end()
+        check_log(Confluent(cluster.kafka), records)
+        transactions.check_log()
+        reader.end(records.sent)
 
 
 def test_a_cleanly_stopped_cluster_is_converted_and_cannot_go_back(old_cluster, binary, previous):

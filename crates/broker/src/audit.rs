@@ -254,6 +254,7 @@ impl Description {
                 let action = if *cordoned { "cordon data directory" } else { "uncordon data directory" };
                 (action, format!("{path} on broker {broker}"), String::new())
             }
+            AdminCommand::FinalizeUpgrade { .. } => ("finalize upgrade", "cluster".to_owned(), String::new()),
             AdminCommand::UnregisterBroker { broker } => ("unregister broker", broker.to_string(), String::new()),
             AdminCommand::CreateAcls { acls } => ("create ACLs", list(acls, "; ", ToString::to_string), String::new()),
             AdminCommand::DeleteAcls { filters, .. } => {

@@ -55,11 +55,11 @@ mod setters;
 
 pub use admin::{
     Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
-    ControllerCheck, ControllerDescription, CutOverOptions, DataDirContents, EventFilter, GroupAlteration,
-    GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription,
-    MirrorAlteration, MovePlan, NewMirror, NewTopic, PartitionDescription, PartitionLag, ProducerDescription,
-    QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, RestoredCluster, Subject, TopicAlteration,
-    TopicConfigEntry, TransactionDescription, UserDescription,
+    ControllerCheck, ControllerDescription, CutOverOptions, DataDirContents, EventFilter, FinalizedUpgrade,
+    GroupAlteration, GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction,
+    MemberDescription, MirrorAlteration, MovePlan, NewMirror, NewTopic, PartitionDescription, PartitionLag,
+    ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, RestoredCluster, Subject,
+    TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};

@@ -223,6 +223,14 @@ impl Admin for AdminService {
         respond(done, |()| SetBrokerDrainedResponse {})
     }
 
+    async fn finalize_upgrade(&self, request: Request<FinalizeUpgradeRequest>) -> RpcResult<FinalizeUpgradeResponse> {
+        let levels = self.requests.finalize_upgrade(&caller_of(&request), request.get_ref().validate_only).await;
+        respond(levels, |(previous, level)| FinalizeUpgradeResponse {
+            previous_feature_level: previous.get(),
+            feature_level: level.get(),
+        })
+    }
+
     async fn unregister_broker(
         &self,
         request: Request<UnregisterBrokerRequest>,

@@ -15,7 +15,8 @@ pub enum CommandError {
     NoCluster,
     #[error(
         "broker {broker} has data of cluster {found}, and this is cluster {cluster}: it was pointed at the wrong \
-         controllers or the wrong data directory"
+         controllers or the wrong data directory, or all controllers have lost their disks (see \
+         docs/runbooks/restore-controllers.md)"
     )]
     WrongCluster { broker: BrokerId, found: String, cluster: String },
     #[error(
@@ -40,10 +41,16 @@ pub enum CommandError {
     )]
     BrokerTooOld { broker: BrokerId, supported: FeatureLevel, level: FeatureLevel },
     #[error(
-        "this change needs feature level {level} on all nodes; upgrade these nodes, start them, and try again: {}",
+        "the upgrade can't be finalized until all nodes support feature level {level}; upgrade and start these nodes, \
+         and try again: {}",
         nodes.join(", ")
     )]
     UpgradeNeeded { level: FeatureLevel, nodes: Vec<String> },
+    #[error(
+        "this change needs feature level {needed}, and the cluster has level {level}; once all nodes run the new \
+         release, run `highwater cluster finalize-upgrade`"
+    )]
+    UpgradeNotFinalized { needed: FeatureLevel, level: FeatureLevel },
     #[error("broker {broker} is not registered")]
     UnknownBroker { broker: BrokerId },
     #[error("broker {broker} has broker epoch {current} now, and the request comes from broker epoch {asked}")]
@@ -144,6 +151,7 @@ impl CommandError {
             Self::WrongCluster { .. }
             | Self::BrokerTooOld { .. }
             | Self::UpgradeNeeded { .. }
+            | Self::UpgradeNotFinalized { .. }
             | Self::InvalidIsr { .. }
             | Self::InvalidRequest { .. }
             | Self::BrokerInUse { .. } => ErrorCode::InvalidRequest,

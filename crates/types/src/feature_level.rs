@@ -7,13 +7,15 @@ use serde::{Deserialize, Serialize};
 /// A number for the kinds of metadata that a build understands, like Kafka's `metadata.version` (KIP-584). Each level
 /// includes all lower ones.
 ///
-/// Each node states the highest level that it supports. The metadata has the level of the cluster, which only grows.
+/// Each node states the highest level that it supports. The metadata has the level of the cluster, which only
+/// `highwater cluster finalize-upgrade` raises.
 ///
 /// A change needs a new level if an older build would do harm by ignoring it. To add a level:
 /// 1. Add a constant here, and make it [`SUPPORTED`](Self::SUPPORTED).
-/// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. The first decision
-///    with such a record then raises the level of the cluster, or is rejected while a node is too old.
-/// 3. Say in `docs/guides/upgrades.md` which change raises the level.
+/// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. A command with such
+///    a record is rejected until the operator has finalized the upgrade. So what nodes do by themselves, such as an
+///    election, must work without these records below the level.
+/// 3. Say in `CHANGELOG.md` what becomes available with the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FeatureLevel(u32);

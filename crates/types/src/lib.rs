@@ -55,7 +55,7 @@ pub use host_port::HostPort;
 pub use id::{BrokerId, ControllerId, DataDirId, IncarnationId, PartitionId, ProducerId, TopicId, TopicPartition};
 pub use member_change::{MemberChange, MemberChangeKind, MemberStatus};
 pub use move_reason::MoveReason;
-pub use name::{GROUPS_TOPIC, NameError, TRANSACTIONS_TOPIC, TopicName, is_internal_topic};
+pub use name::{GROUPS_TOPIC, NameError, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TopicName, is_internal_topic};
 pub use node_name::{NodeName, NodeNameError};
 pub use offset::{Offset, OffsetAt, TimestampMs};
 pub use request_error::{CurrentLeader, RequestError, innermost_cause};

@@ -15,6 +15,8 @@ pub struct TopicName(Arc<str>);
 pub const GROUPS_TOPIC: &str = "__consumer_offsets";
 /// The internal topic in which transaction coordinators store transactions.
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+/// A name that no topic can get, so that a later release can store schemas in it.
+pub const SCHEMAS_TOPIC: &str = "__schemas";
 
 /// Returns whether `name` is that of an internal topic, which users can read and can't write to. Other topics may also
 /// have names that begin with `__`: Debezium and Cruise Control create such topics.

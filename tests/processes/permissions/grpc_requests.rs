@@ -337,6 +337,7 @@ fn cluster() -> Vec<Row> {
         grpc!(AdminClient.reassign_partitions, |target| ReassignPartitionsRequest::default()),
         grpc!(AdminClient.set_broker_drained, |target| SetBrokerDrainedRequest { broker_id: 1, drained: false }),
         grpc!(AdminClient.set_data_dir_cordoned, |target| message!(SetDataDirCordonedRequest { broker_id: 99 })),
+        grpc!(AdminClient.finalize_upgrade, |target| FinalizeUpgradeRequest::default()),
         grpc!(AdminClient.unregister_broker, |target| UnregisterBrokerRequest { broker_id: 99 }),
         grpc!(AdminClient.move_log, |target| message!(MoveLogRequest { broker_id: 99, topic_id: target.id() })),
         grpc!(AdminClient.add_controller, |target| {

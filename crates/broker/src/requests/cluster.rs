@@ -7,7 +7,9 @@ use futures::future::join_all;
 use highwater_metadata::{AdminCommand, ClusterImage, CommandResponse, Election, ElectionOutcome, ThrottleChange};
 use highwater_replica::LogDirReplica;
 use highwater_security::Operation;
-use highwater_types::{BrokerId, ControllerId, DataDirId, ErrorCode, HostPort, RequestError, TopicPartition};
+use highwater_types::{
+    BrokerId, ControllerId, DataDirId, ErrorCode, FeatureLevel, HostPort, RequestError, TopicPartition,
+};
 
 use super::{AdminRequests, Caller, unexpected_response};
 use crate::audit::{AdminChange, partition_name};
@@ -52,6 +54,19 @@ impl AdminRequests {
     pub async fn describe_quorum(&self, caller: &Caller) -> Result<Quorum, RequestError> {
         self.access.check_cluster(caller, Operation::Describe)?;
         self.link.describe_quorum().await.map(Quorum::from)
+    }
+
+    /// Raises the cluster's feature level to that of its nodes. Returns the level before and after that.
+    pub async fn finalize_upgrade(
+        &self,
+        caller: &Caller,
+        validate_only: bool,
+    ) -> Result<(FeatureLevel, FeatureLevel), RequestError> {
+        self.access.check_cluster(caller, Operation::Alter)?;
+        match self.execute(caller, AdminCommand::FinalizeUpgrade { validate_only }).await? {
+            CommandResponse::UpgradeFinalized { previous, level } => Ok((previous, level)),
+            other => Err(unexpected_response(&other)),
+        }
     }
 
     /// Elects leaders of `partitions`; empty: of all. Waits for unclean elections, but not longer than `wait`.

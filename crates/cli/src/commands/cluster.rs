@@ -6,6 +6,7 @@ mod data_dirs;
 mod describe;
 mod drain;
 mod execute;
+mod finalize_upgrade;
 mod health;
 mod moves;
 mod node;
@@ -57,6 +58,7 @@ enum ClusterCommand {
     Moves(moves::Moves),
     AddController(AddController),
     RemoveController(RemoveController),
+    FinalizeUpgrade(finalize_upgrade::FinalizeUpgrade),
 }
 
 /// Add a controller to the quorum.
@@ -110,6 +112,7 @@ impl Cluster {
             ClusterCommand::Moves(command) => block_on(command.run()),
             ClusterCommand::AddController(command) => block_on(command.run()),
             ClusterCommand::RemoveController(command) => block_on(command.run()),
+            ClusterCommand::FinalizeUpgrade(command) => block_on(command.run()),
         }
     }
 }

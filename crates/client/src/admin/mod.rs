@@ -19,6 +19,7 @@ mod reassignments;
 mod topic;
 mod transactions;
 mod types;
+mod upgrades;
 
 pub use access::{QuotaDescription, UserDescription};
 pub use backups::RestoredCluster;
@@ -35,6 +36,7 @@ pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescr
 
 pub use topic::NewTopic;
 pub use types::{ClusterDescription, ControllerDescription, PartitionDescription, TopicAlteration, TopicConfigEntry};
+pub use upgrades::FinalizedUpgrade;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -217,7 +219,7 @@ impl Admin {
         Ok(partitions)
     }
 
-    /// Returns the brokers and controllers, and how many partitions lack in-sync replicas or a leader.
+    /// Returns the brokers and controllers, and how many partitions have too few in-sync replicas or a leader.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, AdminError> {
         let send = |channel| async move { admin_client(channel).describe_cluster(v1::DescribeClusterRequest {}).await };
         self.call_read_only("describe the cluster", send).await.map(ClusterDescription::from)

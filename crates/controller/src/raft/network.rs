@@ -153,9 +153,11 @@ impl Peers {
         lock(&self.feature_levels).insert(ControllerId::new(controller), FeatureLevel::new(message.feature_level));
     }
 
-    /// Returns the feature level of each controller that this one has heard from.
+    /// Returns the feature level of each controller that this one has heard from, and its own.
     pub(crate) fn feature_levels(&self) -> BTreeMap<ControllerId, FeatureLevel> {
-        lock(&self.feature_levels).clone()
+        let mut levels = lock(&self.feature_levels).clone();
+        levels.insert(ControllerId::new(self.me), FeatureLevel::SUPPORTED);
+        levels
     }
 
     /// Fails if `controller` has stated a lower feature level than the cluster has. Such a controller would

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_security::{
     Acl, AclFilter, Principal, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism,
 };
-use highwater_types::{BrokerEpoch, BrokerId, GroupId, MoveReason, ProducerId, TopicId, TopicPartition};
+use highwater_types::{BrokerEpoch, BrokerId, FeatureLevel, GroupId, MoveReason, ProducerId, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 pub use self::node::{
@@ -144,6 +144,10 @@ pub enum AdminCommand {
     /// Removes a broker that is fenced and has no replicas (see [`crate::ClusterImage::removed_brokers`]).
     UnregisterBroker {
         broker: BrokerId,
+    },
+    /// Raises the cluster's feature level to that of its nodes. After that, no node can be rolled back.
+    FinalizeUpgrade {
+        validate_only: bool,
     },
     /// Adds ACLs. Those that exist already stay as they are.
     CreateAcls {
@@ -284,6 +288,11 @@ pub enum CommandResponse {
     TiersCommitted {
         accepted: Vec<bool>,
     },
+    /// The cluster's feature level before and after the command. They are equal if there was nothing to finalize.
+    UpgradeFinalized {
+        previous: FeatureLevel,
+        level: FeatureLevel,
+    },
     /// For each filter of the command, the ACLs that it matched.
     AclsDeleted {
         deleted: Vec<Vec<Acl>>,
@@ -297,6 +306,7 @@ impl AdminCommand {
             Self::CreateTopic { validate_only, .. }
             | Self::AlterTopic { validate_only, .. }
             | Self::AlterQuotas { validate_only, .. }
+            | Self::FinalizeUpgrade { validate_only }
             | Self::AlterGroupConfigs { validate_only, .. } => *validate_only,
             Self::AlterClusterConfigs { change, .. } => change.validate_only,
             Self::Mirror { command, .. } => matches!(command, MirrorCommand::Create { validate_only: true, .. }),

@@ -25,7 +25,7 @@ use crate::command::{AdminCommand, Command, CommandResponse, NodeCommand};
 use crate::disks::ClusterDisks;
 use crate::election::{self, ElectionRules};
 use crate::error::CommandError;
-use crate::features::raise_level;
+use crate::features;
 use crate::image::{BrokerState, ClusterImage, ControllerState, TopicState};
 use crate::partition_state::PartitionState;
 use crate::placement::mix;
@@ -46,7 +46,7 @@ pub struct Decision {
 }
 
 impl Decision {
-    fn new(records: Vec<Record>, response: CommandResponse) -> Self {
+    pub(crate) fn new(records: Vec<Record>, response: CommandResponse) -> Self {
         Self { records, response }
     }
 
@@ -166,10 +166,7 @@ pub fn decide_with(
     if let Some(user) = user {
         shares::charge_user(image, &mut decision.records, user)?;
     }
-    let level = decision.records.iter().map(Record::required_level).max().unwrap_or(FeatureLevel::INITIAL);
-    if let Some(raised) = raise_level(level, image, inputs.controller_levels)? {
-        decision.records.insert(0, raised);
-    }
+    features::check_level(image, &decision.records)?;
     if command.as_admin().is_some_and(AdminCommand::is_validate_only) {
         decision.records.clear();
     }
@@ -208,6 +205,9 @@ fn decide_admin_command(
             brokers::set_broker_drained(image, inputs, *broker, *drained)
         }
         AdminCommand::UnregisterBroker { broker } => brokers::unregister_broker(image, *broker),
+        AdminCommand::FinalizeUpgrade { validate_only: _ } => {
+            features::finalize_upgrade(image, inputs.controller_levels)
+        }
         AdminCommand::ElectLeaders { election, partitions } => Ok(leaders::elect_leaders(image, *election, partitions)),
         AdminCommand::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only: _ } => {
             let size =
@@ -335,10 +335,10 @@ fn create_cluster(image: &ClusterImage, asked: Option<&str>, seed: u64) -> Resul
     }
     let made_up = || format!("{:016x}{:016x}", mix(seed), mix(mix(seed)));
     let cluster_id = asked.filter(|id| !id.is_empty()).map_or_else(made_up, str::to_owned);
-    let records = vec![
-        Record::ClusterCreated { cluster_id: cluster_id.clone() },
-        Record::ProducerIdsAllocated { next: brokers::first_producer_id(mix(!seed)) },
-    ];
+    // A new cluster has no previous release to go back to.
+    let mut records = Vec::from_iter(features::raise_to_supported(image));
+    records.push(Record::ClusterCreated { cluster_id: cluster_id.clone() });
+    records.push(Record::ProducerIdsAllocated { next: brokers::first_producer_id(mix(!seed)) });
     Ok(Decision::new(records, created(cluster_id)))
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::{
-    BrokerId, ConfigError, Durability, TOPIC_CONFIG_KEYS, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
-    changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
+    BrokerId, ConfigError, Durability, SCHEMAS_TOPIC, TOPIC_CONFIG_KEYS, TimestampMs, TopicConfig, TopicId, TopicName,
+    TopicPartition, changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
 
 use super::{Brokers, Decision, mirrors, tiers};
@@ -132,6 +132,10 @@ pub(super) fn new_topic(
     configs: &BTreeMap<String, String>,
     seed: u64,
 ) -> Result<TopicState, CommandError> {
+    if name == SCHEMAS_TOPIC {
+        let message = format!("the topic name {name:?} is reserved for a later release; choose another name");
+        return Err(CommandError::InvalidTopicName { message });
+    }
     let name = TopicName::new(name).map_err(|e| CommandError::InvalidTopicName { message: e.to_string() })?;
     if image.topic_by_name(name.as_str()).is_some() {
         return Err(CommandError::TopicExists { name: name.as_str().to_owned() });

@@ -443,6 +443,7 @@ pub struct ProducePartitionResult {
     /// Otherwise -1.
     #[prost(int64, tag = "5")]
     pub log_append_time_ms: i64,
+    /// The first offset that the partition has.
     #[prost(int64, tag = "6")]
     pub log_start_offset: i64,
     #[prost(int32, tag = "7")]
@@ -554,6 +555,7 @@ pub struct FetchPartitionResult {
     /// The first offset of the oldest open transaction, or the high watermark if there is none.
     #[prost(int64, tag = "5")]
     pub last_stable_offset: i64,
+    /// The first offset that the partition has.
     #[prost(int64, tag = "6")]
     pub log_start_offset: i64,
     /// Complete record batches. The first one can begin before `fetch_offset`; the reader skips the records that
@@ -701,7 +703,7 @@ pub struct EpochOfPartitionResult {
 pub enum Acks {
     /// The same as ACKS_ALL.
     Unspecified = 0,
-    /// The broker sends no response. Records can be lost.
+    /// The broker does not wait for the records to be stored, so they can be lost. Data.Produce sends no response.
     None = 1,
     /// The broker responds once the leader has the records (on disk, with durability=sync). They are lost if the leader
     /// fails before the followers have copied them.
@@ -779,8 +781,9 @@ pub mod data_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Writes and reads record batches at the leaders of partitions. Another broker responds with NOT_LEADER. The batches
-    /// have Kafka's record batch format, version 2, and brokers do not encode them again.
+    /// Writes and reads record batches at the leaders of partitions. Another broker responds with NOT_LEADER, unless it
+    /// serves a reader in its rack. The batches have Kafka's record batch format, version 2, and brokers do not encode them
+    /// again.
     #[derive(Debug, Clone)]
     pub struct DataClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1017,8 +1020,9 @@ pub mod data_server {
             tonic::Status,
         >;
     }
-    /// Writes and reads record batches at the leaders of partitions. Another broker responds with NOT_LEADER. The batches
-    /// have Kafka's record batch format, version 2, and brokers do not encode them again.
+    /// Writes and reads record batches at the leaders of partitions. Another broker responds with NOT_LEADER, unless it
+    /// serves a reader in its rack. The batches have Kafka's record batch format, version 2, and brokers do not encode them
+    /// again.
     #[derive(Debug)]
     pub struct DataServer<T> {
         inner: Arc<T>,
@@ -2025,6 +2029,7 @@ pub struct PartitionDescription {
     pub leader: u32,
     #[prost(int32, tag = "4")]
     pub leader_epoch: i32,
+    /// The first offset that the partition has.
     #[prost(int64, tag = "5")]
     pub log_start_offset: i64,
     /// The offset after the last committed record.
@@ -2063,7 +2068,7 @@ pub struct TierStatus {
     /// The size of the records that are not uploaded yet.
     #[prost(uint64, tag = "6")]
     pub waiting_bytes: u64,
-    /// The time for which these records have waited.
+    /// The time for which the records that are not uploaded yet have waited.
     #[prost(uint64, tag = "7")]
     pub waiting_ms: u64,
     /// An open transaction keeps records from being uploaded.
@@ -2362,6 +2367,21 @@ pub struct UnregisterBrokerRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnregisterBrokerResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeRequest {
+    /// Checks the request and returns its response, but changes nothing.
+    #[prost(bool, tag = "1")]
+    pub validate_only: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeResponse {
+    /// The cluster's feature level before the call. It equals `feature_level` if there was nothing to finalize.
+    #[prost(uint32, tag = "1")]
+    pub previous_feature_level: u32,
+    /// The cluster's feature level after the call.
+    #[prost(uint32, tag = "2")]
+    pub feature_level: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeLogDirsRequest {
     /// The brokers to ask. Empty: all brokers.
@@ -2815,7 +2835,7 @@ impl ElectionOutcome {
         }
     }
 }
-/// What an ACL protects. The numbers of this enum and of the next three are those of Kafka's protocol, except for 0.
+/// What an ACL protects. The numbers of all enums for ACLs are those of Kafka's protocol, except for 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AclResourceType {
@@ -2826,8 +2846,9 @@ pub enum AclResourceType {
     /// The cluster as a whole. The name of this resource is always "kafka-cluster".
     Cluster = 4,
     TransactionalId = 5,
-    /// ACLs of this type and the next one can be stored, and have no effect.
+    /// ACLs of this type can be stored, and have no effect.
     DelegationToken = 6,
+    /// ACLs of this type can be stored, and have no effect.
     User = 7,
 }
 impl AclResourceType {
@@ -3485,6 +3506,33 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("highwater.v1.Admin", "UnregisterBroker"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Raises the cluster's feature level to that of its nodes, which enables the features of a new release. After that,
+        /// no node can be rolled back. Fails with INVALID_REQUEST, and names the nodes, while some run an older release. Needs
+        /// Alter on the cluster.
+        pub async fn finalize_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinalizeUpgradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Admin/FinalizeUpgrade",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Admin", "FinalizeUpgrade"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Returns the data directories of brokers, and the replicas in them. Needs Describe on the cluster.
         pub async fn describe_log_dirs(
             &mut self,
@@ -3930,6 +3978,16 @@ pub mod admin_server {
             request: tonic::Request<super::UnregisterBrokerRequest>,
         ) -> std::result::Result<
             tonic::Response<super::UnregisterBrokerResponse>,
+            tonic::Status,
+        >;
+        /// Raises the cluster's feature level to that of its nodes, which enables the features of a new release. After that,
+        /// no node can be rolled back. Fails with INVALID_REQUEST, and names the nodes, while some run an older release. Needs
+        /// Alter on the cluster.
+        async fn finalize_upgrade(
+            &self,
+            request: tonic::Request<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinalizeUpgradeResponse>,
             tonic::Status,
         >;
         /// Returns the data directories of brokers, and the replicas in them. Needs Describe on the cluster.
@@ -4725,6 +4783,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnregisterBrokerSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Admin/FinalizeUpgrade" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinalizeUpgradeSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::FinalizeUpgradeRequest>
+                    for FinalizeUpgradeSvc<T> {
+                        type Response = super::FinalizeUpgradeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinalizeUpgradeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::finalize_upgrade(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinalizeUpgradeSvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10109,6 +10212,7 @@ pub struct ReadResponse {
     /// May be empty.
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<ReadRecord>,
+    /// Sent only if the client has set `report_stalls`.
     #[prost(message, optional, tag = "2")]
     pub stalls: ::core::option::Option<StallReport>,
     /// The position after this response, in all partitions. It is opaque, and every response has one.
@@ -10291,6 +10395,7 @@ pub mod subscribe_response {
         Change(super::AssignmentChange),
         #[prost(message, tag = "3")]
         Commit(super::SubscribeCommitResult),
+        /// Sent only if the client has set `report_stalls`.
         #[prost(message, tag = "4")]
         Stalls(super::StallReport),
     }
@@ -10407,6 +10512,7 @@ pub struct WorkResponse {
     /// The results of acknowledgements, as they become known.
     #[prost(message, repeated, tag = "2")]
     pub results: ::prost::alloc::vec::Vec<WorkResult>,
+    /// Sent only if the client has set `report_stalls`.
     #[prost(message, optional, tag = "3")]
     pub stalls: ::core::option::Option<StallReport>,
 }
@@ -11304,7 +11410,7 @@ pub mod records_server {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListBackupsRequest {
-    /// As in RestoreOptions. Empty: all backups.
+    /// A cluster id, the name of a backup, or the key of a catalog. Empty: all backups.
     #[prost(string, tag = "1")]
     pub from: ::prost::alloc::string::String,
     /// Ignores the catalogs from this time on.
@@ -11474,6 +11580,7 @@ pub struct TakeOverRequest {
     /// As in RestoreOptions.
     #[prost(string, tag = "2")]
     pub from: ::prost::alloc::string::String,
+    /// Takes the objects over although the source has written a catalog lately.
     #[prost(bool, tag = "3")]
     pub force: bool,
     /// Discards the records that are in the bucket but not in the topic.
@@ -11497,6 +11604,7 @@ pub struct FlushUploadsRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FlushUploadsResponse {
+    /// The partitions whose uploads are not finished. Send them in the next request.
     #[prost(message, repeated, tag = "1")]
     pub pending: ::prost::alloc::vec::Vec<PendingUpload>,
     /// The number of partitions that the request was about.
@@ -11534,8 +11642,11 @@ pub struct ResumeDeletionResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum BackedUpRecords {
+    /// The bucket has no records of the topic.
     None = 0,
+    /// The topic is tiered, and uploads its log continuously.
     Tiered = 1,
+    /// The topic has backup.enable=true, and is uploaded at intervals.
     Snapshots = 2,
 }
 impl BackedUpRecords {

@@ -202,6 +202,9 @@ impl RequestMessage for v1::FetchOffsetsRequest {
 impl RequestMessage for v1::FetchRequest {
     const FIELDS: Fields = &[(5, List(&Message(&[]))), (6, String)];
 }
+impl RequestMessage for v1::FinalizeUpgradeRequest {
+    const FIELDS: Fields = &[];
+}
 impl RequestMessage for v1::FindCoordinatorRequest {
     const FIELDS: Fields = &[(2, String)];
 }

@@ -544,6 +544,7 @@ unscripted! {
     plan_reassignments(v1::PlanReassignmentsRequest) -> v1::PlanReassignmentsResponse;
     set_broker_drained(v1::SetBrokerDrainedRequest) -> v1::SetBrokerDrainedResponse;
     set_data_dir_cordoned(v1::SetDataDirCordonedRequest) -> v1::SetDataDirCordonedResponse;
+    finalize_upgrade(v1::FinalizeUpgradeRequest) -> v1::FinalizeUpgradeResponse;
     unregister_broker(v1::UnregisterBrokerRequest) -> v1::UnregisterBrokerResponse;
 }
 
