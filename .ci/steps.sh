@@ -46,6 +46,7 @@ summary() { # name, file with its output
     proto | workflows | proxies | dist | dist-test | from-source) grep -aE '^(Ran|SKIPPED)' "$2" ;;
     progress) grep -aE '^(SKIPPED|Longest|FAULT)| ok$' "$2" ;;
     power-loss) tail -n 1 "$2" ;;
+    runbooks) grep -aE '^SKIPPED|^[0-9]+ passed' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | simulation-mirror) tail -n 1 "$2" ;;
@@ -93,6 +94,7 @@ install_for() { # step
     deploy | grpc-client | proxies | conformance) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
+    runbooks) python_with_venv; has jq || debian jq ;;
     kafka | upgrade) install_for code-blocks; has curl || debian curl; has javac || debian default-jdk-headless ;;
     console)
       python_with_venv
@@ -205,7 +207,7 @@ check_change() { # step...
   # These steps call cargo, so they must not wait for its lock behind `lint` and `doc`.
   steps code-blocks s3
   start_lane source 19 lint simulation
-  steps kafka quickstart containers deploy console grpc-client conformance dist-test
+  steps kafka runbooks quickstart containers deploy console grpc-client conformance dist-test
   join_lane source
 }
 

@@ -143,6 +143,9 @@ monitoring:
   serviceMonitor: false
   # A PrometheusRule with Highwater's alerts.
   alerts: false
+  # Where your copy of Highwater's repository can be browsed, as in https://git.example.org/highwater/blob/main.
+  # The alerts link to their runbooks there. Empty: runbook_url is a path in the repository.
+  repositoryUrl: ""
   # The labels by which your Prometheus selects both.
   labels: {}
 

@@ -16,7 +16,7 @@ import kafka
 import pytest
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 
-from cluster import SOON_S, Node, reserve_ports, run_command, until
+from cluster import SOON_S, Node, reserve_ports, until
 from jvm import JARS, compiled
 
 # The listeners of the server: TLS with certificates, authentication without encryption, and authentication over TLS.
@@ -364,22 +364,6 @@ def test_only_super_users_administer(secured):
     with pytest.raises(kafka.errors.ClusterAuthorizationFailedError):
         client.describe_acls(everything)
     client.close()
-
-
-def test_the_certificate_of_a_node_gives_a_super_user_a_password(secured):
-    trust = ["--tls-ca", secured.path("cluster-ca.pem")]
-    as_node = [
-        "-b",
-        f"localhost:{secured.port + 5}",
-        "--tls-certificate",
-        secured.path("node-1.pem"),
-        "--tls-key",
-        secured.path("node-1.key"),
-    ]
-    run_command(secured.binary, "user", "set-password", "admin", "--create", *trust, *as_node, stdin=PASSWORD)
-    client = confluent_kafka.admin.AdminClient(secured.by_password("SCRAM-SHA-256", True) | {"sasl.username": "admin"})
-    [created] = client.create_topics([confluent_kafka.admin.NewTopic("regained", 1, 1)]).values()
-    created.result(SOON_S)
 
 
 def test_passwords_are_in_no_file_of_the_server(secured):

@@ -277,6 +277,12 @@ class Chart(unittest.TestCase):
             pod_of(objects, "StatefulSet", "hw-broker")["volumes"][0]["secret"]["secretName"], certificate["secretName"]
         )
 
+    def test_alerts_link_to_the_runbooks_in_the_given_repository(self):
+        objects = render({"monitoring": {"alerts": True, "repositoryUrl": "https://git.example.org/main/"}})
+        for group in objects["PrometheusRule", "hw"]["spec"]["groups"]:
+            for rule in group["rules"]:
+                self.assertRegex(rule["annotations"]["runbook_url"], "^https://git.example.org/main/docs/runbooks/")
+
     def test_prometheus_gets_our_alerts_and_finds_each_pod_once(self):
         objects = render(EVERYTHING)
         self.assertEqual(

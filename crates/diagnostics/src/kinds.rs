@@ -125,8 +125,8 @@ finding_kinds! {
         "A replica is offline because a safety check has failed: its leader is missing committed records, or there is \
          a bug. Its files may have the only copy of some records.",
         "Copy the replica's directory to a safe place, and check the leader's disk. If that disk is the bad one, or if \
-         several replicas report this, let this replica lead: see \"A safety check has failed\" in the operations \
-         guide. Otherwise stop the broker, move the directory out of the data directory, and start the broker, which \
+         several replicas report this, let this replica lead: see docs/runbooks/safety-check-failed.md. \
+         Otherwise stop the broker, move the directory out of the data directory, and start the broker, which \
          fetches the partition again. Print the records with `highwater log dump DIRECTORY --records`, and write the \
          missing ones again.";
     BROKER_FLAPPING = Risk, "broker_flapping",

@@ -38,5 +38,9 @@ metadata:
 {{- if not (contains "groups:" (.Files.Get "alerts.yml")) }}
   {{- fail "this clone has no symbolic links: copy deploy/prometheus/alerts.yml to deploy/chart/alerts.yml" }}
 {{- end }}
-spec: {{- .Files.Get "alerts.yml" | nindent 2 }}
+{{- $alerts := .Files.Get "alerts.yml" }}
+{{- with .Values.monitoring.repositoryUrl }}
+  {{- $alerts = replace "runbook_url: " (printf "runbook_url: %s/" (trimSuffix "/" .)) $alerts }}
+{{- end }}
+spec: {{- $alerts | nindent 2 }}
 {{- end }}

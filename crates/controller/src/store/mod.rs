@@ -96,15 +96,15 @@ pub enum StoreError {
     Open { path: String, reason: String },
     #[error(
         "the metadata store is corrupt: {0}. If most controllers are intact, move controller.data_dir away and \
-         restart. Otherwise restore a backup; see \"A controller's store is corrupt\" in docs/guides/operations.md"
+         restart. Otherwise restore a backup; see docs/runbooks/replace-controller.md"
     )]
     Corrupt(String),
     /// The content is that of some moment, which may be before the last acknowledged write.
     #[error(
         "the metadata store is corrupt, and may have been rolled back: {0}. If most controllers are intact, move \
          controller.data_dir away and restart. Otherwise restore a backup, or start once with \
-         controller.rebuild_from_survivors=true to continue without the lost changes; see \"A controller's store is \
-         corrupt\" in docs/guides/operations.md"
+         controller.rebuild_from_survivors=true to continue without the lost changes; see \
+         docs/runbooks/replace-controller.md"
     )]
     RolledBack(String),
     #[error(transparent)]

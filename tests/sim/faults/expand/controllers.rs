@@ -1,4 +1,4 @@
-//! Changes of the quorum, and controllers that lose their disks. The operator follows `docs/guides/operations.md`.
+//! Changes of the quorum, and controllers that lose their disks. The operator follows `docs/runbooks/README.md`.
 
 use super::Script;
 use crate::cluster::{CONTROLLERS, voters};
