@@ -75,7 +75,7 @@ fn a_healthy_queue_has_facts_and_no_findings() {
 fn a_backlog_is_reported_if_it_is_large_and_does_not_shrink_while_producers_write() {
     behind(5000, -40.0).assert_finds(
         "queue_falls_behind: Queue `billing` finishes fewer records than producers write, and will not catch up (since \
-         09:58:00 UTC, 2 min ago). 5,000 records wait for 8 workers. Their number grows by 40 in each second. Start more \
+         09:58:00 UTC, 2 min ago). 5,000 records wait for 8 workers. The backlog grows by 40 per second. Start more \
          workers. The number of workers is not limited by the number of partitions.\n  \
          highwater queue describe billing",
     );

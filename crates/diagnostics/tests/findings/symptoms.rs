@@ -150,7 +150,7 @@ fn each_topic_is_shown_its_own_rejection_however_many_others_there_are() {
     let own = condense(about(&all, &Subject::Topic(super::fixture::name("payments")), &fixture.report));
     assert!(matches!(&own[..], [one] if one.what.ends_with("rejected by the topic `payments`.")), "{own:?}");
     let shown = condense(&all);
-    assert!(shown.len() == 20 && shown[19].why.contains("leaves out 11 more findings"), "{shown:?}");
+    assert!(shown.len() == 20 && shown[19].why.contains("omits 11 more findings"), "{shown:?}");
 }
 
 #[test]
