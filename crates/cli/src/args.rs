@@ -267,8 +267,8 @@ async fn check_encryption(cluster: &Context) -> Outcome {
 /// The flag that answers the question of a command that deletes something.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct ConfirmArgs {
-    /// Skip the confirmation that destructive commands require in a production context (`highwater context add
-    /// --production`).
+    /// Do not ask for confirmation. Destructive commands always ask in a production context (`highwater context add
+    /// --production`), and some ask in any context.
     #[arg(long, short = 'y')]
     pub yes: bool,
 }

@@ -25,7 +25,7 @@ pub enum OutputFormat {
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct OutputArgs {
     /// Output format.
-    #[arg(long, short = 'o', value_enum, default_value_t)]
+    #[arg(long, short = 'o', value_enum, default_value_t, value_name = "FORMAT")]
     pub output: OutputFormat,
 }
 

@@ -100,13 +100,13 @@ pub struct Produce {
     #[arg(long, default_value = "all")]
     acks: Acks,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
-    #[arg(long, short = 'z', default_value = "none")]
+    #[arg(long, short = 'z', default_value = "none", value_name = "CODEC")]
     compression: Compression,
-    /// Batch size, in bytes.
+    /// Batch size, in bytes before compression. [default: 256KiB]
     #[arg(long, value_parser = parse_size::<usize>, value_name = "BYTES")]
     batch_bytes: Option<usize>,
     /// Time to wait for a batch to fill, in milliseconds.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, value_name = "MS")]
     linger_ms: u64,
     /// Print each record's partition and offset, in input order.
     #[arg(long)]

@@ -53,7 +53,7 @@ pub struct Quickstart {
     /// in]
     #[arg(long, short = 'i', value_name = "FILE")]
     input: Option<PathBuf>,
-    /// JSON field to use as the record key. [default for the flights: tailnum, the aircraft]
+    /// JSON field to use as the record key. [default: for the built-in flights, tailnum (the aircraft)]
     #[arg(long, short = 'k', alias = "key", value_name = "FIELD")]
     key_field: Option<String>,
     /// Keep the cluster running afterwards, until Ctrl-C.

@@ -86,7 +86,7 @@ struct RestoreArgs {
     #[arg(long, requires = "accept_loss")]
     end_before_gap: bool,
     /// Replication factor. [default: the original, capped at the number of brokers]
-    #[arg(long, short = 'r', value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, short = 'r', value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
     replication_factor: Option<u32>,
     /// Topic config override (repeatable).
     #[arg(long = "config", short = 'c', value_parser = parse_topic_config, value_name = "NAME=VALUE")]

@@ -57,9 +57,11 @@ struct Create {
     topics: TopicArgs,
     /// Partition count. [default: the cluster's default]
     #[arg(long, short = 'p', value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "assignment")]
+    #[arg(value_name = "COUNT")]
     partitions: Option<u32>,
     /// Replication factor. [default: the cluster's default]
     #[arg(long, short = 'r', value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "assignment")]
+    #[arg(value_name = "COUNT")]
     replication_factor: Option<u32>,
     /// Topic config override (repeatable); see `topic describe`. Durations and sizes accept units: 7d, 10GiB.
     #[arg(
@@ -127,12 +129,14 @@ struct Alter {
     unset: Vec<String>,
     /// New partition count; can only increase.
     #[arg(long, short = 'p', value_parser = clap::value_parser!(u32).range(1..), group = "change")]
+    #[arg(value_name = "COUNT")]
     partitions: Option<u32>,
     /// New replication factor. New replicas catch up in the background.
     #[arg(
         long,
         short = 'r',
         value_parser = clap::value_parser!(u32).range(1..),
+        value_name = "COUNT",
         group = "change",
         conflicts_with_all = ["configs", "unset", "partitions"]
     )]

@@ -10,32 +10,32 @@ use highwater_client::{
 /// Describes ACLs: one for each combination of a principal, an operation, a resource and a host.
 #[derive(Debug, Clone, Default, Args)]
 pub struct RuleArgs {
-    /// Principal to allow: User:NAME, or User:* for all users (repeatable).
+    /// Principal of an ACL that allows: User:NAME, or User:* for all users (repeatable).
     #[arg(long, value_name = "PRINCIPAL")]
     pub allow: Vec<Principal>,
-    /// Principal to deny; takes precedence over allow (repeatable).
+    /// Principal of an ACL that denies, which takes precedence over all that allow (repeatable).
     #[arg(long, value_name = "PRINCIPAL")]
     pub deny: Vec<Principal>,
     /// Operations: read, write, create, delete, alter, describe, describe-configs, alter-configs, idempotent-write,
     /// cluster-action, or all. Read, write, delete and alter imply describe.
     #[arg(long, value_delimiter = ',', value_parser = parse_operation, value_name = "OPERATION,...")]
     pub operation: Vec<Operation>,
-    /// Topic resource, or * for all topics (repeatable).
+    /// Topic, or * for all topics (repeatable).
     #[arg(long, value_name = "NAME")]
     pub topic: Vec<String>,
-    /// Group resource (repeatable).
+    /// Group or queue, or * for all of them (repeatable).
     #[arg(long, value_name = "NAME")]
     pub group: Vec<String>,
-    /// Transactional ID resource (repeatable).
+    /// Transactional ID, or * for all of them (repeatable).
     #[arg(long, value_name = "NAME")]
     pub transactional_id: Vec<String>,
-    /// Cluster resource.
+    /// The cluster as a whole, which is the resource of most administrative operations.
     #[arg(long)]
     pub cluster: bool,
     /// Use the prefixed pattern type: --topic orders matches all topics that start with orders.
     #[arg(long, conflicts_with = "cluster")]
     pub prefix: bool,
-    /// Client IP address (repeatable).
+    /// Client IP address (repeatable). [default: all addresses]
     #[arg(long, value_name = "ADDRESS")]
     pub host: Vec<String>,
 }

@@ -30,13 +30,13 @@ pub struct Consume {
     #[arg(long, short = 's', default_value = "1024", value_parser = size_within(16..=16_777_216), value_name = "BYTES")]
     record_size: u32,
     /// Compression codec. Ignored with --topic.
-    #[arg(long, short = 'z', default_value = "none")]
+    #[arg(long, short = 'z', default_value = "none", value_name = "CODEC")]
     compression: Compression,
     /// Number of consumers that share the partitions.
-    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "COUNT")]
     consumers: u32,
     /// Number of runs; the best is reported.
-    #[arg(long, default_value = "3", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value = "3", value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
     repeat: u32,
     #[command(flatten)]
     pub target_args: TargetArgs,

@@ -27,7 +27,7 @@ pub struct LoadArgs {
     #[arg(long, default_value = "all")]
     pub acks: Acks,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
-    #[arg(long, short = 'z', default_value = "none")]
+    #[arg(long, short = 'z', default_value = "none", value_name = "CODEC")]
     pub compression: Compression,
     /// Disable idempotence. Retries can then write duplicates.
     #[arg(long)]
@@ -42,7 +42,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "COUNT")]
     pub in_flight: Option<usize>,
     /// Number of producers, each with its own connections.
-    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "COUNT")]
     pub producers: u32,
     /// Number of distinct keys. [default: no keys]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]

@@ -36,6 +36,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(45);
 pub struct Queue {
     /// Number of workers.
     #[arg(long, short = 'w', default_value = "4", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(value_name = "COUNT")]
     workers: u32,
     /// Simulated processing time per record, such as 10ms. [default: none]
     #[arg(long, value_parser = parse_seconds, value_name = "TIME")]

@@ -31,9 +31,11 @@ pub struct TargetArgs {
     pub topic: Option<String>,
     /// Partition count of the temporary topic.
     #[arg(long, short = 'p', default_value = "6", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(value_name = "COUNT")]
     pub partitions: u32,
     /// Replication factor of the temporary topic.
     #[arg(long, short = 'r', default_value = "3", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(value_name = "COUNT")]
     pub replication_factor: u32,
     /// When replicas acknowledge a record: after fsync (sync), or once it is in the page cache (replicated).
     #[arg(long, value_enum, default_value_t)]

@@ -24,10 +24,10 @@ use crate::output::{print_line, print_message};
   highwater cluster up --set broker.replica_lag_time_max_ms=2000")]
 pub struct Up {
     /// Number of controllers: 1, 3 or 5. [default: as in --data-dir, or 3]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9), value_name = "COUNT")]
     controllers: Option<u32>,
     /// Number of brokers. [default: as in --data-dir, or 3]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100), value_name = "COUNT")]
     brokers: Option<u32>,
     /// Data directory. An existing cluster in it is restarted. [default: temporary, deleted on exit]
     #[arg(long, short = 'd', value_name = "DIR")]

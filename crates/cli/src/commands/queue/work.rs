@@ -74,6 +74,7 @@ pub struct Work {
         short = 'w',
         default_value = "1",
         value_parser = clap::value_parser!(u32).range(1..=10_000),
+        value_name = "COUNT",
         requires = "command"
     )]
     workers: u32,
