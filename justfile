@@ -35,6 +35,12 @@ release-check:
 generate:
     cargo run --locked -p highwater-proto-generator
 
+# Rewrite the generated pages in docs/reference; fails if one was out of date
+[group("source")]
+references: generate
+    cargo test --workspace --locked --no-fail-fast --test documentation --test reference --bin highwater \
+      -- documentation reference
+
 # Check the formatting
 [group("source")]
 fmt:
@@ -153,6 +159,12 @@ code-blocks: release
     cargo build --workspace --locked --example readme --example queue
     timeout 600 python3 tests/docs/run.py "{{ binary }}"
 
+# Stage each incident of docs/runbooks, and resolve it with the commands of its runbook; needs jq
+[group("release binary")]
+[positional-arguments]
+runbooks *arguments: release
+    timeout 900 python3 tests/docs/runbooks.py "{{ binary }}" "$@"
+
 # Test the image, Compose under faults, and the code blocks that need Docker; skipped if no Docker engine runs
 [group("release binary")]
 containers: release
@@ -189,7 +201,7 @@ kafka *arguments: release
 conformance: release
     timeout 900 tests/conformance/run.sh "{{ binary }}"
 
-# Measure this build with librdkafka, beside other binaries or clusters: `just bench kafka=10.0.0.5:9092 --runs 5`
+# Measure this build with librdkafka, beside Kafka or other binaries: `just bench Kafka=/opt/kafka`
 [group("release binary")]
 [positional-arguments]
 bench *arguments: release

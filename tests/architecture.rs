@@ -123,6 +123,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     ("kafka-client", &["types", "security", "env"]),
     ("proto-generator", &[]),
+    ("markdown", &[]),
     ("client", &["types", "views", "security", "record", "proto", "env", "tls"]),
     ("gateway", &["types", "security", "settings", "record", "proto", "env", "client"]),
     ("schema", &["types", "env", "tls", "transport"]),

@@ -5,8 +5,8 @@ Usage: python3 tests/docs/run.py path/to/highwater [PAGE ...] [--image IMAGE]
 Needs cargo, kcat, and Python with venv; the blocks install the rest by pip, in the versions that the other tests use.
 
 A block is run by its language: none is bash, ```python is Python, ```toml and ```rust are an example of the client,
-and ```text is not code. Blocks of one page and language share a process, so that they share what they define. An
-invisible comment right before a block can say
+and ```text and ```protobuf are not run. Blocks of one page and language share a process, so that they share what they
+define. An invisible comment right before a block can say
     <!-- not run: REASON -->
     <!-- run beside the blocks after it, once it says: TEXT -->
     <!-- prints: TEXT -->
@@ -41,6 +41,19 @@ PAGES = [
         "docs/guides/rust-workers.md",
         "docs/guides/queues.md",
     ],
+    [
+        "docs/reference/grpc.md",
+        "docs/reference/grpc-admin.md",
+        "docs/reference/grpc-cluster-configs.md",
+        "docs/reference/grpc-metadata.md",
+        "docs/reference/grpc-data.md",
+        "docs/reference/grpc-insight.md",
+        "docs/reference/grpc-coordinator.md",
+        "docs/reference/grpc-queues.md",
+        "docs/reference/grpc-records.md",
+    ],
+    ["docs/reference/grpc-backups.md"],
+    ["docs/reference/grpc-mirrors.md"],
     ["docs/guides/tiered-storage.md"],
     ["docs/guides/moving-from-kafka.md"],
     ["docs/guides/disaster-recovery.md"],
@@ -213,7 +226,7 @@ def run_page(place, page, beside):
         for number, block in enumerate(BLOCK.finditer(text)):
             language, code, mark = block["language"], block["code"], block["mark"] or ""
             where = f"{page}:{text.count(chr(10), 0, block.start('code'))}"
-            if language == "text" or mark.startswith(WITH_DOCKER) != bool(place.image):
+            if language in ("text", "protobuf") or mark.startswith(WITH_DOCKER) != bool(place.image):
                 continue
             if place.image:
                 mark, code = (

@@ -1,5 +1,8 @@
 //! The first page of the help, and hints for commands that other tools have.
 
+#[cfg(test)]
+mod reference;
+
 use clap::builder::styling::Style;
 
 /// The commands by their groups, each with one line.
