@@ -109,8 +109,9 @@ def disk_full(machines):
     machines.callback(subprocess.run, ["umount", "--lazy", machines.data(1)])
     machines.boot()
     machines.run("highwater topic create clicks --config segment.bytes=1048576")
-    fill = "head -c 3000000 /dev/zero | tr '\\0' x | fold -w 100000 | highwater produce clicks --timeout 2"
-    machines.wait(f"{fill} || true; highwater explain", "is full")
+    machines.run("head -c 13000000 /dev/zero | tr '\\0' x | fold -w 100000 | highwater produce clicks --timeout 90")
+    # Records alone would stop right at the reserve, where the disk is full only now and then.
+    (machines.data(1) / "ballast").write_bytes(bytes(shutil.disk_usage(machines.data(1)).free - 15 * 2**20))
 
 
 @incident()
