@@ -231,6 +231,9 @@ impl ClusterLayout {
                     set("controller", "advertised", advertised);
                 }
                 set("controller", "data_dir", data_dir);
+                if let brokers @ 1..3 = self.brokers.len() {
+                    set("controller", "default_replication_factor", brokers.to_string());
+                }
                 if self.joined.contains(&id.get()) {
                     set("controller", "join", "true".to_owned());
                 } else {
